@@ -10,51 +10,29 @@
 //! - A backup is never overwritten, and is deleted only by the object that describes it.
 //! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
-pub mod address;
+pub mod artifact;
 pub mod catalog;
-mod check;
-mod checksum;
-pub mod cloud;
 pub mod continuous;
-mod directory;
-mod examine;
-pub mod fetch;
-pub mod identity;
-mod idle;
-pub mod listing;
-pub mod location;
-pub mod manifest;
-pub mod mounts;
-mod pack;
-pub mod pod;
-mod probe;
-mod progress;
-pub mod restore;
-pub mod run;
-pub mod s3;
-pub mod seal;
-mod source;
-pub mod store;
-pub mod stores;
-pub mod survey;
-pub mod take;
-pub mod tool;
-mod transport;
-pub mod trial;
-mod unpack;
-mod when;
-mod witnesses;
-mod worker;
-mod xml;
+pub mod jobs;
+pub mod recovery;
+pub mod snapshot;
+pub mod storage;
+
+// The paths of earlier releases.
+pub use artifact::{manifest, seal};
+pub use jobs::{mounts, pod, run};
+pub use recovery::{fetch, listing, restore, stores, survey};
+pub use snapshot::{take, tool, trial_restore as trial};
+pub use storage::{address, cloud, identity, location, s3, store};
 
 use crate::api::status::ConditionReason;
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use manifest::{Compression, Manifest, Verification};
-pub use store::{Destination, Store};
-pub use tool::Etcdutl;
+pub use artifact::manifest::{Compression, Manifest, Verification};
+pub use snapshot::tool::Etcdutl;
+pub use storage::store::{Destination, Store};
 
 /// The messages name the field, file or object and the remedy.
 #[derive(Debug, thiserror::Error)]
@@ -65,7 +43,7 @@ pub enum Error {
     #[error("the snapshot of {endpoint} was not stored, because it is {what}")]
     Stream { endpoint: String, what: String },
     #[error(transparent)]
-    Store(#[from] store::Error),
+    Store(#[from] storage::store::Error),
     #[error("{what} {path}, which needs as much free space as the database: {source}")]
     Spool {
         what: &'static str,
@@ -113,7 +91,7 @@ impl Error {
     }
 
     /// Why the store has failed, if it has.
-    pub fn cause(&self) -> Option<store::Cause> {
+    pub fn cause(&self) -> Option<storage::store::Cause> {
         match self {
             Error::Store(error) => error.cause(),
             _ => None,
@@ -123,10 +101,10 @@ impl Error {
     /// When to try again to delete an object that is locked now.
     pub fn locked_until(&self) -> Option<Timestamp> {
         match self {
-            Error::Store(store::Error::Locked { until, .. }) => {
+            Error::Store(storage::store::Error::Locked { until, .. }) => {
                 Some(until.unwrap_or_else(|| Timestamp::now() + LOCK_CHECK_INTERVAL))
             }
-            Error::Store(store::Error::Retained { .. }) => Some(Timestamp::now() + LOCK_CHECK_INTERVAL),
+            Error::Store(storage::store::Error::Retained { .. }) => Some(Timestamp::now() + LOCK_CHECK_INTERVAL),
             _ => None,
         }
     }
@@ -136,11 +114,11 @@ impl Error {
         match self {
             Error::Damaged { .. } | Error::Manifest { .. } => Some(ConditionReason::Damaged.name()),
             Error::Missing { .. } | Error::Search(_) => Some(ConditionReason::Missing.name()),
-            Error::Store(store::Error::Inaccessible { .. }) => Some(ConditionReason::Inaccessible.name()),
+            Error::Store(storage::store::Error::Inaccessible { .. }) => Some(ConditionReason::Inaccessible.name()),
             Error::Replaced { .. } => Some(ConditionReason::Replaced.name()),
             Error::Sealed { .. }
-            | Error::Store(store::Error::Secret {
-                field: location::KEY_FIELD,
+            | Error::Store(storage::store::Error::Secret {
+                field: storage::location::KEY_FIELD,
                 ..
             }) => Some(ConditionReason::KeyMissing.name()),
             Error::Member(_)
@@ -154,7 +132,10 @@ impl Error {
 
     /// Whether it shows a wrong setting, a missing permission or damage, and not an outage.
     pub fn is_lasting(&self) -> bool {
-        let is_refusal = matches!(self.cause(), Some(store::Cause::Forbidden | store::Cause::Untrusted));
+        let is_refusal = matches!(
+            self.cause(),
+            Some(storage::store::Cause::Forbidden | storage::store::Cause::Untrusted)
+        );
         is_refusal || !self.retryable() || self.defect().is_some()
     }
 

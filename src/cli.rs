@@ -22,9 +22,12 @@ mod uninstall;
 pub use arguments::parse;
 
 use crate::api;
-use crate::backup::{Etcdutl, pod, trial};
+use crate::backup::Etcdutl;
+use crate::backup::jobs::pod;
+use crate::backup::snapshot::trial_restore;
 use crate::operator::controller;
-use crate::operator::runtime::kubernetes::{data_command, render};
+use crate::operator::runtime::kubernetes::jobs::volume_command;
+use crate::operator::runtime::kubernetes::manifests::render;
 use crate::system::process::Programs;
 use crate::system::stdout::{self, print_line};
 use anyhow::Context;
@@ -106,7 +109,7 @@ pub enum Command {
         #[arg(long, global = true, default_value = render::MOUNT)]
         root: PathBuf,
         #[command(subcommand)]
-        work: data_command::DataCommand,
+        work: volume_command::DataCommand,
     },
 }
 
@@ -139,7 +142,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
         }
         Command::BackupJob(options) => {
             let server = Programs::from_env(exe).server;
-            let server = trial::Server {
+            let server = trial_restore::Server {
                 program: server.path.into_os_string(),
                 leading: server.first,
             };
@@ -171,8 +174,8 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
 }
 
 /// Prints the result, and writes it to the termination message for the operator.
-async fn work_on_volume(work: &data_command::DataCommand, root: &Path, exe: &Path) -> anyhow::Result<()> {
-    let result = data_command::run(work, root, exe).await?;
+async fn work_on_volume(work: &volume_command::DataCommand, root: &Path, exe: &Path) -> anyhow::Result<()> {
+    let result = volume_command::run(work, root, exe).await?;
     print_line(&result);
     let message = Path::new("/dev/termination-log");
     if message.exists() {

@@ -389,7 +389,7 @@ fn operator_uses_own_clock() {
         collect_sources(&root().join("src").join(part), &mut found);
     }
     // This runs in pods, not in the operator.
-    found.retain(|path| !path.ends_with("data_command.rs"));
+    found.retain(|path| !path.ends_with("volume_command.rs"));
     let mut wrong = Vec::new();
     for path in found {
         let text = std::fs::read_to_string(&path).unwrap();

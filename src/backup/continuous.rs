@@ -20,11 +20,13 @@ pub mod recorder;
 pub mod replay;
 pub mod report;
 
-pub use super::when::parse_when;
+pub use crate::backup::recovery::target::parse_when;
 
-use super::location::StoreLocation;
-use super::seal::{Opener, Sealer};
-use super::{Error, fetch, store};
+use super::Error;
+use crate::backup::artifact::seal::{Opener, Sealer};
+use crate::backup::recovery::fetch;
+use crate::backup::storage::location::StoreLocation;
+use crate::backup::storage::store;
 use crate::planner::Timestamp;
 use crate::system::environment::{Environment, SystemEnvironment};
 use archive::replay::RevisionAt;

@@ -30,7 +30,7 @@ use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::status::{EtcdClusterStatus, MemberStatus};
 use crate::api::{EtcdBackup, EtcdCluster};
 use crate::backup::continuous::query::{self, Query, Response};
-use crate::backup::location::StoreLocation;
+use crate::backup::storage::location::StoreLocation;
 use crate::certificates::CertificateAuthority;
 use crate::operator::reconciler::backups::JobInputs;
 use crate::operator::reconciler::certificates::Side;

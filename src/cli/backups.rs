@@ -3,9 +3,11 @@
 use super::commands::Format;
 use super::commands::table::{self, bytes};
 use crate::api::continuous::ArchiveWindow;
+use crate::backup::Manifest;
 use crate::backup::catalog::{self, Contents, Lookups, Place};
-use crate::backup::listing::Listing;
-use crate::backup::{Manifest, pod, restore};
+use crate::backup::jobs::pod;
+use crate::backup::recovery::listing::Listing;
+use crate::backup::recovery::restore;
 use crate::planner::resolver::graph::{Graph, Node};
 use crate::planner::resolver::{
     self, Choice, Inventory, KnownStore, Question, Reading, Request, Scope, Source, Subject,

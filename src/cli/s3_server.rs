@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-use crate::backup::s3::{CREDENTIALS_FIELD, Location, static_credentials};
+use crate::backup::storage::s3::{CREDENTIALS_FIELD, Location, static_credentials};
 use crate::operator::runtime::local::ports;
 use crate::system::files;
 

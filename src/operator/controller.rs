@@ -29,9 +29,9 @@ pub mod watches;
 pub mod workers;
 
 use crate::api::{EtcdBackup, EtcdCluster};
-use crate::operator::runtime::kubernetes::cache::{Cache, Key};
-use crate::operator::runtime::kubernetes::events::Recorder;
-use crate::operator::runtime::kubernetes::watched::Watched;
+use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
+use crate::operator::runtime::kubernetes::api_client::watched::Watched;
+use crate::operator::runtime::kubernetes::publish::events::Recorder;
 use crate::operator::runtime::kubernetes::{self, Settings};
 use crate::system::clock;
 use crate::system::environment::{DedicatedRuntime, Environment, SystemEnvironment};

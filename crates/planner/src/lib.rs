@@ -28,54 +28,26 @@ mod prelude {
     pub use alloc::vec::Vec;
 }
 
-pub mod access;
-pub mod backup;
-mod bootstrap;
-pub mod cause;
-mod commits;
-mod conditions;
-pub mod continuous;
-pub mod credentials;
-mod denied;
-pub mod estimate;
-mod evictions;
-mod external;
-pub mod fleet;
-pub mod forecast;
+mod actions;
+mod changes;
+mod data;
 mod ids;
-pub mod journal;
-pub mod limits;
-mod maintenance;
-mod membership;
-pub mod migration;
-mod placement;
-mod processes;
-mod program;
-mod progress;
-pub mod reason;
-mod recovery;
-pub mod replacement;
-pub mod resolver;
-pub mod resources;
-mod restorable;
-mod retention;
-pub mod revocation;
-mod rollout;
+mod input;
+mod members;
+mod report;
 mod safety;
-pub mod settings;
-pub mod spec;
 mod stages;
-pub mod state;
-pub mod status;
-pub mod step;
-mod step_kind;
-pub mod survey;
-pub mod update;
-pub mod verification;
-mod view;
 
 #[cfg(test)]
 mod model;
+
+// The public modules.
+pub use actions::{resources, step};
+pub use changes::{fleet, revocation, update};
+pub use data::{backup, continuous, resolver, survey, verification};
+pub use input::{access, journal, limits, settings, spec, state};
+pub use members::{migration, replacement};
+pub use report::{cause, credentials, estimate, forecast, reason, status};
 
 use crate::prelude::*;
 pub use ids::{ClusterId, LineageLabel, MemberId};

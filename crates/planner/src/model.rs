@@ -18,17 +18,20 @@ mod stores;
 mod updates;
 mod versions;
 
-use super::state::AdoptedService;
-use super::state::Salvage;
+use crate::input::state::AdoptedService;
+use crate::input::state::Salvage;
 use crate::prelude::*;
 use std::time::Duration;
 
-use super::journal::Journal;
-use super::spec::{ClusterSpec, MinorVersion, Program};
-use super::state::{Alarm, AlarmKind, Data, HealthStatus, ListedMember, Node, Predecessor, RetiredVolume, Volume};
-use super::step::CreateMode;
-use super::step::{Placement, Step};
-use super::{BackgroundTask, ClusterId, MemberId, Next, Timestamp, backup, plan};
+use super::{BackgroundTask, ClusterId, MemberId, Next, Timestamp, plan};
+use crate::actions::step::CreateMode;
+use crate::actions::step::{Placement, Step};
+use crate::data::backup;
+use crate::input::journal::Journal;
+use crate::input::spec::{ClusterSpec, MinorVersion, Program};
+use crate::input::state::{
+    Alarm, AlarmKind, Data, HealthStatus, ListedMember, Node, Predecessor, RetiredVolume, Volume,
+};
 use check::check;
 
 /// SplitMix64.
@@ -141,7 +144,7 @@ struct World {
     loss_accepted: bool,
     recovered: bool,
     backups: Vec<backup::Run>,
-    operator: Option<super::update::Operator>,
+    operator: Option<crate::changes::update::Operator>,
     /// Followers never lag.
     no_delays: bool,
     /// Started members wait for a node.
@@ -151,7 +154,7 @@ struct World {
     /// New members receive nothing from the leader.
     stall_learners: bool,
     /// Why silent members do not respond.
-    rejected: Option<super::state::Rejected>,
+    rejected: Option<crate::input::state::Rejected>,
     /// Recoveries fail after they have started to change data.
     interrupt_recovery: bool,
     /// Volumes cannot be expanded.
@@ -178,7 +181,7 @@ struct World {
     /// No backup completes.
     no_backups: bool,
     /// What the archive adds to a backup.
-    archive: Option<crate::continuous::Window>,
+    archive: Option<crate::data::continuous::Window>,
     is_store_down: bool,
     has_no_room: bool,
 }
@@ -511,7 +514,7 @@ impl World {
                 ) if cause == steps::UNUSABLE => {
                     let key = data.backup().unwrap_or_default();
                     self.journal
-                        .note_unusable(data, &crate::resolver::Defect { key, cause }, self.now);
+                        .note_unusable(data, &crate::data::resolver::Defect { key, cause }, self.now);
                 }
                 (Err(error), _) => self.journal.note_failed(step, &error, self.now),
             }

@@ -5,10 +5,11 @@
 use core::time::Duration;
 use mutant::Bug;
 
-use super::reason::Reason;
-use super::state::{AlarmKind, ListedMember, Member, Process};
-use super::view::ClusterView;
-use super::{bootstrap, verification};
+use crate::data::verification;
+use crate::input::state::{AlarmKind, ListedMember, Member, Process};
+use crate::input::view::ClusterView;
+use crate::members::bootstrap;
+use crate::report::reason::Reason;
 
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
 /// stricter for long logs.

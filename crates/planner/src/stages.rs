@@ -1,11 +1,11 @@
 //! The order of the deciders. The first one with a result determines the next action.
 
-use crate::program::SelectedProgram;
-use crate::view::ClusterView;
-use crate::{
-    Journal, Next, bootstrap, commits, denied, external, maintenance, membership, migration, processes, recovery,
-    replacement, revocation, rollout,
-};
+use crate::changes::program::SelectedProgram;
+use crate::changes::{revocation, rollout};
+use crate::data::{commits, maintenance, recovery};
+use crate::input::view::ClusterView;
+use crate::members::{bootstrap, denied, external, membership, migration, processes, replacement};
+use crate::{Journal, Next};
 
 pub(crate) fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal: &mut Journal) -> Next {
     if view.spec.is_external() {

@@ -7,9 +7,10 @@
 use super::proof::prove_regularly;
 use super::recorder::Recording;
 use super::{failure, now, read_segment, spool_segment, upload};
-use crate::backup::listing::Listing;
-use crate::backup::worker::blocking;
-use crate::backup::{Error, store};
+use crate::backup::Error;
+use crate::backup::artifact::worker::blocking;
+use crate::backup::recovery::listing::Listing;
+use crate::backup::storage::store;
 use archive::recorder::HEARTBEAT;
 use archive::timeline::contained;
 use archive::{Segment, Timeline, TimelineId, replay, segment};

@@ -2,9 +2,10 @@
 
 use super::failure;
 use super::replay::Replay;
-use crate::backup::location::StoreLocation;
-use crate::backup::worker::blocking;
-use crate::backup::{Error, fetch, survey};
+use crate::backup::Error;
+use crate::backup::artifact::worker::blocking;
+use crate::backup::recovery::{fetch, survey};
+use crate::backup::storage::location::StoreLocation;
 use crate::planner::ClusterId;
 use crate::planner::continuous::Target;
 use crate::planner::resolver::{Defect, Inventory, Question, Route};

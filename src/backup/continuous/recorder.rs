@@ -9,11 +9,12 @@ use super::clock::Clock;
 use super::report::{Known, State};
 use super::{maintenance, now, read_segment, spool_segment, upload};
 use crate::api::{EtcdBackup, convert};
+use crate::backup::Error;
 use crate::backup::catalog::RecordedCluster;
-use crate::backup::listing::Listing;
-use crate::backup::location::StoreLocation;
-use crate::backup::run::SourceCluster;
-use crate::backup::{Error, store};
+use crate::backup::jobs::run::SourceCluster;
+use crate::backup::recovery::listing::Listing;
+use crate::backup::storage::location::StoreLocation;
+use crate::backup::storage::store;
 use crate::etcd_client::key_space::KeySpace;
 use crate::planner::ClusterId;
 use crate::system::backoff::Backoff;
@@ -79,7 +80,7 @@ enum Interruption {
     #[error(transparent)]
     Source(anyhow::Error),
     #[error(transparent)]
-    NoMember(#[from] crate::backup::source::NoSourceMember),
+    NoMember(#[from] crate::backup::snapshot::source::NoSourceMember),
     #[error("the clock of the recorder's node has jumped")]
     ClockJump,
     #[error("{0}")]

@@ -3,11 +3,13 @@
 //! Invariant: an unusable segment or snapshot is noted as a defect. Only a segment with the same revisions takes its place.
 
 use super::{failure, read_segment};
+use crate::backup::Error;
+use crate::backup::artifact::worker::blocking;
 use crate::backup::catalog::exclude_unencrypted;
-use crate::backup::listing::Listing;
-use crate::backup::location::StoreLocation;
-use crate::backup::worker::blocking;
-use crate::backup::{Error, examine, fetch};
+use crate::backup::recovery::fetch;
+use crate::backup::recovery::listing::Listing;
+use crate::backup::snapshot::structure;
+use crate::backup::storage::location::StoreLocation;
 use crate::planner::resolver::{self, Defect, Route};
 use archive::database::{Snapshot, SnapshotWriter};
 use archive::replay::Survivors;
@@ -69,7 +71,7 @@ impl Replay {
         if let Err(error) = fetch::fetch(location, &stored.key, stored.fingerprint.as_ref(), into).await {
             return self.listing.note_defect(&stored.key, error).map(|()| None);
         }
-        examine::open(into).await.map(Some).map_err(failure(uri))
+        structure::open(into).await.map(Some).map_err(failure(uri))
     }
 
     /// Passes the changes of the snapshot and of the segments of the route to the sink. `None` if they do not reach its revision.
@@ -170,6 +172,6 @@ impl Replay {
             return Ok(None);
         };
         blocking(move || writer.finish()).await.map_err(failed())?;
-        Ok(Some(examine::examine_written(into).await?.0))
+        Ok(Some(structure::examine_written(into).await?.0))
     }
 }

@@ -9,8 +9,8 @@ use crate::api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, Archi
 use crate::api::status::ConditionReason;
 use crate::backup::Error;
 use crate::backup::catalog::{Contents, RecordedCluster};
-use crate::backup::listing::Listing;
-use crate::backup::pod::REPORT_PORT;
+use crate::backup::jobs::pod::REPORT_PORT;
+use crate::backup::recovery::listing::Listing;
 use crate::planner::Timestamp;
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Window;

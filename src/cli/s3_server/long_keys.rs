@@ -3,7 +3,8 @@
 //! `s3s-fs` keeps the attributes of an object in a file whose name contains the key in base64, which fails above about 150 bytes.
 //! It reads, lists and deletes objects without such a file.
 
-use crate::backup::{Store, store};
+use crate::backup::Store;
+use crate::backup::storage::store;
 use http::{Extensions, HeaderMap, Method, Uri};
 use s3s::route::S3Route;
 use s3s::{Body, S3Error, S3Request, S3Response, S3Result, s3_error};

@@ -32,17 +32,17 @@ use crate::api::events::EventReason;
 use crate::api::schedule::Schedule;
 use crate::api::{EtcdBackup, convert};
 use crate::backup::continuous::report::{Known, NoReport, Report};
-use crate::backup::location::KEY_FIELD;
-use crate::backup::mounts;
+use crate::backup::jobs::mounts;
+use crate::backup::storage::location::KEY_FIELD;
 use crate::operator::reconciler::backups::JobInputs;
 use crate::operator::reconciler::backups::lifecycle::{self, Next, STORED_OBJECT_FINALIZER};
 use crate::operator::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
 };
 use crate::operator::reconciler::runtime::{Error, Event};
-use crate::operator::runtime::kubernetes::cache::Key;
+use crate::operator::runtime::kubernetes::api_client::cache::Key;
+use crate::operator::runtime::kubernetes::api_client::reader::{ReadApi, Reader, is_object_name};
 use crate::operator::runtime::kubernetes::jobs::{self, Progress};
-use crate::operator::runtime::kubernetes::reader::{ReadApi, Reader, is_object_name};
 use crate::operator::runtime::kubernetes::{self, Failure};
 use crate::planner::Timestamp;
 use crate::planner::backup::Request;

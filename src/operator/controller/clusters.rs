@@ -15,7 +15,7 @@ use crate::operator::reconciler::pace::Pace;
 use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::operator::reconciler::{Memory, Outcome, reconcile};
 use crate::operator::runtime::kubernetes::KubernetesRuntime;
-use crate::operator::runtime::kubernetes::cache::Key;
+use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::planner::fleet::RolloutStatus;
 use crate::system::backoff::Backoff;
 use crate::system::clock;

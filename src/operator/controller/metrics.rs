@@ -11,7 +11,7 @@ use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
-use crate::operator::runtime::kubernetes::cache::Cache;
+use crate::operator::runtime::kubernetes::api_client::cache::Cache;
 use crate::planner::Timestamp;
 use crate::planner::backup::Phase;
 use kube::ResourceExt;
@@ -445,7 +445,7 @@ fn resident_bytes() -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::runtime::kubernetes::cache::Key;
+    use crate::operator::runtime::kubernetes::api_client::cache::Key;
 
     #[test]
     fn cluster_metrics_disappear_with_the_cluster() {

@@ -6,7 +6,7 @@
 //! 3. A worker that ended, even by a panic, is replaced while its object exists ([`Workers::sweep`]).
 //! 4. No worker starts before the first sweep, which only the leader runs.
 
-use crate::operator::runtime::kubernetes::cache::Key;
+use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::system::clock;
 use parking_lot::Mutex;
 use std::collections::HashMap;

@@ -26,7 +26,7 @@ use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert, decode};
 use crate::backup::continuous::report::{Known, NoReport, Report};
-use crate::backup::run::Outcome;
+use crate::backup::jobs::run::Outcome;
 use crate::planner::Timestamp;
 use crate::planner::backup::Request;
 pub use inputs::JobInputs;

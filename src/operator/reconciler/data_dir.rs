@@ -17,7 +17,7 @@
 use super::REVISION_MARGIN;
 use super::etcd::error_contains;
 use super::volume::{LogRecord, SalvageRecord};
-use crate::backup::restore::Fetched;
+use crate::backup::recovery::restore::Fetched;
 use crate::etcd_client::Connections;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;

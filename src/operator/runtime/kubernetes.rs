@@ -1,33 +1,9 @@
 //! One `EtcdCluster` on Kubernetes: members are bare Pods, each with a PersistentVolumeClaim of its own.
 //!
-//! ```text
-//! names     names, labels, annotations            observe        volumes, pods, nodes and members
-//! render    manifests (pure)                      pods           what a pod shows (pure)
-//! apply     server-side apply, owned objects only nodes          nodes, PersistentVolumes, StorageClasses
-//! record    journal and volumes in a ConfigMap    members        create, start, resize, stop
-//! volumes   PersistentVolumeClaims                claims         claims that were never bound
-//! data_jobs pods that work on a member's data     data_command   what runs in those pods
-//! events    events.k8s.io                         status         the status subresource
-//! certificates  TLS Secrets and their rotation    surveys        reads the stores for the resolver
-//! account   ServiceAccount of backup pods         external       external members
-//! backups   creates EtcdBackups          predecessor    what is left of an earlier cluster
-//! releases  other releases of the operator           resources      requests and limits as admitted
-//! observer  everything that only reads               chores         writes that follow from an observation
-//! reader    a client that cannot write               settings       options of the operator
-//! clients   Secrets for clients in the spec        external_addresses  addresses for external clients
-//! network_policy  who may connect (pure)           copies         copied client credentials (pure)
-//! containers  our container among others (pure)    pod_security   the user of pods; creates pods
-//! eviction  marks for cluster-autoscaler (pure)    passwords      the root password and the token key
-//! adopted_services  Services of an adopted cluster   cache        the objects of one watched kind
-//! watched   the caches that all clusters share     source         cached or live reads, and their confirmation
-//! jobs      builds and supervises every job pod    cluster_jobs   the job pods of a cluster (pure)
-//! digest    detects changed values (pure)          fleet          the turns of all clusters for updates
-//! trial_pod tries an image and pod settings first   labels   restores the labels of members' pods
-//! successor evidence that a member can start again   quota          what ResourceQuotas admit (pure)
-//! references what a kubelet would wait for         placement      scheduling constraints of members (pure)
-//! scheduling  which nodes can run a member (pure)   pod_settings   the fields that shape a pod (pure)
-//! blocked   members behind a firewall (pure)       ordinal_names  DNS names as those of a StatefulSet
-//! ```
+//! A reconciliation uses the modules in this order: `observation` reads, `coordination` grants turns, `publish` stores the
+//! plan's results, `access` applies Secrets, and `members` or `jobs` execute a step after the checks of `preflight`.
+//! All of them build objects with `manifests`, and reach the API server through `api_client`.
+//!
 //! Invariants:
 //! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no deletion
 //!    may cascade to data) and belong to the cluster whose record contains their uid. Foreign objects with our names are refused.
@@ -35,61 +11,24 @@
 //! 3. The journal is written with the resource version that it was read at: of two operators, one gets a conflict.
 //! 4. The spec of an `EtcdCluster` is never written.
 
-mod account;
-mod adopted_services;
-pub(crate) mod apply;
-pub mod backups;
-mod blocked;
-pub mod cache;
-mod certificates;
-mod chores;
-mod claims;
-mod clients;
-mod cluster_jobs;
-pub mod containers;
-mod copies;
-pub mod data_command;
-mod data_jobs;
-mod digest;
-pub mod events;
-mod eviction;
-mod external;
-mod external_addresses;
-pub mod fleet;
+mod access;
+pub mod api_client;
+pub mod coordination;
 pub mod jobs;
-mod labels;
+pub mod manifests;
 mod members;
-pub mod names;
-pub mod network_policy;
-mod nodes;
-mod observe;
-mod observer;
-mod ordinal_names;
-mod passwords;
-mod placement;
-mod pod_security;
-mod pod_settings;
-mod pods;
-mod predecessor;
-mod quota;
-pub(crate) mod reader;
-mod record;
-pub(crate) mod references;
-mod releases;
-pub mod render;
-mod resources;
-mod scheduling;
+mod observation;
+mod preflight;
+pub mod publish;
 mod settings;
-mod source;
-mod stale_pods;
-mod status;
-mod successor;
-pub mod surveys;
-mod trial_pod;
-mod volumes;
-pub mod watched;
 
-use self::apply::Creation;
+// The paths of earlier releases.
+pub use api_client::{cache, watched};
+pub use coordination::fleet;
+pub use jobs::{backups, surveys, volume_command as data_command};
+pub use manifests::{containers, names, network_policy, render};
+pub use publish::events;
+
 use crate::api::decode::Decoded;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::reconciler::access::AccessSync;
@@ -106,24 +45,25 @@ use crate::planner::update::{Operator, Trial};
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan};
 use crate::system::clock::Instant;
 use crate::system::environment::Environment;
-use events::Recorder;
+use api_client::apply::Creation;
+use api_client::watched::Watched;
+pub use coordination::releases::ManagedElsewhere;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, Patch};
 use kube::{Client, Resource, ResourceExt};
-use names::DATA_FINALIZER;
-pub use observer::KubernetesObserver;
-use pod_settings::PodFields;
-pub use pods::creation_time;
-pub use releases::ManagedElsewhere;
+use manifests::names::DATA_FINALIZER;
+use manifests::pod_settings::PodFields;
+pub use observation::observer::KubernetesObserver;
+pub use observation::pods::creation_time;
+use publish::events::Recorder;
 use serde_json::json;
 pub use settings::Settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use watched::Watched;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -175,7 +115,7 @@ pub struct Shared {
     pub environment: Arc<dyn Environment>,
     pub events: Recorder,
     pub watched: Watched,
-    pub fleet: fleet::Fleet,
+    pub fleet: coordination::fleet::Fleet,
     /// See [`Operator::soak`].
     pub update_soak: Duration,
     /// Namespace and name of the Lease by which others recognize this release of the operator; `None` without leader election.
@@ -193,19 +133,19 @@ pub struct KubernetesRuntime {
     may_move: bool,
     /// The hash of the settings whose trial pod the API server has rejected.
     trial_rejection: Option<(String, Trial)>,
-    other_release: releases::OtherRelease,
+    other_release: coordination::releases::OtherRelease,
     /// The finalizer was added, although the cached object may not show it yet.
     has_finalizer: bool,
     /// The last attempt to apply the client Service has succeeded.
     has_client_service: bool,
-    clients: clients::PublishedClients,
+    clients: access::clients::PublishedClients,
     access: AccessSync,
     passwords: ClientPasswords,
-    applied: apply::Applied,
-    ordinal_names: ordinal_names::Published,
+    applied: api_client::apply::Applied,
+    ordinal_names: access::ordinal_names::Published,
     /// Hashes of the cert-manager Certificates that were applied, and when.
     requested_certificates: BTreeMap<String, (String, Instant)>,
-    published: status::Published,
+    published: publish::status::Published,
     /// Objects that could not be applied.
     ensure_errors: BTreeMap<&'static str, String>,
     /// The member whose pod has not taken these resources in place.
@@ -215,7 +155,7 @@ pub struct KubernetesRuntime {
 impl KubernetesRuntime {
     pub fn new(client: Client, object: Arc<EtcdCluster>, shared: Shared) -> KubernetesRuntime {
         let (settings, environment) = (Arc::clone(&shared.settings), Arc::clone(&shared.environment));
-        let applied = apply::Applied::new(shared.watched.clone(), object.namespace().unwrap_or_default());
+        let applied = api_client::apply::Applied::new(shared.watched.clone(), object.namespace().unwrap_or_default());
         let mut observer = KubernetesObserver::new(client.clone(), object, settings, environment);
         observer.watched = shared.watched.clone();
         KubernetesRuntime {
@@ -225,16 +165,16 @@ impl KubernetesRuntime {
             turn: Turn::default(),
             may_move: false,
             trial_rejection: None,
-            other_release: releases::OtherRelease::default(),
+            other_release: coordination::releases::OtherRelease::default(),
             has_finalizer: false,
             has_client_service: false,
-            clients: clients::PublishedClients::default(),
+            clients: access::clients::PublishedClients::default(),
             access: AccessSync::default(),
             passwords: ClientPasswords::default(),
             applied,
-            ordinal_names: ordinal_names::Published::Unknown,
+            ordinal_names: access::ordinal_names::Published::Unknown,
             requested_certificates: BTreeMap::new(),
-            published: status::Published::default(),
+            published: publish::status::Published::default(),
             ensure_errors: BTreeMap::new(),
             abandoned_resize: None,
         }
@@ -261,7 +201,7 @@ impl KubernetesRuntime {
 
     /// Sends all further requests through this client.
     pub fn use_client(&mut self, client: Client) {
-        self.observer.reader = reader::Reader::new(client.clone());
+        self.observer.reader = api_client::reader::Reader::new(client.clone());
         self.client = client;
     }
 
@@ -285,13 +225,13 @@ impl KubernetesRuntime {
     }
 
     /// Creates or updates an object that this cluster owns.
-    async fn apply<K: apply::Object>(&mut self, object: &K) -> Result<(), Failure> {
+    async fn apply<K: api_client::apply::Object>(&mut self, object: &K) -> Result<(), Failure> {
         let (api, owner) = (self.api(), &self.observer.render.desired.uid);
         self.applied.apply(&api, object, owner, Creation::Apply).await.map(drop)
     }
 
     /// Deletes the object with this name if this cluster owns it.
-    async fn remove<K: apply::Object>(&mut self, name: &str) -> Result<(), Failure> {
+    async fn remove<K: api_client::apply::Object>(&mut self, name: &str) -> Result<(), Failure> {
         let api: Api<K> = self.api();
         self.applied.absent(&api, name, &self.observer.render.desired.uid).await
     }
@@ -312,7 +252,10 @@ impl KubernetesRuntime {
         // With the resource version, so that no other finalizer that was changed meanwhile is overwritten.
         let version = live.resource_version();
         let body = json!({ "metadata": { "resourceVersion": version, "finalizers": finalizers } });
-        match api.patch(&desired.name, &apply::merge(), &Patch::Merge(&body)).await {
+        match api
+            .patch(&desired.name, &api_client::apply::merge(), &Patch::Merge(&body))
+            .await
+        {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 404 && !keep => Ok(()),
             Err(error) => Err(error.into()),
@@ -519,7 +462,7 @@ impl Runtime for KubernetesRuntime {
             return Ok(());
         };
         let is_last = self.observer.render.desired.deleting.is_some();
-        Ok(backups::create(&self.api(), &self.shared.events, policy, request, is_last).await?)
+        Ok(jobs::backups::create(&self.api(), &self.shared.events, policy, request, is_last).await?)
     }
 
     async fn run_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {

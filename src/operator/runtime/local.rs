@@ -38,7 +38,7 @@ mod upstream;
 use crate::api::events::EventReason;
 use crate::api::status::EtcdClusterStatus;
 use crate::api::status::MemberRole;
-use crate::backup::run::SourceCluster;
+use crate::backup::jobs::run::SourceCluster;
 use crate::etcd_client::login;
 use crate::operator::reconciler::access::AccessSync;
 use crate::operator::reconciler::backups::JobInputs;

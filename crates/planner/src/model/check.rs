@@ -1,12 +1,12 @@
 //! Checks the invariants of a plan independently of the deciders: from the observed state, without their helpers.
 
-use crate::journal::RecoverySource;
+use crate::actions::step::{CreateMode, MemberRef, StartMode, Step};
+use crate::input::journal::RecoverySource;
+use crate::input::spec::ClusterSpec;
+use crate::input::state::{ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
 use crate::prelude::*;
-use crate::spec::ClusterSpec;
-use crate::state::{ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
-use crate::status::values::ConditionStatus;
-use crate::status::values::ConditionType;
-use crate::step::{CreateMode, MemberRef, StartMode, Step};
+use crate::report::status::values::ConditionStatus;
+use crate::report::status::values::ConditionType;
 use crate::{BackgroundTask, Journal, MemberId, Next, Plan};
 
 /// All violated invariants; empty if the plan is safe.

@@ -4,7 +4,7 @@ use crate::prelude::*;
 use std::collections::BTreeMap;
 
 use super::{Faults, World};
-use crate::verification::Comparison;
+use crate::data::verification::Comparison;
 use crate::{BackgroundTask, Next, Plan, Reason, Step};
 
 impl World {

@@ -2,13 +2,13 @@
 
 use super::{Database, Disk, Faults, World};
 use crate::MemberId;
-use crate::journal::Journal;
+use crate::actions::step::CreateMode;
+use crate::input::journal::Journal;
+use crate::input::spec::Mode;
+use crate::input::spec::Program;
+use crate::input::spec::{AutoCompaction, Bootstrap, Engine, External, Goal, Migration, MinorVersion};
+use crate::input::state::{Alarm, AlarmKind, ListedMember};
 use crate::prelude::*;
-use crate::spec::Mode;
-use crate::spec::Program;
-use crate::spec::{AutoCompaction, Bootstrap, Engine, External, Goal, Migration, MinorVersion};
-use crate::state::{Alarm, AlarmKind, ListedMember};
-use crate::step::CreateMode;
 
 impl World {
     /// From now on, the members are external. The operator sees them for the first time.

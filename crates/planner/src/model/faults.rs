@@ -1,9 +1,9 @@
 //! Faults of the model, and the convergence check after they stop.
 
 use crate::Next;
+use crate::input::state::ListedMember;
 use crate::prelude::*;
-use crate::reason::Reason;
-use crate::state::ListedMember;
+use crate::report::reason::Reason;
 
 use super::{Faults, World};
 

@@ -1,7 +1,7 @@
 //! The model's state as the runtime observes it.
 
+use crate::input::state::{ClusterState, Data, Health, LogEnd, Member, MemberReport, Origin, Process};
 use crate::prelude::*;
-use crate::state::{ClusterState, Data, Health, LogEnd, Member, MemberReport, Origin, Process};
 
 use super::{Disk, START, SimMember, World};
 
@@ -86,7 +86,7 @@ impl World {
             index: d.log_length + m.uncommitted,
             commit: d
                 .log_length
-                .saturating_sub(u64::from(self.spec.engine == crate::spec::Engine::Etcd)),
+                .saturating_sub(u64::from(self.spec.engine == crate::input::spec::Engine::Etcd)),
             revision: i64::try_from(d.log_length).unwrap_or(0),
         });
         Member {

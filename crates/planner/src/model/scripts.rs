@@ -42,22 +42,23 @@
 //! - `status` prints phase, members and the conditions that differ from a healthy cluster
 
 use crate::ClusterId;
-use crate::migration::Outcome;
+use crate::input::spec::Mode;
+use crate::input::spec::RestoreRequest;
+use crate::input::state::{AdoptedService, Rejected, Route};
+use crate::members::migration::Outcome;
 use crate::prelude::*;
-use crate::spec::Mode;
-use crate::spec::RestoreRequest;
-use crate::state::{AdoptedService, Rejected, Route};
-use crate::status::values::ConditionStatus;
-use crate::status::values::ConditionType;
+use crate::report::status::values::ConditionStatus;
+use crate::report::status::values::ConditionType;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
 use super::{Database, Faults, World};
-use crate::reason::Reason;
-use crate::spec::{AutoCompaction, DeletionPolicy, Engine, Goal, Migration, MinorVersion, RecoveryPreference};
-use crate::state::{Alarm, AlarmKind, Data, Node, NodeState, Scheduling, Topology};
-use crate::{Next, backup, plan};
+use crate::data::backup;
+use crate::input::spec::{AutoCompaction, DeletionPolicy, Engine, Goal, Migration, MinorVersion, RecoveryPreference};
+use crate::input::state::{Alarm, AlarmKind, Data, Node, NodeState, Scheduling, Topology};
+use crate::report::reason::Reason;
+use crate::{Next, plan};
 
 const MIB: u64 = 1 << 20;
 
@@ -112,7 +113,7 @@ impl Script {
             }
             "flags" => {
                 let plan = plan(&self.world.spec.clone(), &self.world.observe(), self.world.now);
-                let flags = crate::resources::member_flags(&plan.effective);
+                let flags = crate::actions::resources::member_flags(&plan.effective);
                 let compaction: Vec<_> = flags
                     .iter()
                     .filter(|(flag, _)| flag.starts_with("auto-compaction"))
@@ -141,7 +142,7 @@ impl Script {
                 w.members[i].exited = w.members[i].running.take().map(|_| (w.now, 0));
             })?,
             "unschedulable" if rest == ["spec"] => {
-                self.world.unschedulable_template = Some(crate::resources::template(&self.world.spec))
+                self.world.unschedulable_template = Some(crate::actions::resources::template(&self.world.spec))
             }
             "unschedulable" => {
                 self.world.unschedulable = on;
@@ -266,7 +267,7 @@ impl Script {
                 let revision = rest[0].parse().map_err(|_| "recorder REVISION")?;
                 let recorded = Some((revision, crate::Timestamp(0)));
                 for policy in &mut self.world.spec.backups {
-                    policy.continuous = Some(crate::continuous::Continuous {
+                    policy.continuous = Some(crate::data::continuous::Continuous {
                         recorded,
                         ..Default::default()
                     });
@@ -385,7 +386,7 @@ impl Script {
                 }
             }
             ["recovery.target", target] => {
-                let target = crate::continuous::Target::decode(target);
+                let target = crate::data::continuous::Target::decode(target);
                 spec.recovery.from = RecoveryPreference::Backup { name: None, target };
             }
             ["recovery.from", "survivor"] => spec.recovery.from = RecoveryPreference::Survivor,

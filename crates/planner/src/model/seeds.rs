@@ -4,10 +4,12 @@ use crate::prelude::*;
 use std::time::Duration;
 
 use super::{Faults, SimMember, World};
-use crate::journal::Journal;
-use crate::reason::Reason;
-use crate::step::Step;
-use crate::{Next, backup, plan, resources};
+use crate::actions::resources;
+use crate::actions::step::Step;
+use crate::data::backup;
+use crate::input::journal::Journal;
+use crate::report::reason::Reason;
+use crate::{Next, plan};
 
 /// `count` seeds starting at `first`; built with `QUORATE_SEEDS=20`, twenty times as many. (The variable is read at
 /// compile time, because the planner and its tests do not read the environment.)

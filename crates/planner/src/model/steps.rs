@@ -1,15 +1,16 @@
 //! Carries out steps on the model, with the refusals of a real runtime.
 
-use crate::backup::Fingerprint;
-use crate::backup::Provenance;
+use crate::actions::resources;
+use crate::actions::step::RestoreData;
+use crate::actions::step::{CreateMode, MemberRef, Placement, StartMode, Step};
+use crate::data::backup::Fingerprint;
+use crate::data::backup::Provenance;
+use crate::data::resolver::REVISION_MARGIN;
+use crate::input::state::Route;
+use crate::input::state::Salvage;
+use crate::input::state::{Data, HealthStatus, ListedMember, Member, Node, RetiredVolume};
 use crate::prelude::*;
-use crate::resolver::REVISION_MARGIN;
-use crate::state::Route;
-use crate::state::Salvage;
-use crate::state::{Data, HealthStatus, ListedMember, Member, Node, RetiredVolume};
-use crate::step::RestoreData;
-use crate::step::{CreateMode, MemberRef, Placement, StartMode, Step};
-use crate::{ClusterId, MemberId, resources};
+use crate::{ClusterId, MemberId};
 
 use super::{Disk, SimMember, World};
 

@@ -1,11 +1,11 @@
 //! One store, which holds the completed backups of the world and an optional archive.
 
 use super::World;
-use crate::backup::Phase;
-use crate::continuous::Window;
+use crate::data::backup::Phase;
+use crate::data::continuous::Window;
+use crate::data::resolver::{Branch, KnownStore, Snapshot, StoredBackup, Subject};
+use crate::data::survey::{Outcome, Progress, Stores, SurveyJob};
 use crate::prelude::*;
-use crate::resolver::{Branch, KnownStore, Snapshot, StoredBackup, Subject};
-use crate::survey::{Outcome, Progress, Stores, SurveyJob};
 
 impl World {
     fn store(&self) -> KnownStore {

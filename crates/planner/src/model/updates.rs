@@ -11,10 +11,10 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::{START, World};
-use crate::fleet::Turn;
+use crate::changes::fleet::Turn;
+use crate::changes::update::{Operator, Pending, Trial};
+use crate::input::spec::Window;
 use crate::plan;
-use crate::spec::Window;
-use crate::update::{Operator, Pending, Trial};
 
 impl World {
     pub(super) fn update_command(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
@@ -30,7 +30,7 @@ impl World {
         });
         let tried = match self.journal.updates.as_ref().map(|updates| &updates.pending) {
             Some(Pending::Admitted { template, .. }) => template.clone(),
-            _ => crate::resources::template(&self.spec),
+            _ => crate::actions::resources::template(&self.spec),
         };
         match *words {
             ["operator", "image", name] => (operator.default_image, self.spec.image) = (name.into(), Some(name.into())),

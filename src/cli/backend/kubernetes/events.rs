@@ -4,7 +4,7 @@ use super::pages;
 use crate::api::decode::Decoded;
 use crate::api::schedule::parse_rfc3339;
 use crate::cli::backend::ClusterEvent;
-use crate::operator::runtime::kubernetes::cache::Key;
+use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use anyhow::Context;
 use k8s_openapi::api::events::v1::Event;
 use kube::Api;

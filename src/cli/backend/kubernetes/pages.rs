@@ -1,7 +1,7 @@
 //! Lists objects page by page, so that a long list is never in memory in its full form.
 
 use crate::api::decode::Decoded;
-use crate::operator::runtime::kubernetes::watched::trim;
+use crate::operator::runtime::kubernetes::api_client::watched::trim;
 use kube::api::ListParams;
 use kube::{Api, Resource};
 use serde::de::DeserializeOwned;

@@ -4,7 +4,7 @@
 
 use super::live::Live;
 use super::stored::{Span, Stored};
-use crate::backup::pod;
+use crate::backup::jobs::pod;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::Selection;
 use crate::cli::describe;

@@ -4,9 +4,9 @@
 
 use crate::api::EtcdBackup;
 use crate::backup::continuous::query::{self, Query, Response};
-use crate::backup::location::StoreLocation;
-use crate::backup::restore::named_store;
-use crate::backup::stores::ClusterStores;
+use crate::backup::recovery::restore::named_store;
+use crate::backup::recovery::stores::ClusterStores;
+use crate::backup::storage::location::StoreLocation;
 use crate::cli::backend::{Backend, HistoryStore, KnownCluster};
 use crate::cli::describe;
 use crate::planner::Timestamp;

@@ -9,7 +9,7 @@ use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::status::ConditionType;
 use crate::backup::continuous::query::{Query, Response};
-use crate::backup::stores::ClusterStores;
+use crate::backup::recovery::stores::ClusterStores;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe;
 use crate::planner::continuous::Target;

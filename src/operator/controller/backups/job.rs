@@ -1,7 +1,7 @@
 //! What the pod of a backup shows about its job. Pure.
 
 use super::pod::{ATTEMPT, BASIS};
-use crate::backup::run::Outcome;
+use crate::backup::jobs::run::Outcome;
 use crate::operator::reconciler::backups::{Attempt, Job, JobState, Purpose};
 use crate::operator::runtime::kubernetes::jobs::{JobFailure, Progress};
 use k8s_openapi::api::core::v1::Pod;

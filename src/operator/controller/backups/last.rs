@@ -7,7 +7,7 @@ use crate::api::etcd_backup::Verify;
 use crate::api::etcd_cluster::DeletionPolicy;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::{EtcdBackup, EtcdCluster};
-use crate::operator::runtime::kubernetes::backups::LAST_BACKUP_FINALIZER as STORED_OBJECT_FINALIZER;
+use crate::operator::runtime::kubernetes::jobs::backups::LAST_BACKUP_FINALIZER as STORED_OBJECT_FINALIZER;
 use crate::planner::Timestamp;
 use kube::ResourceExt;
 use std::time::Duration;

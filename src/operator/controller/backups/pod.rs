@@ -8,11 +8,11 @@ use crate::api::etcd_backup::Verify;
 pub use crate::api::keys::{ATTEMPT, BACKUP_LABEL, BASIS, READER_LABEL};
 use crate::api::parts::NameRef;
 use crate::backup::continuous::backlog;
-use crate::backup::mounts;
-use crate::backup::pod::TLS;
+use crate::backup::jobs::mounts;
+use crate::backup::jobs::pod::TLS;
 use crate::operator::reconciler::backups::{Attempt, Purpose};
+use crate::operator::runtime::kubernetes::api_client::reader::is_object_name;
 use crate::operator::runtime::kubernetes::jobs::{self, JobPod, StoreAccess};
-use crate::operator::runtime::kubernetes::reader::is_object_name;
 use crate::planner::ClusterId;
 use crate::planner::resources::short_hash;
 use k8s_openapi::api::core::v1::VolumeMount;
@@ -40,7 +40,7 @@ pub struct Origin {
     pub cluster_uid: Option<String>,
     /// See [`crate::backup::Manifest::parent`].
     pub parent: Option<String>,
-    /// See [`SourceCluster::undecided`](crate::backup::run::SourceCluster::undecided).
+    /// See [`SourceCluster::undecided`](crate::backup::jobs::run::SourceCluster::undecided).
     pub undecided: Vec<u64>,
     /// Secret with the client certificate.
     pub tls_secret: Option<String>,

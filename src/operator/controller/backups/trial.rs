@@ -5,8 +5,9 @@ use super::pod::{self, Origin};
 use crate::api::EtcdBackup;
 use crate::operator::reconciler::backups::{Admission, Attempt, Purpose};
 use crate::operator::reconciler::runtime::Error;
-use crate::operator::runtime::kubernetes::reader::Reader;
-use crate::operator::runtime::kubernetes::{jobs, references};
+use crate::operator::runtime::kubernetes::api_client::reader::Reader;
+use crate::operator::runtime::kubernetes::jobs;
+use crate::operator::runtime::kubernetes::preflight::references;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodSpec};
 
 impl KubernetesBackups<'_> {

@@ -12,7 +12,7 @@ pub struct JobInputs {
     pub cluster_uid: Option<String>,
     pub created: Option<Timestamp>,
     pub restored: Option<Provenance>,
-    /// See [`crate::backup::run::SourceCluster::undecided`].
+    /// See [`crate::backup::jobs::run::SourceCluster::undecided`].
     pub undecided: Vec<u64>,
     /// The names of the members that may provide a snapshot.
     pub voters: Vec<String>,

@@ -15,7 +15,7 @@ use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::api::status::ConditionReason;
 use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus};
-use crate::backup::run::Outcome;
+use crate::backup::jobs::run::Outcome;
 use crate::operator::reconciler::runtime::Event;
 use crate::planner::Timestamp;
 use crate::system::backoff::Backoff;

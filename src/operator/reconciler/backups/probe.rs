@@ -14,7 +14,7 @@ use crate::api::schedule::{parse_rfc3339, rfc3339};
 use crate::api::status::ConditionReason;
 use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
-use crate::backup::run::Outcome;
+use crate::backup::jobs::run::Outcome;
 use crate::operator::reconciler::runtime::{Error, Event};
 use crate::planner::Timestamp;
 use crate::planner::backup::Policy;

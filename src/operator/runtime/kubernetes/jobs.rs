@@ -7,14 +7,25 @@
 //! 1. A pod is deleted without its kubelet's confirmation only if its job has ended, or may overlap with the next one.
 //! 2. A running pod on a member's volume is never deleted that way.
 
+pub(super) mod account;
+pub mod backups;
+pub(super) mod cluster_pods;
 mod manifest;
+pub(super) mod on_volume;
 mod progress;
+pub mod surveys;
+pub mod volume_command;
 
 pub use manifest::{JobPod, Mount, StoreAccess, scratch_bytes};
 pub use progress::{JobFailure, Progress, is_outdated, progress};
 
-use super::names::MEMBER;
-use super::{Failure, account, apply, containers, pod_security, pods};
+use super::Failure;
+use crate::operator::runtime::kubernetes::api_client::apply;
+use crate::operator::runtime::kubernetes::jobs::account;
+use crate::operator::runtime::kubernetes::manifests::containers;
+use crate::operator::runtime::kubernetes::manifests::names::MEMBER;
+use crate::operator::runtime::kubernetes::members::pod_security;
+use crate::operator::runtime::kubernetes::observation::pods;
 use crate::planner::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;

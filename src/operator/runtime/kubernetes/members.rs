@@ -5,12 +5,25 @@
 //! 2. A member is started only when no other pod uses its volume.
 //! 3. A member on a silent node is not waited for: its name and its volume are never used again.
 
-use super::names::{CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE};
-use super::record::VolumeRecord;
-use super::{Failure, KubernetesRuntime, apply, pods, resources};
-use super::{containers, placement, pod_security, quota, scheduling, successor};
+pub(super) mod chores;
+pub(super) mod pod_security;
+pub(super) mod stale_pods;
+pub(super) mod unbound_claims;
+pub(super) mod volumes;
+
+use super::{Failure, KubernetesRuntime};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
+use crate::operator::runtime::kubernetes::api_client::apply;
+use crate::operator::runtime::kubernetes::manifests::names::{
+    CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE,
+};
+use crate::operator::runtime::kubernetes::manifests::resources;
+use crate::operator::runtime::kubernetes::manifests::{containers, placement};
+use crate::operator::runtime::kubernetes::members::pod_security;
+use crate::operator::runtime::kubernetes::observation::pods;
+use crate::operator::runtime::kubernetes::preflight::{quota, scheduling, successor};
+use crate::operator::runtime::kubernetes::publish::record::VolumeRecord;
 use crate::planner::resources::template;
 use crate::planner::state::HealthStatus;
 use crate::planner::step::{CreateMode, Placement, StartMode};
@@ -45,7 +58,8 @@ impl KubernetesRuntime {
                 // A restore that was interrupted continues on its own claim.
                 let live = api.get(member).await?;
                 let ours = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.desired.uid)
-                    && super::record::state_of(&live).is_some_and(|state| !state.started);
+                    && crate::operator::runtime::kubernetes::publish::record::state_of(&live)
+                        .is_some_and(|state| !state.started);
                 if !ours || !matches!(create, CreateMode::Restored { .. }) {
                     return Err(Error::refused(format!("PersistentVolumeClaim {member} exists")));
                 }

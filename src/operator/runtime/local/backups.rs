@@ -12,12 +12,13 @@ use super::{Layout, log_event, now, random_uid};
 use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
 use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, convert};
+use crate::backup::artifact::seal::Key;
 use crate::backup::continuous::recorder::{self, Recording};
 use crate::backup::continuous::report::{Known, NoReport, Report};
-use crate::backup::location::KEY_FIELD;
-use crate::backup::run::{self, BackupTools, Outcome, SourceCluster};
-use crate::backup::seal::Key;
-use crate::backup::{store, trial};
+use crate::backup::jobs::run::{self, BackupTools, Outcome, SourceCluster};
+use crate::backup::snapshot::trial_restore;
+use crate::backup::storage::location::KEY_FIELD;
+use crate::backup::storage::store;
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobInputs, JobState, Obstacle, Purpose, lifecycle,
@@ -423,7 +424,7 @@ impl BackupRuntime for LocalBackups {
         let tools = BackupTools {
             spool: self.home(object).file("spool"),
             etcdutl: self.programs.etcdutl.clone().into(),
-            server: trial::Server {
+            server: trial_restore::Server {
                 program: self.programs.server.path.clone().into_os_string(),
                 leading: self.programs.server.first.clone(),
             },

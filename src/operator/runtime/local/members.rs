@@ -8,7 +8,7 @@ use super::presence::{self, Presence};
 use super::records::{ProcessRecord, RetiredRecord, VolumeRecord};
 use super::{LocalRuntime, arguments, now, ports::Ports, random_uid};
 use crate::api::events::EventReason;
-use crate::backup::restore::{self, Fetched};
+use crate::backup::recovery::restore::{self, Fetched};
 use crate::operator::reconciler::data_dir;
 use crate::operator::reconciler::data_dir::{DataDir, NewMember, PrivatePorts, RevisionFloor};
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};

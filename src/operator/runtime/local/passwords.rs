@@ -1,8 +1,8 @@
 //! Passwords and the token key on disk: `login/` and `root/` have the files that the Secrets would have on Kubernetes.
 
 use super::{LocalObserver, LocalRuntime};
-use crate::backup::location::Secrets;
-use crate::backup::pod::MountedSecrets;
+use crate::backup::jobs::pod::MountedSecrets;
+use crate::backup::storage::location::Secrets;
 use crate::etcd_client::login::{Login, PASSWORD};
 use crate::operator::reconciler::access::Users;
 use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};

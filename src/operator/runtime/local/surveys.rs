@@ -3,9 +3,10 @@
 use super::backups::objects;
 use super::{Layout, LocalObserver};
 use crate::api::EtcdBackup;
-use crate::backup::restore::{self, Fetched};
-use crate::backup::stores::ClusterStores;
-use crate::backup::{self, survey};
+use crate::backup;
+use crate::backup::recovery::restore::{self, Fetched};
+use crate::backup::recovery::stores::ClusterStores;
+use crate::backup::recovery::survey;
 use crate::operator::reconciler::runtime::Error;
 use crate::planner::resolver::RestorePlan;
 use crate::planner::spec::Bootstrap;

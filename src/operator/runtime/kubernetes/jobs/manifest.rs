@@ -4,12 +4,15 @@
 //! 1. It meets the `restricted` Pod Security Standard unless a template changes that, and has no token for the API server.
 //! 2. A pod that opens a store has the ServiceAccount, labels, annotations and variables of the pods that write to that store.
 
+use super::account;
 use crate::api::convert;
 pub(super) use crate::api::keys::JOB_SETTINGS;
 use crate::api::parts::{NameRef, PodTemplate, Store};
-use crate::backup::mounts;
-use crate::operator::runtime::kubernetes::eviction::SAFE_TO_EVICT;
-use crate::operator::runtime::kubernetes::{Settings, account, containers, pod_security};
+use crate::backup::jobs::mounts;
+use crate::operator::runtime::kubernetes::Settings;
+use crate::operator::runtime::kubernetes::manifests::autoscaler::SAFE_TO_EVICT;
+use crate::operator::runtime::kubernetes::manifests::containers;
+use crate::operator::runtime::kubernetes::members::pod_security;
 use crate::planner::resources::short_hash;
 use k8s_openapi::api::core::v1::{
     Container, EnvVar, LocalObjectReference, Pod, PodSpec, ResourceRequirements, Toleration, Volume, VolumeMount,

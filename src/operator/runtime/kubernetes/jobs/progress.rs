@@ -5,8 +5,9 @@
 //! 2. It uses only fields that the watch cache keeps.
 
 use super::manifest::JOB_SETTINGS;
-use crate::operator::runtime::kubernetes::cache::{Cache, Key};
-use crate::operator::runtime::kubernetes::{containers, pods};
+use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
+use crate::operator::runtime::kubernetes::manifests::containers;
+use crate::operator::runtime::kubernetes::observation::pods;
 use crate::planner::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
@@ -152,7 +153,7 @@ fn reported_result(pod: &Pod) -> Option<Result<String, JobFailure>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::runtime::kubernetes::watched::trim_pod;
+    use crate::operator::runtime::kubernetes::api_client::watched::trim_pod;
 
     const RUNNING: &str = "{running: {}}";
     const WAITING: &str = "{waiting: {reason: ErrImagePull, message: no such image}}";

@@ -1,0 +1,193 @@
+//! Carries out a request to revoke all credentials that the operator has issued.
+//!
+//! The runtime replaces the passwords, the token key and both CAs. Then every member restarts, which loads the token
+//! key and ends all connections.
+//!
+//! Invariants:
+//! - The final restarts begin only when no member's Secret has a revoked CA, and etcd has the new passwords.
+//! - A revocation that has started is finished, even if its annotation is removed.
+//! - A request that is older than the cluster's journal revokes nothing.
+
+use crate::prelude::*;
+use alloc::collections::BTreeSet;
+use core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use super::rollout;
+use crate::input::access::PasswordSource;
+use crate::input::spec::{ClusterSpec, Engine, Issuer};
+use crate::input::view::ClusterView;
+use crate::report::conditions::Draft;
+use crate::report::credentials::RevokedCas;
+use crate::report::status::values::{ConditionReason, ConditionType};
+use crate::{Journal, Next, Reason, Step, failure_backoff};
+
+/// The last request.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Revocation {
+    /// The value of the annotation.
+    pub token: String,
+    pub stage: Stage,
+    /// The members that have yet to restart in this stage.
+    pub restarts: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// The annotation came with a new cluster.
+    Inherited,
+    Requested,
+    Replacing,
+    /// Like `Replacing`, while members restart because upstream etcd reads CAs only at its start.
+    LoadingCas,
+    EndingConnections,
+    Done,
+}
+
+/// Moves the revocation in the journal to the stage that this observation justifies.
+pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
+    let token = &view.spec.revoke_token;
+    if !token.is_empty() && journal.revocation.as_ref().is_none_or(|last| last.token != *token) {
+        let is_new_cluster = view.state.journal.conditions.is_empty();
+        journal.revocation = Some(Revocation {
+            token: token.clone(),
+            stage: if is_new_cluster {
+                Stage::Inherited
+            } else {
+                Stage::Requested
+            },
+            restarts: BTreeSet::new(),
+        });
+    }
+    let Some(revocation) = &mut journal.revocation else {
+        return;
+    };
+    let running = view.state.members.iter().filter(|member| member.may_run());
+    let running: BTreeSet<String> = running.map(|member| member.name.clone()).collect();
+    revocation.restarts.retain(|name| running.contains(name));
+    match (revocation.stage, view.state.credentials.revoked_cas) {
+        (Stage::Replacing, Some(RevokedCas::Signing)) if view.spec.engine == Engine::Etcd => {
+            (revocation.stage, revocation.restarts) = (Stage::LoadingCas, running);
+        }
+        (Stage::Replacing | Stage::LoadingCas, Some(RevokedCas::Gone)) => {
+            (revocation.stage, revocation.restarts) = (Stage::EndingConnections, running);
+        }
+        (Stage::EndingConnections, _) if revocation.restarts.is_empty() => revocation.stage = Stage::Done,
+        _ => {}
+    }
+}
+
+pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let revocation = journal.revocation.as_ref()?;
+    if !view.quorate || view.spec.has_external_members(journal) {
+        return None;
+    }
+    let reason = Reason::Revoking {
+        detail: progress(view, journal, revocation)?,
+    };
+    let next = if revocation.stage == Stage::Requested {
+        let token = revocation.token.clone();
+        let step = Step::RevokeCredentials { token };
+        Next::Take { step, reason }
+    } else {
+        rollout::force_restart(view, &revocation.restarts, reason)?
+    };
+    // A step that keeps failing must not hold up maintenance.
+    let is_delayed = matches!(&next, Next::Take { step, .. } if failure_backoff(step, journal, view.now).is_some());
+    (!is_delayed).then_some(next)
+}
+
+pub(crate) fn wait(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let detail = progress(view, journal, journal.revocation.as_ref()?)?;
+    Some(Next::Wait {
+        reason: Reason::Revoking { detail },
+        requeue_after: Duration::from_secs(1),
+    })
+}
+
+/// What has yet to happen; `None` if the revocation is over.
+fn progress(view: &ClusterView<'_>, journal: &Journal, revocation: &Revocation) -> Option<String> {
+    let next = match revocation.stage {
+        Stage::Inherited | Stage::Done => return None,
+        _ if view.spec.is_external() || view.spec.has_external_members(journal) => {
+            "the operator must run all members first".to_owned()
+        }
+        _ if !view.quorate || view.spec.paused => "the cluster must have quorum, and must not be paused".to_owned(),
+        Stage::Requested => "new credentials must be issued".to_owned(),
+        _ if !revocation.restarts.is_empty() => {
+            let members: Vec<&str> = revocation.restarts.iter().map(String::as_str).collect();
+            format!("{} must restart", members.join(", "))
+        }
+        _ => "every member must accept the new credentials".to_owned(),
+    };
+    let obstacle = journal
+        .failures
+        .last()
+        .map(|failure| &failure.error)
+        .or(view.state.problems.first());
+    Some(match obstacle {
+        Some(obstacle) => format!("{next} ({obstacle})"),
+        None => next,
+    })
+}
+
+/// The fields that name credentials which only their owner can replace.
+pub fn user_managed_fields(spec: &ClusterSpec) -> Vec<String> {
+    let mut fields = Vec::new();
+    for (name, side) in [("client", &spec.tls.client), ("peer", &spec.tls.peer)] {
+        match side.as_ref().map(|side| &side.issuer) {
+            Some(Issuer::CertManager { .. }) => fields.push(format!("tls.{name}.certManager")),
+            Some(Issuer::Secret { .. }) => fields.push(format!("tls.{name}.secretRef")),
+            Some(Issuer::SelfSigned) | None => {}
+        }
+    }
+    if spec
+        .passwords
+        .as_ref()
+        .is_some_and(|passwords| passwords.root != PasswordSource::Generated)
+    {
+        fields.push("auth.rootPasswordSecretRef".to_owned());
+    }
+    if spec.signed_tokens().is_some_and(|tokens| tokens.key.is_some()) {
+        fields.push("auth.token.keySecretRef".to_owned());
+    }
+    let clients = spec
+        .clients
+        .iter()
+        .filter(|client| matches!(client.password, Some(PasswordSource::Secret(_))));
+    fields.extend(clients.map(|client| format!("password.secretRef of client {}", client.name)));
+    fields
+}
+
+/// Only after a request. The message starts with its token.
+pub(crate) fn condition(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
+    let revocation = journal
+        .revocation
+        .as_ref()
+        .filter(|last| last.stage != Stage::Inherited)?;
+    let (kind, token) = (ConditionType::CredentialsRevoked, &revocation.token);
+    if let Some(detail) = progress(view, journal, revocation) {
+        let message = format!("{token}: earlier credentials may still work, because {detail}");
+        return Some(Draft::new(kind, false, ConditionReason::Revoking, message));
+    }
+    let kept = user_managed_fields(view.spec);
+    let (reason, result) = if !kept.is_empty() {
+        let result = format!("but only you can replace the credentials in {}", kept.join(", "));
+        (ConditionReason::PartlyRevoked, result)
+    } else if !view.spec.tls.client_cert_auth && view.spec.auth != Some(true) {
+        let result = "but the spec requires neither client certificates nor auth.enabled";
+        (ConditionReason::PartlyRevoked, result.to_owned())
+    } else {
+        (
+            ConditionReason::Revoked,
+            "and earlier Secrets give no access".to_owned(),
+        )
+    };
+    Some(Draft::new(
+        kind,
+        true,
+        reason,
+        format!("{token}: all connections were ended, {result}"),
+    ))
+}

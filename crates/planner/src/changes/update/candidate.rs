@@ -1,0 +1,356 @@
+//! Judges new settings by their outcome: whether the members that got them serve.
+//!
+//! Invariants:
+//! - The verdict does not depend on why a member fails. Only a node that is down or drained excuses it.
+//! - Settings that have failed reach no further member until they are retried.
+//! - A retry that would stop a cluster's only member again needs a request.
+
+use crate::prelude::*;
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::time::Duration;
+use serde::{Deserialize, Serialize};
+
+use super::{is_down, listed_members, voters};
+use crate::input::settings::MemberSettings;
+use crate::input::state::{Data, Member, NodeState, Process, Scheduling};
+use crate::input::view::ClusterView;
+use crate::members::bootstrap;
+use crate::report::cause;
+use crate::{Timestamp, safety};
+
+/// One crash may be chance.
+const CRASHES_MAX: usize = 2;
+/// The same for exits in a row that may have outside causes, and for pods that disappear.
+const STARTS_MAX: u32 = 3;
+/// A running member gets at least this long to serve, and further time to open its database.
+const OPEN_TIME_MIN: Duration = Duration::from_secs(120);
+const OPEN_BYTES_PER_SECOND_MIN: u64 = 8 << 20;
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
+/// A member that has not started after this long may need other settings.
+const START_TIME: Duration = Duration::from_secs(30);
+/// A pod gets this long to start with the settings from before a finished update.
+const RETURN_TIME: Duration = Duration::from_secs(45);
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Candidate {
+    pub settings: MemberSettings,
+    /// The default image or the release that caused it; `None` for an edit.
+    pub origin: Option<String>,
+    pub scope: Scope,
+    /// The cluster had no problem that these settings may be meant to cure.
+    pub was_healthy: bool,
+    /// All voters have served with it, so the user may have removed what the working settings need.
+    #[serde(default)]
+    pub was_complete: bool,
+    /// The size of the largest database at the start.
+    pub db_bytes: u64,
+    /// The members that may have been started with it.
+    pub given_to: BTreeSet<String>,
+    /// The number of retries after a pause.
+    pub retries: u32,
+    /// The number of retries because the working settings have failed too.
+    pub swaps: u32,
+    pub attempt: Attempt,
+}
+
+/// Which starts use a candidate before it has proven itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Scope {
+    /// Only those of the rollout.
+    Restarts,
+    /// Also new members, because one has not started with the working settings.
+    NewMembers,
+    /// Every start and job, because the cluster is down and does not recover with the working settings.
+    Everything,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Attempt {
+    pub since: Timestamp,
+    /// How often each member had to be started again after it got the settings.
+    pub lost_pods: BTreeMap<String, u32>,
+    pub crashes: BTreeSet<(String, Timestamp)>,
+    pub failure: Option<CandidateFailure>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CandidateFailure {
+    pub member: String,
+    pub why: String,
+    pub at: Timestamp,
+    pub evidence: Evidence,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Evidence {
+    /// The member has not served in time, which may have other causes.
+    Timeout,
+    Crash,
+    /// The member has crashed, and serves with the working settings again.
+    Confirmed,
+}
+
+/// A learner gets no clients.
+pub(crate) fn serves(member: &Member) -> bool {
+    member.healthy() && (member.in_service || member.report.as_ref().is_some_and(|report| report.learner))
+}
+
+/// Whether a member could not run with any settings.
+pub(crate) fn awaits_its_node(member: &Member) -> bool {
+    let is_drained = matches!(member.process, Process::Pending { .. })
+        && member.volume.is_bound_to_node()
+        && member.node.scheduling == Scheduling::Cordoned;
+    is_drained || member.node.state != NodeState::Ready
+}
+
+/// Whether a member has had its chance with its current settings, so that others are worth a try.
+pub(crate) fn does_not_start(view: &ClusterView<'_>, member: &Member) -> bool {
+    let has_failed = match member.process {
+        Process::Exited { restarts, .. } => restarts > 1,
+        Process::Pending { since, .. } | Process::Running { since } => {
+            view.now.since(since).min(member.health_for(view.now)) >= START_TIME
+        }
+        Process::Absent | Process::Unknown { .. } => false,
+    };
+    has_failed && !member.healthy() && !awaits_its_node(member)
+}
+
+impl Attempt {
+    pub(super) fn new(since: Timestamp) -> Attempt {
+        Attempt {
+            since,
+            ..Attempt::default()
+        }
+    }
+
+    /// Counts the crashes of the members that were restarted with `settings`. Returns a failure if there are too many.
+    /// New members do not count, because they exit until their peers accept them.
+    pub(super) fn note_crashes(
+        &mut self,
+        view: &ClusterView<'_>,
+        settings: &MemberSettings,
+    ) -> Option<CandidateFailure> {
+        let since = self.since;
+        let is_suspect =
+            |m: &&Member| m.has(settings) && m.volume.created <= since && m.data == Data::Present && !m.disk_full;
+        for member in voters(view).filter(is_suspect) {
+            let (at, message) = match (&member.process, &member.last_crash) {
+                (
+                    Process::Exited {
+                        at,
+                        message,
+                        was_killed: false,
+                        ..
+                    },
+                    _,
+                ) => (*at, message),
+                (_, Some(crash)) if !crash.was_killed => (crash.at, &crash.message),
+                _ => continue,
+            };
+            if at >= since && self.crashes.insert((member.name.clone(), at)) && self.crashes.len() >= CRASHES_MAX {
+                return Some(CandidateFailure::crash(view, member, message));
+            }
+        }
+        None
+    }
+}
+
+impl CandidateFailure {
+    fn new(view: &ClusterView<'_>, member: &Member, evidence: Evidence, what: &str) -> CandidateFailure {
+        CandidateFailure {
+            member: member.name.clone(),
+            why: format!("{} {what}", member.name),
+            at: view.now,
+            evidence,
+        }
+    }
+
+    pub(super) fn crash(view: &ClusterView<'_>, member: &Member, message: &str) -> CandidateFailure {
+        Self::new(
+            view,
+            member,
+            Evidence::Crash,
+            &format!("has crashed ({})", cause::short(message)),
+        )
+    }
+}
+
+impl Candidate {
+    pub(super) fn new(view: &ClusterView<'_>, settings: MemberSettings, origin: Option<String>) -> Candidate {
+        let sizes = voters(view).filter_map(|member| Some(member.report.as_ref()?.db_bytes));
+        let having = voters(view).filter(|member| member.has(&settings));
+        Candidate {
+            given_to: having.map(|member| member.name.clone()).collect(),
+            settings,
+            origin,
+            scope: Scope::Restarts,
+            was_healthy: true,
+            was_complete: false,
+            db_bytes: sizes.max().unwrap_or(0),
+            retries: 0,
+            swaps: 0,
+            attempt: Attempt::new(view.now),
+        }
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.attempt.failure.is_some()
+    }
+
+    /// Fails or retries the candidate according to this observation.
+    pub(super) fn judge(&mut self, view: &ClusterView<'_>, working: &MemberSettings) {
+        let fails_with_working = |member: &Member| {
+            let had_time = match member.process {
+                Process::Pending { since, .. } => view.now.since(since) >= view.spec.repair.after,
+                Process::Exited { .. } => member.health_for(view.now) >= START_TIME,
+                Process::Absent | Process::Running { .. } | Process::Unknown { .. } => false,
+            };
+            had_time && member.has(working) && does_not_start(view, member)
+        };
+        let mut learners = view.learner_members();
+        let blocks_learner = learners.any(fails_with_working);
+        let Some(failure) = &mut self.attempt.failure else {
+            if blocks_learner {
+                self.scope = self.scope.max(Scope::NewMembers);
+            }
+            let is_obstructed = !view.state.journal.failures.is_empty()
+                || !view.state.problems.is_empty()
+                || listed_members(view).any(fails_with_working);
+            if self.origin.is_none() && is_down(view) && is_obstructed {
+                self.scope = Scope::Everything;
+            }
+            let crashed = self.attempt.note_crashes(view, &self.settings);
+            self.attempt.failure =
+                crashed.or_else(|| listed_members(view).find_map(|member| self.failure_of(view, member)));
+            return;
+        };
+        let has_no_way_back = |member: &Member| {
+            let is_stuck =
+                matches!(member.process, Process::Pending { since, .. } if view.now.since(since) >= RETURN_TIME);
+            is_stuck && member.has(working) && !awaits_its_node(member)
+        };
+        if self.was_complete && failure.evidence != Evidence::Confirmed && voters(view).any(has_no_way_back) {
+            self.attempt = Attempt::new(view.now);
+            return;
+        }
+        let has_recovered = view
+            .member(&failure.member)
+            .is_some_and(|member| member.has(working) && serves(member));
+        if failure.evidence == Evidence::Crash && has_recovered {
+            failure.evidence = Evidence::Confirmed;
+        }
+        // Where the working settings fail too, another attempt costs nothing.
+        let is_free = failure.evidence != Evidence::Confirmed
+            && view.now.since(failure.at) >= view.spec.repair.after.saturating_mul(4u32.saturating_pow(self.swaps))
+            && (blocks_learner || (!view.quorate && listed_members(view).any(fails_with_working)));
+        let is_open = |at| {
+            view.spec
+                .update
+                .window
+                .as_ref()
+                .is_none_or(|window| window.is_open(at, view.now))
+        };
+        let is_due = self.retry_at(view).is_some_and(|at| view.now >= at && is_open(at));
+        if is_free || (is_due && view.quorate && voters(view).all(serves)) {
+            if is_free {
+                self.swaps += 1;
+            } else {
+                self.retries += 1;
+            }
+            self.scope = if blocks_learner {
+                Scope::NewMembers
+            } else {
+                Scope::Restarts
+            };
+            self.attempt = Attempt::new(view.now);
+        }
+    }
+
+    /// When a failure that may have had another cause is retried.
+    pub(super) fn retry_at(&self, view: &ClusterView<'_>) -> Option<Timestamp> {
+        let failure = self.attempt.failure.as_ref()?;
+        let is_tolerated =
+            view.voters().count() > 2 || voters(view).all(|member| !self.given_to.contains(&member.name));
+        let pause = view
+            .spec
+            .repair
+            .after
+            .max(RETRY_PAUSE_MIN)
+            .saturating_mul(2u32.saturating_pow(self.retries));
+        (is_tolerated && failure.evidence != Evidence::Confirmed).then(|| failure.at.plus(pause))
+    }
+
+    fn failure_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<CandidateFailure> {
+        let timeout = |what: &str| Some(CandidateFailure::new(view, member, Evidence::Timeout, what));
+        if !member.has(&self.settings) {
+            let lost = self.attempt.lost_pods.get(&member.name);
+            return timeout("keeps losing its pod").filter(|_| lost >= Some(&STARTS_MAX));
+        }
+        if serves(member) || awaits_its_node(member) {
+            return None;
+        }
+        // A retry allows for a slower node or registry.
+        let patience = view
+            .spec
+            .repair
+            .after
+            .saturating_mul(if self.retries > 0 { 2 } else { 1 });
+        let waited = |since: Timestamp| view.now.since(since.max(member.health.since).max(self.attempt.since));
+        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
+        match &member.process {
+            Process::Exited { restarts, message, .. } => {
+                let is_final = if is_learner {
+                    waited(member.volume.created) >= patience
+                } else {
+                    *restarts >= STARTS_MAX
+                };
+                is_final.then(|| CandidateFailure::crash(view, member, message))
+            }
+            Process::Pending { since, reason } if waited(*since) >= patience => {
+                timeout(&format!("does not start ({})", cause::short(reason)))
+            }
+            Process::Running { since } if could_form_quorum(view) => {
+                let opening = Duration::from_secs(self.db_bytes / OPEN_BYTES_PER_SECOND_MIN);
+                let detail = if member.healthy() {
+                    "its pod is not ready".into()
+                } else {
+                    bootstrap::detail(member)
+                };
+                timeout(&format!("does not serve ({detail})"))
+                    .filter(|_| waited(*since) >= patience.max(OPEN_TIME_MIN).saturating_add(opening))
+            }
+            Process::Absent | Process::Pending { .. } | Process::Running { .. } | Process::Unknown { .. } => None,
+        }
+    }
+
+    /// Whether all voters have served with it for `minReadySeconds`.
+    pub(super) fn is_proven(&self, view: &ClusterView<'_>) -> bool {
+        let has_settled = |member: &Member| {
+            member.has(&self.settings)
+                && serves(member)
+                && safety::has_settled(view, member, view.spec.update.min_ready)
+        };
+        !self.has_failed() && view.quorate && voters(view).next().is_some() && voters(view).all(has_settled)
+    }
+
+    /// Whether the `working` server is known to be able to open the members' data. etcd raises the version of the data
+    /// once every voter has run a later minor version.
+    pub(super) fn is_reversible(&self, view: &ClusterView<'_>, working: &MemberSettings) -> bool {
+        let holds_version_back = |member: &Member| {
+            member.has(working) || !self.given_to.contains(&member.name) || member.awaits_node_since().is_some()
+        };
+        self.settings.program.minor_version() <= working.program.minor_version()
+            || self.has_failed()
+            || voters(view).next().is_none()
+            || voters(view).any(holds_version_back)
+    }
+}
+
+/// A running member cannot serve while too few others run.
+fn could_form_quorum(view: &ClusterView<'_>) -> bool {
+    view.quorate
+        || view.state.journal.recovery.is_some()
+        || voters(view).all(|member| matches!(member.process, Process::Running { .. }))
+}

@@ -1,0 +1,140 @@
+//! Watches a cluster after a change of the operator, to learn whether the change is safe for other clusters.
+//!
+//! Invariants:
+//! - Only a member with the new settings can fail the change. A node that is lost or reboots only delays the result.
+//! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice the soak time.
+
+use crate::prelude::*;
+use core::time::Duration;
+
+use super::{CandidateFailure, Operator, Updates, is_complete, voters};
+use crate::Timestamp;
+use crate::changes::fleet::RolloutPhase;
+use crate::input::state::{Crash, Member, Process};
+use crate::input::view::ClusterView;
+
+/// A crash is attributed to the change for this long.
+const ATTRIBUTION_TIME: Duration = Duration::from_secs(24 * 3600);
+/// A member that is killed this often is taken to hang, because its liveness probe kills it too.
+const KILLS_MAX: u32 = 3;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Probation {
+    /// The default image or the release that caused the change.
+    pub origin: String,
+    pub template: String,
+    /// The start of the change, or the last time at which it was found to work. Only later crashes count.
+    pub since: Timestamp,
+    pub verdict: Verdict,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Open,
+    /// The cluster has been healthy with the change for the soak time.
+    Proven,
+    Failed(String),
+}
+
+impl Probation {
+    pub(super) fn new(origin: String, template: String, since: Timestamp) -> Probation {
+        Probation {
+            origin,
+            template,
+            since,
+            verdict: Verdict::Open,
+        }
+    }
+
+    pub fn failure(&self) -> Option<&str> {
+        match &self.verdict {
+            Verdict::Failed(why) => Some(why),
+            Verdict::Open | Verdict::Proven => None,
+        }
+    }
+
+    /// Whether the operator still has this change.
+    pub(super) fn is_current(&self, operator: &Operator) -> bool {
+        [&operator.default_image, &operator.release].contains(&&self.origin)
+    }
+
+    /// `None` if problems of its own have kept the cluster from a result, so that another one has to take its place.
+    pub(super) fn phase(&self, view: &ClusterView<'_>) -> Option<RolloutPhase> {
+        let soak = view.state.operator.as_ref()?.soak;
+        let allowed = view
+            .spec
+            .progress_deadline
+            .saturating_mul(view.spec.replicas + 1)
+            .saturating_add(soak);
+        match self.verdict {
+            Verdict::Failed(_) => Some(RolloutPhase::Failed),
+            Verdict::Proven => Some(RolloutPhase::Proven),
+            Verdict::Open => (view.now.since(self.since) < allowed).then_some(RolloutPhase::Exposed),
+        }
+    }
+
+    /// Other clusters do not wait for a second crash.
+    fn crash_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<CandidateFailure> {
+        let is_evidence = |crash: &&Crash| crash.at > self.since && (!crash.was_killed || crash.count >= KILLS_MAX);
+        let message = match (&member.process, member.last_crash.as_ref().filter(is_evidence)) {
+            (_, Some(crash)) => &crash.message,
+            // A single exit is judged as a crash once the member runs again.
+            (
+                Process::Exited {
+                    message,
+                    restarts: 2..,
+                    restarts_automatically: true,
+                    ..
+                },
+                _,
+            ) => message,
+            _ => return None,
+        };
+        Some(CandidateFailure::crash(view, member, message))
+    }
+}
+
+pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
+    let Some(operator) = &view.state.operator else { return };
+    let is_complete = is_complete(view, updates);
+    let image = updates.started().program.image.clone();
+    updates.probation.take_if(|probation| !probation.is_current(operator));
+    let Some(probation) = &mut updates.probation else {
+        return;
+    };
+    // An edit may have cured the failure, unless it has taken the image back.
+    let has_change = probation.origin == operator.release || image.as_ref() == Some(&probation.origin);
+    if !has_change {
+        return;
+    }
+    let mut updated = voters(view).filter(|m| m.template.as_ref() == Some(&probation.template));
+    let differs = view
+        .verification
+        .difference
+        .as_ref()
+        .filter(|found| found.since > probation.since);
+    let mut failure = updated.find_map(|member| probation.crash_of(view, member));
+    if let Some(candidate) = &mut updates.candidate
+        && candidate.settings.template == probation.template
+    {
+        failure = candidate.attempt.failure.take().or(failure);
+        candidate.attempt.failure.clone_from(&failure);
+    }
+    let failure = failure
+        .map(|failure| failure.why)
+        .or(differs.map(|_| "its members have different data".to_owned()));
+    if let Some(why) = failure
+        && probation.failure().is_none()
+        && view.now.since(updates.started_at) < ATTRIBUTION_TIME
+    {
+        probation.verdict = Verdict::Failed(why);
+    }
+    let needed = operator
+        .soak
+        .saturating_mul(if probation.failure().is_some() { 2 } else { 1 });
+    let has_soaked = |member: &Member| matches!(member.process, Process::Running { since } if view.now.since(since.max(member.health.since)) >= needed);
+    if probation.verdict != Verdict::Proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
+        probation.verdict = Verdict::Proven;
+        probation.since = view.now;
+    }
+}

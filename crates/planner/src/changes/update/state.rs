@@ -1,0 +1,251 @@
+//! The state of a cluster's updates in its journal.
+//!
+//! ```text
+//!           settings differ             window and turn            trial has passed              all voters serve
+//! Nothing -------------------> Waiting -----------------> Admitted -----------------> candidate -----------------> working
+//! ```
+//! An operator upgrade also gets a [`Probation`] when it is admitted.
+
+use core::time::Duration;
+use mutant::Bug;
+use serde::{Deserialize, Serialize};
+
+use super::{Attempt, Candidate, Change, Probation, Verdict, is_in_trouble};
+use crate::Timestamp;
+use crate::input::settings::MemberSettings;
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+
+/// For this long after all members have served with new settings, repeated crashes still undo them.
+const WATCH_TIME: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Updates {
+    /// The last settings with which all voters have served.
+    pub working: MemberSettings,
+    /// The settings that are being rolled out, or that have failed.
+    pub candidate: Option<Candidate>,
+    pub previous: Option<Previous>,
+    /// When the last change has started.
+    pub started_at: Timestamp,
+    pub requested: Requested,
+    pub pending: Pending,
+    pub probation: Option<Probation>,
+}
+
+/// The settings that worked before the current ones.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Previous {
+    pub settings: MemberSettings,
+    /// The attempt that has replaced them. It still counts crashes.
+    pub successor: Attempt,
+    /// The [origin](Candidate::origin) of that change.
+    pub origin: Option<String>,
+    /// Until when members may return to them without a request.
+    pub usable_until: Timestamp,
+}
+
+/// The settings of the spec without a new default image, as `release` rendered them.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Requested {
+    pub template: String,
+    pub release: String,
+    pub cause: Cause,
+}
+
+/// What last changed the requested settings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cause {
+    #[default]
+    Edit,
+    Release,
+}
+
+/// A change that has not started.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Pending {
+    #[default]
+    Nothing,
+    /// It waits for the maintenance window or for its turn.
+    Waiting { since: Timestamp },
+    /// These settings have had their turn, and their image is being tried.
+    Admitted { since: Timestamp, template: String },
+}
+
+impl Pending {
+    /// Notes that a change is pending, and returns since when.
+    pub(super) fn wait(&mut self, now: Timestamp) -> Timestamp {
+        match self {
+            Pending::Nothing => {
+                *self = Pending::Waiting { since: now };
+                now
+            }
+            Pending::Waiting { since } | Pending::Admitted { since, .. } => *since,
+        }
+    }
+
+    pub(super) fn admits(&self, settings: &str) -> bool {
+        matches!(self, Pending::Admitted { template, .. } if template == settings)
+    }
+}
+
+impl Updates {
+    /// False in the record of an earlier release, which has only a hash and a restart token.
+    pub fn has_settings(&self) -> bool {
+        !self.working.flags.is_empty()
+    }
+
+    /// The settings of the last change that has started, even if they have failed.
+    pub fn started(&self) -> &MemberSettings {
+        self.candidate
+            .as_ref()
+            .map_or(&self.working, |candidate| &candidate.settings)
+    }
+
+    /// The settings that all members should get.
+    pub fn target(&self) -> &MemberSettings {
+        self.active_candidate()
+            .map_or(&self.working, |candidate| &candidate.settings)
+    }
+
+    pub(crate) fn active_candidate(&self) -> Option<&Candidate> {
+        self.candidate
+            .as_ref()
+            .filter(|candidate| !candidate.has_failed() || mutant::planted(Bug::KeepFailedCandidate))
+    }
+
+    pub(crate) fn failed_candidate(&self) -> Option<&Candidate> {
+        self.candidate.as_ref().filter(|candidate| candidate.has_failed())
+    }
+
+    /// Whether the settings that have started are an operator upgrade that has failed.
+    pub(super) fn has_failed_upgrade(&self) -> bool {
+        let probation = self.probation.as_ref();
+        probation
+            .is_some_and(|probation| probation.template == self.started().template && probation.failure().is_some())
+    }
+
+    /// Whether these settings have worked before the last change.
+    pub(super) fn reverts_to(&self, template: &str) -> bool {
+        match (&self.candidate, &self.previous) {
+            (Some(_), _) => self.working.template == template,
+            (None, previous) => previous
+                .as_ref()
+                .is_some_and(|previous| previous.settings.template == template),
+        }
+    }
+
+    pub(super) fn withdraw_admission(&mut self) {
+        if let Pending::Admitted { since, .. } = self.pending {
+            self.pending = Pending::Waiting { since };
+        }
+        let started = self.started().template.clone();
+        self.probation
+            .take_if(|probation| probation.template != started && probation.verdict == Verdict::Open);
+    }
+
+    pub(super) fn start(&mut self, view: &ClusterView<'_>, change: &Change) {
+        let template = &change.settings.template;
+        self.probation = self.probation.take().and_then(|probation| {
+            if probation.template == *template {
+                return Some(Probation::new(probation.origin, probation.template, view.now));
+            }
+            // After an edit, a new failure would show nothing about the operator's change. An earlier one still counts.
+            probation.failure().is_some().then_some(probation)
+        });
+        let mut candidate = Candidate::new(view, change.settings.clone(), change.origin.clone());
+        // The trouble that an earlier candidate has caused says nothing about the working settings.
+        match self.candidate.take() {
+            Some(earlier) => {
+                candidate.was_healthy = earlier.was_healthy;
+                candidate.db_bytes = candidate.db_bytes.max(earlier.db_bytes);
+                if earlier.settings.program.minor_version() > self.working.program.minor_version() {
+                    candidate.given_to.extend(earlier.given_to);
+                }
+            }
+            None => candidate.was_healthy = !is_in_trouble(view),
+        }
+        self.candidate = (*template != self.working.template).then_some(candidate);
+        self.started_at = view.now;
+        self.requested.template.clone_from(template);
+        self.requested.cause = Cause::Edit;
+        self.pending = Pending::Nothing;
+    }
+
+    /// Moves between the working settings and the candidate according to this observation.
+    pub(super) fn judge(&mut self, view: &ClusterView<'_>) {
+        let working = &self.working;
+        if let Some(proven) = self
+            .candidate
+            .take_if(|candidate| candidate.is_proven(view) || !candidate.is_reversible(view, working))
+        {
+            return self.promote(view, proven);
+        }
+        match &mut self.candidate {
+            Some(candidate) => candidate.judge(view, working),
+            None => self.watch(view),
+        }
+    }
+
+    fn promote(&mut self, view: &ClusterView<'_>, candidate: Candidate) {
+        let old = core::mem::replace(&mut self.working, candidate.settings);
+        // Users rely on a cure or on stricter authentication once it is reported as complete.
+        let may_return = candidate.was_healthy
+            && old.authenticates_like(&self.working)
+            && old.program.minor_version() == self.working.program.minor_version();
+        self.previous = Some(Previous {
+            settings: old,
+            successor: candidate.attempt,
+            origin: candidate.origin,
+            usable_until: if may_return {
+                view.now.plus(WATCH_TIME)
+            } else {
+                Timestamp::default()
+            },
+        });
+    }
+
+    /// Turns the working settings into a failed candidate again if members keep crashing soon after the update.
+    fn watch(&mut self, view: &ClusterView<'_>) {
+        let watched = self
+            .previous
+            .as_mut()
+            .filter(|previous| view.now < previous.usable_until);
+        if let Some(failure) = watched.and_then(|previous| previous.successor.note_crashes(view, &self.working))
+            && let Some(previous) = self.previous.take()
+        {
+            let failed = core::mem::replace(&mut self.working, previous.settings);
+            self.candidate = Some(Candidate {
+                attempt: Attempt {
+                    failure: Some(failure),
+                    ..previous.successor
+                },
+                was_complete: true,
+                ..Candidate::new(view, failed, previous.origin)
+            });
+        }
+    }
+
+    /// Call it before a step that starts a member with `settings`.
+    pub(crate) fn note_planned(&mut self, member: &str, settings: &MemberSettings) {
+        if let Some(candidate) = self
+            .candidate
+            .as_mut()
+            .filter(|candidate| candidate.settings == *settings)
+        {
+            candidate.given_to.insert(member.to_owned());
+        }
+    }
+
+    /// Call it after a member was started outside of the rollout.
+    pub(crate) fn note_started(&mut self, member: &str) {
+        if let Some(candidate) = self
+            .candidate
+            .as_mut()
+            .filter(|candidate| !candidate.has_failed() && candidate.given_to.contains(member))
+        {
+            *candidate.attempt.lost_pods.entry(member.to_owned()).or_default() += 1;
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Holds a change until a pod of its own has shown that a node can run the new image and settings, and that the
+//! server accepts the flags.
+
+use crate::prelude::*;
+use core::fmt;
+
+use super::{Change, Hold, Updates, Verdict};
+use crate::input::view::ClusterView;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Trial {
+    Passed,
+    Failed(String),
+    /// The nodes or a quota have no room for the pod, which shows nothing about the image.
+    NoRoom(String),
+    /// A policy rejects the pod, and would probably reject a member with this image.
+    Rejected(String),
+}
+
+/// What a trial is about.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Tried {
+    Image(String),
+    /// The fields and flags that change.
+    Settings(String),
+    ImageAndSettings(String),
+}
+
+impl fmt::Display for Tried {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Tried::Image(image) => write!(f, "the image {image}"),
+            Tried::Settings(fields) => write!(f, "the change of {fields}"),
+            Tried::ImageAndSettings(image) => write!(f, "the image {image} and the new spec"),
+        }
+    }
+}
+
+/// A failed trial of the operator's image is remembered until one passes.
+pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Change) -> Option<Hold> {
+    let operator = view.state.operator.as_ref()?;
+    let (new, working) = (&change.settings, &updates.working);
+    let image = new.program.image.clone()?;
+    let has_new_image = new.program.image != working.program.image;
+    let is_rolling_edit = change.origin.is_none() && view.spec.update.rolling;
+    // The other flags are validated with the spec.
+    let has_new_flags = new
+        .flags
+        .iter()
+        .any(|flag| view.spec.extra_args.contains_key(&flag.0) && !working.flags.contains(flag));
+    let needs_trial = is_rolling_edit && (operator.needs_trial || has_new_flags);
+    let tried = match (has_new_image, needs_trial) {
+        (false, false) => return None,
+        (true, false) => Tried::Image(image.clone()),
+        (false, true) => Tried::Settings(new.differences(working)),
+        (true, true) => Tried::ImageAndSettings(image.clone()),
+    };
+    let result = operator.trial.as_ref().filter(|(other, _)| *other == new.template);
+    let why = match result.map(|(_, trial)| trial) {
+        None => return Some(Hold::Trying { tried }),
+        Some(Trial::Passed) => return None,
+        // The first member serves as the trial if that costs no availability.
+        Some(Trial::NoRoom(_)) if view.voters().count() > 2 || !view.quorate || !view.spec.update.rolling => {
+            return None;
+        }
+        // A wrong flag costs only the seconds until the fallback.
+        Some(Trial::NoRoom(_) | Trial::Rejected(_)) if !has_new_image && !operator.needs_trial => return None,
+        Some(Trial::NoRoom(why) | Trial::Rejected(why)) => why,
+        Some(Trial::Failed(why)) => {
+            if let Some(probation) = updates
+                .probation
+                .as_mut()
+                .filter(|probation| probation.template == new.template)
+            {
+                probation.verdict = Verdict::Failed(format!("the trial pod of {image} {why}"));
+            }
+            why
+        }
+    };
+    Some(Hold::Unusable {
+        tried,
+        why: why.clone(),
+    })
+}

@@ -1,0 +1,432 @@
+//! Maintenance. A NOSPACE alarm is cleared by compacting, defragmenting and disarming, and avoided by compacting in
+//! time. Databases that nobody else compacts are compacted regularly. Fragmented ones are defragmented by threshold, schedule or request. Leadership is transferred on request.
+//!
+//! Invariants:
+//! - One member at a time, followers first, the leader last; only if all members are healthy, and (as the last decider)
+//!   never during a membership change or a rollout.
+//! - An alarm is disarmed only when its cause is gone: every member is below the threshold, or the corrupt member was
+//!   removed.
+
+use crate::prelude::*;
+use core::time::Duration;
+
+use super::verification;
+use crate::actions::step::Step;
+use crate::changes::rollout;
+use crate::input::journal::{DatabaseContent, Defragmentation, Journal};
+use crate::input::spec::{AutoCompaction, ClusterSpec, Engine};
+use crate::input::state::{AlarmKind, Member, MemberReport};
+use crate::input::view::ClusterView;
+use crate::members::membership;
+use crate::report::reason::Reason;
+use crate::report::status::percent;
+use crate::{Next, Timestamp, safety};
+
+/// NOSPACE is disarmed if every member uses less than this share of its quota.
+const DISARM_BELOW_PERCENT: u32 = 90;
+/// Interval between compactions while NOSPACE persists.
+const NOSPACE_THROTTLE: Duration = Duration::from_secs(600);
+/// Interval if keys were deleted since the last compaction: no other write is accepted, so there is space to gain.
+const NOSPACE_DELETED_THROTTLE: Duration = Duration::from_secs(20);
+/// Delay before a member that should have more free space is defragmented again.
+const NOSPACE_PAUSE: Duration = Duration::from_secs(5);
+/// Above this share of the quota, the database is compacted before writes are refused.
+const NEARLY_FULL_PERCENT: u32 = 95;
+/// Interval between these compactions.
+const NEARLY_FULL_THROTTLE: Duration = Duration::from_secs(3600);
+
+/// A compaction waits this long for the recorder of a continuous backup, ...
+const RECORDER_WAIT: Duration = Duration::from_secs(300);
+/// ... and this long if writes are refused, or are about to be.
+const RECORDER_WAIT_FULL: Duration = Duration::from_secs(30);
+
+pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    if !view.quorate {
+        return None;
+    }
+    corrupt(view)
+        .or_else(|| nospace(view, journal))
+        .or_else(|| nearly_full(view, journal))
+        .or_else(|| compact_regularly(view, journal))
+        .or_else(|| defragment(view, journal))
+        .or_else(|| requested_leader(view, journal))
+}
+
+/// While members have different data, only NOSPACE is handled. A restarted member could receive the database of a damaged leader.
+pub(crate) fn while_members_differ(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    if !view.quorate {
+        return None;
+    }
+    let reason = verification::difference(view)?;
+    let remedy = nospace(view, journal).filter(|next| matches!(next, Next::Take { .. }));
+    remedy.or(Some(Next::Blocked { reason }))
+}
+
+/// Disarms the alarm of a removed member; corrupt members are replaced by the membership decider.
+fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
+    let alarms: Vec<_> = view.alarms().filter(|a| a.kind == AlarmKind::Corrupt).collect();
+    let listed = |id| view.list.iter().any(|l| l.id == id);
+    if let Some(stale) = alarms.iter().find(|a| !listed(a.member)) {
+        // etcd names member 0 if no hash has a majority, so the cause of such an alarm may still exist.
+        if let Some(reason) = verification::reason_to_compare(view, None) {
+            return Some(membership::wait_for(reason));
+        }
+        let step = Step::DisarmAlarm {
+            member: stale.member,
+            kind: stale.kind,
+        };
+        return Some(Next::Take {
+            step,
+            reason: Reason::NotAMember {
+                member: stale.member.to_string(),
+            },
+        });
+    }
+    let first = alarms.first()?;
+    let reason = if view.spec.is_external() {
+        Reason::RepairElsewhere {
+            member: view.name_of(first.member),
+            detail: "alarm CORRUPT: its data differs from the other members' data".into(),
+        }
+    } else if view.spec.maintenance.corrupt_replace {
+        Reason::CorruptMajority {
+            members: alarms.iter().map(|a| a.member).collect(),
+        }
+    } else {
+        Reason::AlarmReported {
+            member: view.name_of(first.member),
+            kind: first.kind,
+        }
+    };
+    Some(Next::Blocked { reason })
+}
+
+/// Compacts all history, defragments one member after the other, then disarms the alarm.
+fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let alarm = view.alarms().find(|a| a.kind == AlarmKind::NoSpace)?;
+    if !view.spec.maintenance.nospace_auto {
+        let reason = Reason::AlarmReported {
+            member: view.name_of(alarm.member),
+            kind: alarm.kind,
+        };
+        return Some(Next::Blocked { reason });
+    }
+    let reason = Reason::NoSpace;
+    let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
+    let is_recent = |(compacted, at): &(i64, Timestamp)| {
+        let throttle = if revision > *compacted {
+            NOSPACE_DELETED_THROTTLE
+        } else {
+            NOSPACE_THROTTLE
+        };
+        view.now.since(*at) < throttle
+    };
+    let round = journal.compacted.filter(is_recent).map(|(_, at)| at);
+    let (fullest, used) = reports(view)
+        .map(|(m, a)| (m, percent(a.db_bytes, quota(view.spec, a))))
+        .max_by_key(|(m, used)| (*used, m.name.clone()))?;
+    // Compaction removes only history, never current values. Skip it if it cannot help.
+    let Some(round) = round else {
+        if used < DISARM_BELOW_PERCENT || revision < 1 {
+            return Some(Next::Take {
+                step: Step::DisarmAlarm {
+                    member: alarm.member,
+                    kind: alarm.kind,
+                },
+                reason,
+            });
+        }
+        return Some(compact(view, revision, reason));
+    };
+    // Defragment each member once per compaction, and again while it has enough free space to fall below the threshold:
+    // compaction runs in the background, and the first defragmentation may have come too early.
+    let todo = |m: &Member, a: &MemberReport| {
+        let reclaimable = percent(a.db_in_use_bytes, quota(view.spec, a)) < DISARM_BELOW_PERCENT;
+        percent(a.db_bytes, quota(view.spec, a)) >= DISARM_BELOW_PERCENT
+            && journal.last_defrag(&m.name).is_none_or(|d| {
+                if reclaimable {
+                    d.at < round || view.now.since(d.at) >= NOSPACE_PAUSE
+                } else {
+                    d.at < round && has_changed(d, a)
+                }
+            })
+    };
+    if let Some(member) = next_member(view, todo) {
+        return Some(defragment_member(view, member, reason, Duration::ZERO));
+    }
+    if used < DISARM_BELOW_PERCENT {
+        return Some(Next::Take {
+            step: Step::DisarmAlarm {
+                member: alarm.member,
+                kind: alarm.kind,
+            },
+            reason,
+        });
+    }
+    let reason = Reason::NoSpaceStillFull {
+        member: fullest.name.clone(),
+        percent: used,
+        external: view.spec.is_external(),
+        obstacle: rollout::quota_obstacle(view).map(Box::new),
+    };
+    Some(Next::Wait {
+        reason,
+        requeue_after: NOSPACE_THROTTLE
+            .saturating_sub(view.now.since(round))
+            .min(NOSPACE_PAUSE),
+    })
+}
+
+/// Whether another defragmentation could have another result: keys were written, the file has grown, or a compaction has freed
+/// space.
+fn has_changed(last: &Defragmentation, report: &MemberReport) -> bool {
+    last.content.is_none_or(|before| {
+        before.revision != report.revision
+            || report.db_bytes > before.file_bytes + before.file_bytes / 100
+            || report.db_in_use_bytes < before.in_use_bytes - before.in_use_bytes / 100
+    })
+}
+
+/// Compacts before the quota is reached, if automatic compaction is enabled; [`defragment`] then frees the space.
+fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let compacts = view.spec.options.auto_compaction != AutoCompaction::Off;
+    let rested = journal
+        .compacted
+        .is_none_or(|(_, at)| view.now.since(at) >= NEARLY_FULL_THROTTLE);
+    if !view.spec.maintenance.nospace_auto || !compacts || !rested {
+        return None;
+    }
+    // Free space needs no compaction.
+    let (member, percent) = reports(view)
+        .map(|(m, a)| (m, percent(a.db_in_use_bytes, quota(view.spec, a))))
+        .max_by_key(|(m, used)| (*used, m.name.clone()))
+        .filter(|(_, used)| *used >= NEARLY_FULL_PERCENT)?;
+    let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
+    let member = member.name.clone();
+    Some(compact(view, revision, Reason::NearlyFull { member, percent }))
+}
+
+/// Compacts, unless that deletes history which a recorder still needs. The wait is bounded: a gap in the archive is better than a
+/// cluster that refuses writes.
+fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
+    let policies = view.spec.backups.iter().filter(|policy| !policy.suspended);
+    let recorders = policies.filter_map(|policy| Some((policy.continuous.as_ref()?.recorded?, &policy.name)));
+    let take = |revision, reason| Next::Take {
+        step: Step::Compact { revision },
+        reason,
+    };
+    let Some(((recorded, at), policy)) = recorders.filter(|((recorded, _), _)| *recorded < revision).min() else {
+        return take(revision, reason);
+    };
+    let limit = match reason {
+        // Under load the recorder never has the latest revision.
+        Reason::NearlyFull { .. } if view.now.since(at) < RECORDER_WAIT_FULL => return take(recorded, reason),
+        Reason::HistoryDue => RECORDER_WAIT,
+        _ => RECORDER_WAIT_FULL,
+    };
+    let wait = Reason::RecorderBehind {
+        policy: policy.clone(),
+        revision,
+    };
+    let since = view
+        .state
+        .journal
+        .next_since
+        .as_ref()
+        .filter(|(key, _)| key == wait.name());
+    if since.is_some_and(|(_, since)| view.now.since(*since) >= limit) {
+        take(revision, reason)
+    } else {
+        Next::Wait {
+            reason: wait,
+            requeue_after: Duration::from_secs(5),
+        }
+    }
+}
+
+/// Compacts a cluster whose members and clients do not. Between one and two retention periods of history are kept.
+fn compact_regularly(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let AutoCompaction::Periodic(retention) = view.spec.options.auto_compaction else {
+        return None;
+    };
+    // Members that the operator runs compact by themselves.
+    if !view.spec.is_external() {
+        return None;
+    }
+    let latest = reports(view)
+        .map(|(_, a)| a.revision)
+        .max()
+        .filter(|latest| *latest > 0)?;
+    let Some((revision, since)) = journal.compact_next else {
+        journal.compact_next = Some((latest, view.now));
+        return None;
+    };
+    if journal.compacted.is_some_and(|(compacted, _)| compacted >= revision) {
+        // Nothing is recorded while nothing is written.
+        if latest > revision {
+            journal.compact_next = Some((latest, view.now));
+        }
+        return None;
+    }
+    (view.now.since(since) >= retention).then(|| compact(view, revision, Reason::HistoryDue))
+}
+
+/// Defragments members by threshold, schedule or request.
+fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let rule = &view.spec.maintenance.defrag;
+    let last = |m: &Member| journal.last_defrag(&m.name);
+    let requested =
+        |m: &Member| !view.spec.defrag_token.is_empty() && last(m).is_none_or(|d| d.token != view.spec.defrag_token);
+    let ticked = |m: &Member| {
+        view.state
+            .defrag_tick
+            .is_some_and(|t| t >= m.volume.created && last(m).is_none_or(|d| d.at < t))
+    };
+    let used = |a: &MemberReport| percent(a.db_bytes, quota(view.spec, a));
+    let full = |a: &MemberReport| view.spec.maintenance.nospace_auto && used(a) >= NEARLY_FULL_PERCENT;
+    let worth = |a: &MemberReport| {
+        let free = a.db_bytes.saturating_sub(a.db_in_use_bytes);
+        free >= rule.free_above_bytes
+            || ((used(a) >= rule.quota_above_percent || full(a)) && free >= rule.min_reclaim_bytes)
+    };
+    // With a schedule, the thresholds are checked only at its ticks, unless writes are about to be refused. Without
+    // one, limit the rate for members that did not shrink as expected.
+    let rested = |m: &Member| last(m).is_none_or(|d| view.now.since(d.at) >= NOSPACE_THROTTLE);
+    let due = |m: &Member, a: &MemberReport| {
+        requested(m)
+            || if rule.scheduled && !full(a) {
+                ticked(m) && (rule.all || worth(a))
+            } else {
+                worth(a) && rested(m) && last(m).is_none_or(|d| has_changed(d, a))
+            }
+    };
+    let member = next_member(view, due)?;
+    let reclaim = member
+        .report
+        .as_ref()
+        .map_or(0, |a| a.db_bytes.saturating_sub(a.db_in_use_bytes));
+    let name = member.name.clone();
+    let reason = if requested(member) || (rule.scheduled && rule.all) {
+        Reason::DefragDue { member: name }
+    } else {
+        Reason::Fragmented { member: name, reclaim }
+    };
+    let newest = journal.defragmented.iter().map(|d| d.at).max();
+    // The pause limits the impact of members that block, and a user is waiting for the result.
+    let settle = if requested(member) && !blocks_while_defragmented(view, member) {
+        Duration::ZERO
+    } else {
+        rule.settle
+    };
+    if let Some(pause) = newest
+        .map(|at| settle.saturating_sub(view.now.since(at)))
+        .filter(|p| !p.is_zero())
+    {
+        return Some(Next::Wait {
+            reason: Reason::Settle,
+            requeue_after: pause,
+        });
+    }
+    Some(defragment_member(view, member, reason, view.spec.update.min_ready))
+}
+
+/// Transfers leadership to the requested member, once per request.
+fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let request = view.spec.move_leader.as_ref()?;
+    if journal.leader_moved.as_ref() == Some(request) {
+        return None;
+    }
+    let name = request.split_whitespace().next().unwrap_or_default();
+    // Names are never reused, so a request for a member that has left can never be fulfilled.
+    if view.state.retired.iter().any(|retired| retired.name == name) {
+        journal.leader_moved = Some(request.clone());
+        return None;
+    }
+    let found = view.member(name);
+    let Some((member, listed)) = found.and_then(|m| view.listed_for(m).filter(|l| !l.learner).map(|l| (m, l))) else {
+        let reason = Reason::NoSuchVoter { member: name.into() };
+        return Some(Next::Blocked { reason });
+    };
+    if view.leader == Some(listed.id) {
+        journal.leader_moved = Some(request.clone());
+        return None;
+    }
+    // No leader: an election is in progress.
+    let from = view.leader?;
+    if let Some(reason) = safety::reason_unsafe_to_lead(view, member) {
+        return Some(Next::Wait {
+            reason,
+            requeue_after: Duration::from_secs(5),
+        });
+    }
+    let step = Step::MoveLeader {
+        from,
+        to: view.member_ref(member),
+    };
+    let reason = Reason::Requested { member: name.into() };
+    Some(Next::Take { step, reason })
+}
+
+/// The next member for which `due` holds; the leader comes last.
+fn next_member<'a>(view: &ClusterView<'a>, due: impl Fn(&Member, &MemberReport) -> bool) -> Option<&'a Member> {
+    let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
+    reports(view)
+        .filter(|(m, a)| due(m, a))
+        .map(|(m, _)| m)
+        .min_by_key(|m| (leads(m), m.name.clone()))
+}
+
+/// Defragments `member` if that is safe, after transferring leadership if defragmentation would block the leader.
+fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, settled_for: Duration) -> Next {
+    let unhealthy = (!member.healthy()).then(|| Reason::OtherUnhealthy {
+        member: member.name.clone(),
+        detail: member.health.message.clone(),
+    });
+    if let Some(veto) = unhealthy.or_else(|| safety::reason_unsafe_to_disrupt(view, member, settled_for)) {
+        return Next::Wait {
+            reason: veto,
+            requeue_after: Duration::from_secs(5),
+        };
+    }
+    let blocking = blocks_while_defragmented(view, member) && view.spec.maintenance.defrag.move_leader;
+    if blocking
+        && view.voters().count() > 1
+        && let Some(listed) = view.listed_for(member).filter(|l| view.leader == Some(l.id))
+    {
+        return membership::move_leader(view, listed, reason);
+    }
+    let token = view.spec.defrag_token.clone();
+    Next::Take {
+        step: Step::Defragment {
+            member: view.member_ref(member),
+            token,
+            content: member.report.as_ref().map(|report| DatabaseContent {
+                file_bytes: report.db_bytes,
+                revision: report.revision,
+                in_use_bytes: report.db_in_use_bytes,
+            }),
+        },
+        reason,
+    }
+}
+
+/// This project's server defragments online; upstream etcd stops serving during the copy.
+fn blocks_while_defragmented(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.spec.engine == Engine::Etcd || member.external_url.is_some()
+}
+
+fn reports<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a Member, &'a MemberReport)> {
+    view.state
+        .members
+        .iter()
+        .filter_map(|m| m.report.as_ref().map(|a| (m, a)))
+}
+
+/// The reported quota, else the configured one.
+pub(crate) fn quota(spec: &ClusterSpec, report: &MemberReport) -> u64 {
+    if report.quota_bytes > 0 {
+        report.quota_bytes
+    } else {
+        spec.options.quota_bytes
+    }
+}

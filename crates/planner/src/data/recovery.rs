@@ -1,0 +1,394 @@
+//! Recovery from quorum loss. The decider collects proof about the missing members, publishes a recovery plan with its
+//! potential data loss, and runs it automatically only if the loss of the missing members (or the completeness of the
+//! survivor) is proven. Otherwise the user has to acknowledge that plan.
+//!
+//! Once decided: stop all processes of the cluster, read the last log entry of every survivor, copy their data, make
+//! the most complete survivor the only member with its whole log and bumped revisions, and start it. The membership
+//! decider then adds members on new volumes; old volumes are retired, not deleted.
+//!
+//! If a store has more than the survivor, that is restored instead ([`archived`]). The resolver decides this ([`stores`]).
+//! Without a survivor, a backup or salvaged data is restored into a new member ([`replacement`]). So is a backup that a running
+//! cluster is rolled back to ([`in_place`]).
+//!
+//! Invariants:
+//! - A cluster without quorum waits for at most `repair.after`. Then it has a plan, or a message with what is left to do.
+//! - A decision that has changed no data is withdrawn when the settings that it rests on change.
+//! - An unreachable member is never counted as lost: silence proves nothing.
+//! - A decision is read back before it is carried out, and dropped if enough members return before a survivor was
+//!   changed.
+//! - If a recovery is abandoned after it changed a survivor, that survivor belongs to no cluster: it is replaced, never
+//!   started.
+//! - Survivors are compared by the term, then the index of their last log entry, as Raft compares candidates.
+//! - No survivor is changed before all survivors are copied.
+
+mod archived;
+mod execution;
+pub(crate) mod in_place;
+mod proposal;
+mod replacement;
+pub(crate) mod stores;
+
+use crate::actions::resources::short_hash;
+use crate::actions::step::Step;
+use crate::input::journal::RecoveryDecision;
+use crate::input::spec::RecoveryPreference;
+use crate::prelude::*;
+use core::time::Duration;
+use mutant::Bug;
+
+use crate::Next;
+use crate::input::journal::Journal;
+use crate::input::state::{ClusterState, Data, ListedMember, Member, MemberReport, Process};
+use crate::input::view::ClusterView;
+use crate::members::bootstrap;
+use crate::report::cause;
+use crate::report::reason::Reason;
+
+/// Grace period for members that restart, even if their loss is proven.
+const GRACE_PROVEN: Duration = Duration::from_secs(5);
+/// Grace period before a recovery plan for unreachable members is published.
+const GRACE_SILENT: Duration = Duration::from_secs(15);
+/// A process that has just started is given this long, however long its member has been down.
+const GRACE_STARTED: Duration = Duration::from_secs(30);
+const REQUEUE: Duration = Duration::from_secs(1);
+
+/// Marks the data of a survivor as lost if an abandoned recovery changed it. `None` if there is no such survivor.
+pub(crate) fn discard_partial_recoveries(state: &ClusterState) -> Option<ClusterState> {
+    let open = state.journal.recovery.as_ref().map(|decision| &decision.hash);
+    let spoilt =
+        |m: &Member| m.report.is_none() && m.volume.recovering.is_some() && m.volume.recovering.as_ref() != open;
+    if !state.members.iter().any(spoilt) {
+        return None;
+    }
+    let mut state = state.clone();
+    for member in &mut state.members {
+        if spoilt(member) {
+            member.data = Data::Lost;
+        }
+    }
+    Some(state)
+}
+
+/// Identifies the settings that the decision with this hash rests on.
+fn input_hash(view: &ClusterView<'_>, hash: &str) -> String {
+    let recovery = &view.spec.recovery;
+    let is_approved = recovery.acknowledged.iter().any(|known| known == hash);
+    let modes = (recovery.automatic, recovery.from_backup_automatic);
+    // The decisions of earlier releases have this form, and must not be withdrawn by an upgrade.
+    let from = match &recovery.from {
+        RecoveryPreference::Backup { name, target: None } => format!("Backup({name:?})"),
+        from => format!("{from:?}"),
+    };
+    short_hash(&format!("{from} {modes:?} {is_approved} {:?}", view.spec.restore))
+}
+
+/// Drops a decision. The next plan starts from the observed state.
+fn withdraw(journal: &mut Journal, decision: &RecoveryDecision, why: &str) -> Next {
+    journal.recovery = None;
+    let what = format!("the withdrawal of recovery {}: {why}", decision.hash);
+    execution::take(Step::Record { what }, decision)
+}
+
+/// Recovers the cluster, or reports what blocks the recovery. `None` while there is quorum and no recovery in progress.
+pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    if let Some(reason) = split_brain(view) {
+        return Some(Next::Blocked { reason });
+    }
+    // Act only on a decision that was read back.
+    if let Some(mut decision) = view.state.journal.recovery.clone() {
+        if decision.input_hash.is_empty() {
+            decision.input_hash = input_hash(view, &decision.hash);
+            journal.recovery = Some(decision.clone());
+        }
+        return execution::resume(view, journal, &decision);
+    }
+    if view.quorate {
+        if view
+            .spec
+            .restore
+            .as_ref()
+            .is_none_or(|request| journal.restored.as_ref() == Some(&request.0))
+        {
+            journal.rejected.clear();
+        }
+        return None;
+    }
+    if let Some(rollback) = in_place::decide(view, journal) {
+        return Some(rollback);
+    }
+    let loss = QuorumLoss::new(view);
+    if loss.voters == 0 || loss.alive.len() >= view.quorum() {
+        match wait_for_members(view, &loss) {
+            Next::Wait { reason, .. }
+                if journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after =>
+            {
+                if loss.voters == 0 || view.spec.recovery.from == RecoveryPreference::Survivor {
+                    return Some(stuck(view, reason));
+                }
+            }
+            next => return Some(next),
+        }
+    }
+    let grace = if loss.may_return(view) {
+        GRACE_SILENT
+    } else {
+        GRACE_PROVEN
+    };
+    if lost_for(view, journal) < grace {
+        return Some(Next::Wait {
+            reason: loss.lost(view),
+            requeue_after: REQUEUE,
+        });
+    }
+    Some(proposal::propose(view, journal, &loss))
+}
+
+/// Reports what is left of a cluster that neither comes back by itself nor has a plan.
+fn stuck(view: &ClusterView<'_>, cause: Reason) -> Next {
+    let describe = |listed: &ListedMember| match (view.proof_of_loss(listed), view.member_for(listed)) {
+        (Some(proof), _) => proof,
+        (None, Some(member)) if member.certificate.as_ref().is_some_and(|own| own.not_after <= view.now) => {
+            format!(
+                "{}: its certificate has expired, so renew it before anything else",
+                member.name
+            )
+        }
+        (None, Some(member)) if member.report.is_some() => format!("{}: responds, but has no leader", member.name),
+        (None, _) => describe_unreachable(view, listed),
+    };
+    let mut members: Vec<String> = view.voters().map(describe).collect();
+    members.push(view.newest_backup().map_or_else(
+        || "no verified backup is known".to_owned(),
+        |run| format!("backup {} of revision {}", run.name, run.stored.revision),
+    ));
+    Next::Blocked {
+        reason: Reason::QuorumStuck {
+            cause: Box::new(cause),
+            cluster: view.spec.name.clone(),
+            members,
+        },
+    }
+}
+
+fn lost_for(view: &ClusterView<'_>, journal: &Journal) -> Duration {
+    journal
+        .quorum_lost_since
+        .map_or(Duration::ZERO, |since| view.now.since(since))
+}
+
+/// What is known about each voter without quorum.
+struct QuorumLoss<'a> {
+    voters: usize,
+    /// Responds, is running, or can be started on its data.
+    alive: Vec<(&'a ListedMember, &'a Member)>,
+    /// Proven lost, with the proof.
+    gone: Vec<(&'a ListedMember, String)>,
+    /// Neither available nor proven lost.
+    unreachable: Vec<&'a ListedMember>,
+}
+
+impl<'a> QuorumLoss<'a> {
+    fn new(view: &'a ClusterView<'_>) -> QuorumLoss<'a> {
+        let mut loss = QuorumLoss {
+            voters: 0,
+            alive: Vec::new(),
+            gone: Vec::new(),
+            unreachable: Vec::new(),
+        };
+        // A member that has started without a quorum serves no clients. Its silence shows a fault only if a quorum could have formed.
+        let present = view.voters().filter(|listed| view.proof_of_loss(listed).is_none());
+        let runs = |member: &&Member| {
+            member.report.is_some() || (alive(member) && matches!(member.process, Process::Running { .. }))
+        };
+        let could_form_quorum = present
+            .filter_map(|listed| view.member_for(listed))
+            .filter(runs)
+            .count()
+            >= view.quorum();
+        let is_usable = |member: &&Member| {
+            let awaits_quorum = !could_form_quorum && matches!(member.process, Process::Running { .. });
+            alive(member) && (awaits_quorum || !is_hung(view, member))
+        };
+        for listed in view.voters() {
+            loss.voters += 1;
+            let member = view.member_for(listed);
+            if let Some(proof) = view.proof_of_loss(listed) {
+                loss.gone.push((listed, proof));
+            } else if let Some(member) = member.filter(is_usable) {
+                loss.alive.push((listed, member));
+            } else if mutant::planted(Bug::TreatSilentMembersAsGone) {
+                loss.gone.push((listed, describe_unreachable(view, listed)));
+            } else {
+                loss.unreachable.push(listed);
+            }
+        }
+        loss
+    }
+
+    /// Whether the data has to come from a backup or from salvage: the user requested it, or no member can restart on its own data.
+    fn needs_replacement(&self, view: &ClusterView<'_>) -> bool {
+        let is_refused = |listed: &&ListedMember| {
+            view.member_for(listed)
+                .is_some_and(|m| matches!(m.data, Data::Corrupt { .. } | Data::Foreign { .. }))
+        };
+        view.spec.recovery.from != RecoveryPreference::Survivor
+            || (self.survivors().is_empty() && self.unreachable.iter().all(is_refused))
+    }
+
+    /// The voters that keep their data when they are stopped.
+    fn survivors(&self) -> Vec<(&'a ListedMember, &'a Member)> {
+        self.alive
+            .iter()
+            .copied()
+            .filter(|(_, member)| !member.volume.deleted)
+            .collect()
+    }
+
+    /// Whether waiting may bring a missing voter back. One that has stopped because of damage refuses to start.
+    fn may_return(&self, view: &ClusterView<'_>) -> bool {
+        let is_damaged = |member: &Member| matches!(member.data, Data::Corrupt { .. });
+        !self
+            .unreachable
+            .iter()
+            .all(|listed| view.member_for(listed).is_some_and(is_damaged))
+    }
+
+    /// The proof or the state of each missing voter.
+    fn evidence(&self, view: &ClusterView<'_>) -> Vec<String> {
+        let gone = self.gone.iter().map(|(_, proof)| proof.clone());
+        gone.chain(self.unreachable.iter().map(|listed| describe_unreachable(view, listed)))
+            .collect()
+    }
+
+    /// Names of the voters that would count as alive if they were not hung.
+    fn hung(&self, view: &ClusterView<'_>) -> Vec<String> {
+        let members = self.unreachable.iter().filter_map(|listed| view.member_for(listed));
+        members.filter(|m| alive(m)).map(|m| m.name.clone()).collect()
+    }
+
+    fn missing(&self, view: &ClusterView<'_>) -> Vec<String> {
+        let gone = self.gone.iter().map(|(l, _)| *l);
+        gone.chain(self.unreachable.iter().copied())
+            .map(|l| view.name_of(l.id))
+            .collect()
+    }
+
+    fn lost(&self, view: &ClusterView<'_>) -> Reason {
+        Reason::QuorumLost {
+            alive: self.alive.len(),
+            quorum: view.quorum(),
+            missing: self.missing(view),
+        }
+    }
+}
+
+/// The member responds, or its process is running or can be started on its data.
+fn alive(member: &Member) -> bool {
+    member.report.is_some()
+        || (matches!(member.data, Data::Present | Data::Fresh)
+            && !member.volume.deleted
+            && !matches!(member.process, Process::Unknown { .. }))
+}
+
+/// The member has had a process for all of `repair.after` without quorum, and has not responded: it hangs, crashes or is never started.
+fn is_hung(view: &ClusterView<'_>, member: &Member) -> bool {
+    let after = view.spec.repair.after;
+    let had_time = match member.process {
+        Process::Running { since } | Process::Pending { since, .. } => {
+            view.now.since(since) >= GRACE_STARTED.min(after)
+        }
+        Process::Exited { restarts, .. } => restarts > 2,
+        Process::Absent | Process::Unknown { .. } => false,
+    };
+    had_time && member.report.is_none() && member.health_for(view.now).min(lost_for(view, &view.state.journal)) >= after
+}
+
+/// Describes a member that is neither available nor proven lost.
+fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String {
+    let name = view.name_of(listed.id);
+    let is_silent = |m: &Member| matches!(m.process, Process::Unknown { .. }) && m.may_run();
+    let Some(member) = view.member_for(listed).filter(|m| !is_silent(m)) else {
+        return format!("{name}: unreachable, may still be running");
+    };
+    match &member.data {
+        Data::Corrupt { reason } => format!("{name}: {}", cause::damage(reason)),
+        Data::Foreign { found } => format!("{name}: its volume holds foreign data ({found})"),
+        Data::Unknown => format!(
+            "{name}: its data is unavailable but may come back ({})",
+            cause::short(&member.health.message)
+        ),
+        Data::Fresh | Data::Present | Data::Lost => match member.process {
+            Process::Running { .. } => format!("{name}: running, but does not respond; a restart may bring it back"),
+            Process::Pending { .. } | Process::Exited { .. } => {
+                format!("{name}: does not start ({})", bootstrap::detail(member))
+            }
+            Process::Absent | Process::Unknown { .. } => format!("{name}: not running, but not proven lost"),
+        },
+    }
+}
+
+/// Members report different cluster ids: nothing is done automatically, whatever the cause.
+fn split_brain(view: &ClusterView<'_>) -> Option<Reason> {
+    if view.state.journal.recovery.is_some() {
+        return None;
+    }
+    let expected = view.cluster_id();
+    // A member from before a recovery, with its old data, without quorum and not in the confirmed list: it will be
+    // retired.
+    let leftover = |m: &Member, a: &MemberReport| {
+        view.quorate && !a.linearizable && m.volume.member_id == Some(a.member_id) && view.listed_for(m).is_none()
+    };
+    let found: Vec<_> = view
+        .state
+        .members
+        .iter()
+        .filter_map(|m| Some((m, m.report.as_ref()?)))
+        .filter(|(m, a)| !leftover(m, a))
+        .map(|(m, a)| (m.name.clone(), a.cluster_id))
+        .collect();
+    let our_id = expected.or(found.first().map(|(_, id)| *id))?;
+    found
+        .iter()
+        .any(|(_, id)| *id != our_id)
+        .then_some(Reason::SplitBrain { found, expected })
+}
+
+/// There are enough members for a quorum; they are starting or electing a leader.
+fn wait_for_members(view: &ClusterView<'_>, loss: &QuorumLoss<'_>) -> Next {
+    if let Some(full) = view.state.members.iter().find(|m| m.disk_full) {
+        return Next::Blocked {
+            reason: Reason::DiskFull {
+                member: full.name.clone(),
+            },
+        };
+    }
+    let looping = view.state.members.iter().find_map(|m| match &m.process {
+        Process::Exited { restarts, message, .. } if *restarts > 1 => Some(Reason::CrashLoop {
+            member: m.name.clone(),
+            restarts: *restarts,
+            message: message.clone(),
+        }),
+        Process::Exited { .. }
+        | Process::Absent
+        | Process::Pending { .. }
+        | Process::Running { .. }
+        | Process::Unknown { .. } => None,
+    });
+    let slow = || view.state.members.iter().find(|m| !m.healthy());
+    let starting = || {
+        slow().map(|m| Reason::Starting {
+            member: m.name.clone(),
+            detail: bootstrap::detail(m),
+        })
+    };
+    let reason = looping.unwrap_or_else(|| match loss.voters {
+        0 => starting().unwrap_or(Reason::ClusterUnreachable),
+        // No member is missing: report what the starting member is waiting for.
+        _ if loss.missing(view).is_empty() => starting().unwrap_or_else(|| loss.lost(view)),
+        _ => loss.lost(view),
+    });
+    Next::Wait {
+        reason,
+        requeue_after: REQUEUE,
+    }
+}

@@ -1,0 +1,314 @@
+//! Carries out a recovery that was decided and read back.
+
+use super::proposal::completeness;
+use super::{QuorumLoss, REQUEUE, archived, input_hash, stores, wait_for_members, withdraw};
+use crate::Next;
+use crate::actions::step::{CreateMode, StartMode, Step};
+use crate::input::journal::Replacement;
+use crate::input::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
+use crate::input::spec::Engine;
+use crate::input::state::NodeState;
+use crate::input::state::{Data, ListedMember, Member, Process};
+use crate::input::view::ClusterView;
+use crate::members::processes;
+use crate::prelude::*;
+use crate::report::reason::Reason;
+
+/// The next step of a decided recovery. Drops the decision if a quorum is back, either because the recovery is complete
+/// or because the members returned.
+pub(super) fn resume(view: &ClusterView<'_>, journal: &mut Journal, decision: &RecoveryDecision) -> Option<Next> {
+    // A cluster that is rolled back has quorum until its members are stopped.
+    let is_over = match (&decision.from, &decision.request) {
+        (RecoverySource::Replacement(new), Some(_)) => view
+            .member(&new.member)
+            .and_then(|m| m.report.as_ref())
+            .is_some_and(|report| report.linearizable),
+        _ => view.quorate,
+    };
+    if is_over {
+        journal.recovery = None;
+        journal.restored = decision.request.clone().or(journal.restored.take());
+        return None;
+    }
+    match &decision.from {
+        RecoverySource::Survivor { candidates, stores, .. } => match recovered_member(view, decision) {
+            Some(recovered) => Some(resume_recovered(view, journal, decision, recovered, stores)),
+            None => match stores {
+                StoreCheck::Newer(new) => Some(resume_replacement(view, journal, decision, new)),
+                StoreCheck::Due { .. } | StoreCheck::Done => resume_with_survivor(view, journal, decision, candidates),
+            },
+        },
+        RecoverySource::Replacement(new) => Some(resume_replacement(view, journal, decision, new)),
+    }
+}
+
+const SPEC_CHANGED: &str = "the spec or the approval has changed";
+
+fn reason(decision: &RecoveryDecision) -> Reason {
+    Reason::Recovering {
+        hash: decision.hash.clone(),
+        plan: decision.plan.clone(),
+        loss_bound: decision.loss_bound.clone(),
+    }
+}
+
+pub(super) fn take(step: Step, decision: &RecoveryDecision) -> Next {
+    let reason = reason(decision);
+    Next::Take { step, reason }
+}
+
+fn resume_with_survivor(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    candidates: &[String],
+) -> Option<Next> {
+    let loss = QuorumLoss::new(view);
+    let mut survivors: Vec<(&ListedMember, &Member)> = loss
+        .alive
+        .iter()
+        .filter(|(_, m)| candidates.contains(&m.name) && m.data == Data::Present)
+        .copied()
+        .collect();
+    // A survivor that the recovery has started to change no longer counts towards a quorum.
+    let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
+    let is_available = |m: &Member| !changed(m) && (m.report.is_some() || !decision.hung.contains(&m.name));
+    let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
+    // A survivor that cannot be recovered has been copied, and must not keep the user from choosing a backup.
+    let keeps_failing = journal.failures.iter().any(|failure| failure.count >= 3);
+    if decision.input_hash != input_hash(view, &decision.hash)
+        && (keeps_failing || !view.state.members.iter().any(changed))
+    {
+        return Some(withdraw(journal, decision, SPEC_CHANGED));
+    }
+    if survivors.is_empty() || unchanged >= view.quorum() {
+        journal.recovery = None;
+        journal.quorum_lost_since = Some(view.now);
+        return Some(wait_for_members(view, &loss));
+    }
+    if let Some(stop) = next_stop(view, journal, decision, "") {
+        return Some(take(stop, decision));
+    }
+    if let Some((_, member)) = survivors.iter().find(|(_, m)| m.log.is_none()) {
+        let member = view.member_ref(member);
+        return Some(take(Step::InspectLog { member }, decision));
+    }
+    if let Some((_, member)) = survivors.iter().find(|(_, m)| m.copied.is_none()) {
+        let member = view.member_ref(member);
+        return Some(take(Step::CopyVolume { member }, decision));
+    }
+    survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((changed(m), completeness(journal, listed, m))));
+    let (listed, survivor) = survivors.first()?;
+    if let Some(updated) = dropped_tail(view, survivor, decision) {
+        // This decision is read back before it is carried out, too.
+        journal.recovery = Some(updated.clone());
+        let what = format!("the data loss of recovery {}: {}", updated.hash, updated.loss_bound);
+        return Some(take(Step::Record { what }, &updated));
+    }
+    let doubtful_tail = archived::doubtful_tail(view, journal, listed, survivor);
+    let survivor_index = archived::applied_index(view, survivor);
+    if doubtful_tail != decision.doubtful_tail || survivor_index != decision.survivor_index {
+        journal.recovery = Some(RecoveryDecision {
+            doubtful_tail,
+            survivor_index,
+            ..decision.clone()
+        });
+        let what = format!(
+            "for recovery {} which writes of {} are confirmed",
+            decision.hash, survivor.name
+        );
+        return Some(take(Step::Record { what }, decision));
+    }
+    let step = Step::RecoverQuorum {
+        survivor: view.member_ref(survivor),
+        cluster_id: view.cluster_id(),
+        above_revision: journal.revision_high_water,
+        hash: decision.hash.clone(),
+    };
+    Some(take(step, decision))
+}
+
+/// Starts a survivor on which the recovery has completed, or restores what a store has beyond it.
+fn resume_recovered(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    recovered: &Member,
+    check: &StoreCheck,
+) -> Next {
+    match check {
+        StoreCheck::Done => start_alone(view, journal, decision, recovered),
+        StoreCheck::Due { accepted } => archived::compare(view, journal, decision, recovered, accepted)
+            .unwrap_or_else(|| start_alone(view, journal, decision, recovered)),
+        StoreCheck::Newer(new) => {
+            let survivor = archived::recovered_revision(view, recovered)
+                .map(|revision| archived::confirmed(journal, &recovered.name, revision, Some(decision)));
+            match view.member(&new.member) {
+                None if view.spec.recovery.acknowledged.contains(&archived::waiver(decision)) => {
+                    let what = format!("{} continues without the later writes, as approved", recovered.name);
+                    let decision = RecoveryDecision {
+                        plan: what.clone(),
+                        loss_bound: format!("the writes that only the stores have, and {}", decision.loss_bound),
+                        ..decision.clone()
+                    };
+                    archived::record(journal, &decision, StoreCheck::Done, &what)
+                }
+                None if stores::has_alternative(view, journal, new, survivor) => archived::record(
+                    journal,
+                    decision,
+                    StoreCheck::default(),
+                    "the restore of the newer writes keeps failing",
+                ),
+                None => create(journal, decision, new),
+                // It has not served yet, and the survivor is still there.
+                Some(restored) if is_gone(restored) && restored.volume.recovering.is_some() => {
+                    let what = format!("the data of {} is lost", restored.name);
+                    archived::record(journal, decision, StoreCheck::default(), &what)
+                }
+                Some(restored) => start_alone(view, journal, decision, restored),
+            }
+        }
+    }
+}
+
+/// Restores the data of a decision into a new member.
+fn create(journal: &mut Journal, decision: &RecoveryDecision, new: &Replacement) -> Next {
+    let Some(data) = new.data.clone() else {
+        return withdraw(journal, decision, "an earlier release has planned it");
+    };
+    let create = CreateMode::Restored {
+        data,
+        recovery: Some(decision.hash.clone()),
+        token: new.token.clone(),
+        above_revision: Some(journal.revision_high_water),
+        revision_bump: None,
+        skip_hash_check: false,
+    };
+    let name = new.member.clone();
+    take(Step::CreateMember { name, create }, decision)
+}
+
+/// Restores and verifies the data first. Only then are the other members stopped, and their data is never changed.
+fn resume_replacement(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    new: &Replacement,
+) -> Next {
+    let restored = view.member(&new.member);
+    let may_serve = |m: &Member| {
+        m.volume.recovering.is_none() || matches!(m.process, Process::Running { .. } | Process::Unknown { .. })
+    };
+    if decision.input_hash != input_hash(view, &decision.hash) && !restored.is_some_and(may_serve) {
+        return withdraw(journal, decision, SPEC_CHANGED);
+    }
+    let request = if decision.request.is_some() {
+        view.spec.restore.as_ref()
+    } else {
+        None
+    };
+    // Once the data is restored, members may have been stopped for it.
+    if restored.is_none() && request.is_some_and(|request| request.expired(view.now).is_some()) {
+        return withdraw(journal, decision, "the request has expired");
+    }
+    let Some(restored) = restored else {
+        if stores::has_alternative(view, journal, new, None) {
+            return withdraw(journal, decision, "its store has failed, and another one has the data");
+        }
+        return create(journal, decision, new);
+    };
+    if let Some(stop) = next_stop(view, journal, decision, &new.member)
+        && !is_gone(restored)
+    {
+        return take(stop, decision);
+    }
+    // Members that could not be stopped still serve: two clusters must not.
+    if view.quorate && !is_gone(restored) {
+        return Next::Wait {
+            reason: reason(decision),
+            requeue_after: REQUEUE,
+        };
+    }
+    start_alone(view, journal, decision, restored)
+}
+
+fn is_gone(member: &Member) -> bool {
+    let is_deleted =
+        member.volume.deleted || (member.volume.is_bound_to_node() && member.node.state == NodeState::Deleted);
+    is_deleted || matches!(member.data, Data::Lost | Data::Corrupt { .. } | Data::Foreign { .. })
+}
+
+/// Upstream's `--force-new-cluster` drops the log above the persisted commit index (etcd
+/// server/etcdserver/bootstrap.go). Returns the decision with the number of dropped entries, or `None` if nothing is
+/// dropped or the number is already included.
+fn dropped_tail(view: &ClusterView<'_>, survivor: &Member, decision: &RecoveryDecision) -> Option<RecoveryDecision> {
+    let log = survivor.log.filter(|log| log.index > log.commit)?;
+    if view.spec.engine != Engine::Etcd || decision.dropped_entries.is_some() {
+        return None;
+    }
+    let count = log.index - log.commit;
+    let bound = format!(
+        "{}; that is the last {count} entries of the survivor's log, above its commit index {}",
+        decision.loss_bound, log.commit
+    );
+    Some(RecoveryDecision {
+        loss_bound: bound,
+        dropped_entries: Some(count),
+        ..decision.clone()
+    })
+}
+
+/// The member that this recovery has completed on.
+fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDecision) -> Option<&'a Member> {
+    view.state
+        .members
+        .iter()
+        .find(|m| m.volume.recovered.as_ref() == Some(&decision.hash))
+}
+
+/// Stops the next process other than that of `except`. Those on an unreachable node cannot be stopped, nor can those that hang on
+/// their disk; the recovered cluster rejects them later.
+fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecision, except: &str) -> Option<Step> {
+    let running = view
+        .state
+        .members
+        .iter()
+        .filter(|m| m.external_url.is_none())
+        .filter(|m| m.name != except && m.may_run() && !matches!(m.process, Process::Unknown { .. }));
+    let mut steps = running.map(|m| {
+        (
+            m,
+            Step::StopMember {
+                member: view.member_ref(m),
+            },
+        )
+    });
+    steps
+        .find(|(m, step)| m.report.is_some() || !decision.hung.contains(&m.name) || journal.failure_count(step) == 0)
+        .map(|(_, step)| step)
+}
+
+/// Starts the only member, or waits until it confirms reads.
+fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &RecoveryDecision, member: &Member) -> Next {
+    if is_gone(member) {
+        return withdraw(journal, decision, &format!("the data of {} is lost", member.name));
+    }
+    let reason = reason(decision);
+    match processes::start_backoff(member, view) {
+        Some(pause) if pause.is_zero() => Next::Take {
+            step: Step::StartMember {
+                member: view.member_ref(member),
+                start: StartMode::Resume,
+            },
+            reason,
+        },
+        Some(pause) => Next::Wait {
+            reason,
+            requeue_after: pause.min(REQUEUE),
+        },
+        None => Next::Wait {
+            reason,
+            requeue_after: REQUEUE,
+        },
+    }
+}

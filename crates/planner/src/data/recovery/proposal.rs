@@ -1,0 +1,298 @@
+//! Proposes a recovery plan with its evidence and potential data loss.
+
+use super::{QuorumLoss, archived, input_hash, lost_for, replacement, stuck};
+use crate::Next;
+use crate::actions::resources::short_hash;
+use crate::actions::step::Step;
+use crate::data::survey;
+use crate::input::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
+use crate::input::spec::Engine;
+use crate::input::state::{ListedMember, Member};
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+use crate::report::reason::{Occasion, Reason, rounded};
+
+/// Why a recovery is not automatic after the journal was lost.
+pub(super) const UNCONFIRMED: &str = "the member list is not confirmed: the operator's journal was lost, and a single member may \
+                           not know of later changes";
+
+/// Publishes a recovery plan, and decides it if that is allowed.
+pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &QuorumLoss<'_>) -> Next {
+    let proposal = if loss.needs_replacement(view) {
+        replacement::propose(view, journal, loss).map_err(|next| *next)
+    } else if loss.survivors().is_empty() {
+        Err(stuck(view, loss.lost(view)))
+    } else {
+        from_survivor(view, journal, loss).map_err(survey::wait)
+    };
+    match proposal {
+        Ok(mut proposal) => {
+            proposal.decision.hung = loss.hung(view);
+            decide(view, journal, proposal)
+        }
+        Err(next) => next,
+    }
+}
+
+/// Records the decision if it is automatic or approved, and publishes the plan otherwise.
+pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Proposal) -> Next {
+    let Proposal {
+        mut decision,
+        approval_reason,
+    } = proposal;
+    decision.input_hash = input_hash(view, &decision.hash);
+    let occasion = match decision.request {
+        Some(_) => Occasion::Rollback,
+        None => Occasion::QuorumLoss,
+    };
+    let acknowledged = view.spec.recovery.acknowledged.contains(&decision.hash);
+    let RecoveryDecision {
+        hash, plan, loss_bound, ..
+    } = decision.clone();
+    let has_external = view.list.iter().any(|listed| view.is_external(listed));
+    let external =
+        has_external.then(|| "external members may still serve clients: make sure that they stay stopped".to_owned());
+    let last_user = view
+        .state
+        .members
+        .iter()
+        .find(|member| member.volume.deleted && member.report.is_some());
+    let deletion = last_user.map(|member| {
+        format!(
+            "the volume of {0} is being deleted, and its data is lost when the recovery stops it: run etcdctl snapshot save \
+             against {0} first",
+            member.name
+        )
+    });
+    match external.or(deletion).or(approval_reason) {
+        Some(approval_reason) if !acknowledged => Next::Blocked {
+            reason: Reason::RecoveryRequired {
+                hash,
+                plan,
+                loss_bound,
+                approval_reason,
+                occasion,
+                backup: decision.from.backup(),
+            },
+        },
+        Some(_) | None => {
+            journal.recovery = Some(decision);
+            // The members that know the list are about to be stopped.
+            journal.members = view.known_members();
+            let what = format!("the start of recovery {hash}: {plan}. Potential data loss: {loss_bound}");
+            Next::Take {
+                step: Step::Record { what },
+                reason: Reason::Recovering { hash, plan, loss_bound },
+            }
+        }
+    }
+}
+
+pub(super) struct Proposal {
+    pub decision: RecoveryDecision,
+    /// `None`: the recovery is automatic.
+    pub approval_reason: Option<String>,
+}
+
+impl Proposal {
+    pub fn new(
+        view: &ClusterView<'_>,
+        hash: String,
+        from: RecoverySource,
+        plan: String,
+        loss_bound: String,
+        approval_reason: Option<String>,
+    ) -> Proposal {
+        let decision = RecoveryDecision {
+            hash,
+            from,
+            at: view.now,
+            plan,
+            loss_bound,
+            input_hash: String::new(),
+            hung: Vec::new(),
+            dropped_entries: None,
+            doubtful_tail: None,
+            survivor_index: None,
+            request: None,
+        };
+        Proposal {
+            decision,
+            approval_reason,
+        }
+    }
+}
+
+/// Fails with the names of the stores that are still being read.
+fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, Vec<String>> {
+    let mut candidates: Vec<(&ListedMember, &Member)> = loss.survivors();
+    let is_suspect =
+        |listed: &ListedMember| view.verification.is_undecided() || view.verification.is_damaged(listed.id);
+    let has_intact = candidates.iter().any(|(listed, _)| !is_suspect(listed));
+    candidates.retain(|(listed, _)| !has_intact || !is_suspect(listed));
+    candidates.sort_by_key(|(listed, member)| core::cmp::Reverse(completeness(journal, listed, member)));
+    let names: Vec<String> = candidates.iter().map(|(_, m)| m.name.clone()).collect();
+    let best = candidates.first().map(|(listed, member)| (*listed, *member));
+    let (name, revision) = best.map_or((String::new(), 0), |(l, m)| (m.name.clone(), revision(journal, l, m)));
+
+    let complete = best.is_some_and(|(listed, _)| proven_complete(view, journal, loss, listed));
+    let mut evidence = loss.evidence(view);
+    if complete {
+        evidence.push(format!(
+            "{name}: was part of every quorum after those members were lost, so it holds every acknowledged write"
+        ));
+    }
+    let choice = match names.len() {
+        1 => format!("continue with {name}"),
+        _ => format!(
+            "continue with the most complete of {}, according to their logs",
+            names.join(", ")
+        ),
+    };
+    // No store can have more than a survivor with every acknowledged write.
+    let addition = if complete {
+        archived::Addition::default()
+    } else {
+        archived::addition(view, journal, &name, revision, None)?
+    };
+    let plan = format!(
+        "{choice}, then replace the others{}; evidence: {}",
+        addition.text,
+        evidence.join("; ")
+    );
+    let loss_bound = loss_bound(view, journal, complete, addition.revision);
+    let hash = hash(
+        view,
+        loss,
+        &format!("survivors {}{}", names.join(","), addition.concerns),
+    );
+    let from = RecoverySource::Survivor {
+        name,
+        candidates: names,
+        stores: if complete {
+            StoreCheck::Done
+        } else {
+            StoreCheck::Due {
+                accepted: addition.concerns,
+            }
+        },
+    };
+    let approval_reason = if !view.spec.recovery.automatic {
+        Some("recovery.mode is Manual".into())
+    } else if !has_intact {
+        Some("the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup".into())
+    } else if journal.members.is_empty() {
+        Some(UNCONFIRMED.into())
+    } else if loss.unreachable.is_empty() || (complete && !loss.may_return(view)) {
+        None
+    } else if complete {
+        // No second cluster can exist, but the unreachable members may still return.
+        let left = view.spec.repair.after.saturating_sub(lost_for(view, journal));
+        (!left.is_zero()).then(|| {
+            let left = rounded(left);
+            format!("unreachable members may return until repair.after has passed ({left} left)")
+        })
+    } else {
+        let names: Vec<String> = loss.unreachable.iter().map(|l| view.name_of(l.id)).collect();
+        Some(format!(
+            "{} may return: an unreachable member is not proven lost",
+            names.join(", ")
+        ))
+    };
+    Ok(Proposal::new(
+        view,
+        hash,
+        from,
+        plan,
+        loss_bound,
+        approval_reason.or(addition.objection),
+    ))
+}
+
+/// The survivor led, or had caught up with a leader, after the lost members were gone, and the other voters cannot form a quorum without
+/// it: it took part in every later commit. Only this project's server qualifies, because `--force-new-cluster` of
+/// upstream etcd drops the end of the log.
+fn proven_complete(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>, survivor: &ListedMember) -> bool {
+    let known = |id| journal.members.iter().find(|known| known.id == id);
+    let has_caught_up = |led: &LastLeader| {
+        let leader = known(led.leader).filter(|leader| leader.seen >= Some(led.at));
+        leader
+            .zip(known(survivor.id))
+            .is_some_and(|(leader, own)| own.term >= leader.term && own.index >= leader.index)
+    };
+    let Some(led) = journal
+        .last_leader
+        .as_ref()
+        .filter(|led| led.leader == survivor.id || has_caught_up(led))
+    else {
+        return false;
+    };
+    let gone_then = |l: &ListedMember| led.gone.contains(&l.id) && loss.gone.iter().any(|(g, _)| g.id == l.id);
+    let others = view.voters().filter(|l| l.id != survivor.id && !gone_then(l)).count();
+    view.spec.engine == Engine::Quorate && others < view.quorum()
+}
+
+pub(super) fn loss_bound(view: &ClusterView<'_>, journal: &Journal, complete: bool, survivor_revision: i64) -> String {
+    if complete {
+        return "no acknowledged writes".into();
+    }
+    let high = journal.revision_high_water;
+    let ago = journal
+        .revision_seen
+        .map_or(String::new(), |seen| format!(", {} ago", rounded(view.now.since(seen))));
+    let tail = match view.spec.engine {
+        Engine::Quorate => "",
+        Engine::Etcd => ", and the end of the survivor's log, which upstream etcd drops",
+    };
+    let only_missing = match high.saturating_sub(survivor_revision) {
+        ..=0 => String::new(),
+        known => format!("{known} revisions that only the missing members have, and "),
+    };
+    format!("{only_missing}writes since the last observation (revision {high}{ago}){tail}")
+}
+
+/// Identifies a plan: other survivors, proofs or member lists give another hash.
+pub(super) fn hash(view: &ClusterView<'_>, loss: &QuorumLoss<'_>, source: &str) -> String {
+    let ids = |list: &mut dyn Iterator<Item = &ListedMember>| {
+        let mut ids: Vec<String> = list.map(|l| l.id.to_string()).collect();
+        ids.sort();
+        ids.join(",")
+    };
+    let cluster = view.cluster_id().map_or(String::new(), |id| id.to_string());
+    short_hash(&format!(
+        "cluster {cluster} of {}\nvoters {}\ngone {}\nsilent {}\n{source}",
+        view.spec.uid,
+        ids(&mut view.voters()),
+        ids(&mut loss.gone.iter().map(|(l, _)| *l)),
+        ids(&mut loss.unreachable.iter().copied()),
+    ))
+}
+
+/// Raft's log order, then commit index and revision. Uses the log if it was read, else the last report.
+pub(super) fn completeness(
+    journal: &Journal,
+    listed: &ListedMember,
+    member: &Member,
+) -> (u64, u64, u64, i64, core::cmp::Reverse<String>) {
+    let name = core::cmp::Reverse(member.name.clone());
+    if let Some(log) = member.log {
+        return (log.term, log.index, log.commit, log.revision, name);
+    }
+    if let Some(report) = &member.report {
+        return (report.term, report.index, report.index, report.revision, name);
+    }
+    let known = journal.members.iter().find(|k| k.id == listed.id);
+    known.map_or((0, 0, 0, 0, name.clone()), |k| {
+        (k.term, k.index, k.index, k.revision, name)
+    })
+}
+
+fn revision(journal: &Journal, listed: &ListedMember, member: &Member) -> i64 {
+    let known = || journal.members.iter().find(|k| k.id == listed.id).map(|k| k.revision);
+    member
+        .log
+        .map(|l| l.revision)
+        .or(member.report.as_ref().map(|a| a.revision))
+        .or_else(known)
+        .unwrap_or(0)
+}

@@ -1,0 +1,282 @@
+//! Proposes the data that replaces that of the members: what the stores hold, or what can be salvaged from a damaged member.
+//!
+//! Invariants:
+//! - The plan's hash covers the state that is restored, so an approval is valid for that state only, from whichever store it comes.
+//! - Only the latest state of this very cluster is ever restored without approval.
+
+use super::proposal::{Proposal, UNCONFIRMED, hash};
+use super::{QuorumLoss, stores};
+use crate::Next;
+use crate::actions::step::{RestoreData, Step};
+use crate::data::backup::Fingerprint;
+use crate::data::resolver::{Cause, Choice, Refusal, Request, Resolution, RestorePlan, Survivor};
+use crate::data::survey::{self, Answer};
+use crate::input::journal::{Journal, RecoverySource};
+use crate::input::spec::RecoveryPreference;
+use crate::input::state::{Data, Member, Process, Salvage};
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+use crate::report::cause;
+use crate::report::reason::Reason;
+
+/// An inspection that fails this often does not delay the offer of a backup any longer.
+const INSPECTIONS_MAX: u32 = 3;
+
+/// What can be read from a damaged member.
+#[derive(Clone, Copy)]
+struct Salvaged<'a> {
+    member: &'a Member,
+    salvage: &'a Salvage,
+    content: &'a Fingerprint,
+}
+
+/// The plan, or what has to happen before there is one.
+pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, Box<Next>> {
+    let preference = &view.spec.recovery.from;
+    let damaged = loss.unreachable.iter().filter_map(|listed| view.member_for(listed));
+    let damaged =
+        damaged.filter(|m| matches!(m.data, Data::Corrupt { .. }) && !matches!(m.process, Process::Unknown { .. }));
+    let damaged: Vec<&Member> = if matches!(preference, RecoveryPreference::Backup { .. }) {
+        Vec::new()
+    } else {
+        damaged.collect()
+    };
+    let inspections = damaged
+        .iter()
+        .filter(|m| m.salvage.is_none())
+        .map(|m| Step::InspectDamage {
+            member: view.member_ref(m),
+        });
+    if let Some(step) = inspections
+        .into_iter()
+        .find(|step| journal.failure_count(step) < INSPECTIONS_MAX)
+    {
+        return Err(Box::new(Next::Take {
+            step,
+            reason: loss.lost(view),
+        }));
+    }
+
+    let mut evidence = loss.evidence(view);
+    let discarded = loss
+        .alive
+        .iter()
+        .map(|(_, m)| format!("{}: available, but discarded because of recovery.from", m.name));
+    evidence.extend(discarded);
+    let (salvaged, unusable) = best_salvage(view, journal, &damaged);
+
+    let resolve = |survivor| match stores::resolve(view, journal, survivor) {
+        Some(Answer::Waiting(pending)) => Err(Box::new(survey::wait(pending))),
+        Some(Answer::Resolved(resolution)) => Ok(Ok(resolution)),
+        Some(Answer::Refused(refusal)) => Ok(Err(Some(refusal))),
+        None => Ok(Err(None)),
+    };
+    let exact = salvaged.filter(|found| found.salvage.consistent);
+    let survivor = exact.map(|found| Survivor::Salvaged {
+        revision: found.content.revision,
+    });
+    let (stored, best) = (resolve(None)?, resolve(survivor)?);
+    let proposal = match (salvaged, &best) {
+        (
+            _,
+            Ok(
+                resolution @ Resolution {
+                    choice: Choice::Backup(plan),
+                    ..
+                },
+            ),
+        ) if salvaged.is_none() || *preference != RecoveryPreference::Salvage => {
+            from_backup(view, journal, loss, resolution, plan, salvaged)
+        }
+        (Some(salvaged), _) => {
+            let remarks = match &best {
+                Ok(resolution) => stores::remarks(resolution),
+                Err(refusal) => refusal
+                    .iter()
+                    .flat_map(|refusal| &refusal.unread)
+                    .map(|unread| format!("; {unread}"))
+                    .collect(),
+            };
+            from_salvage(view, journal, loss, salvaged, stored.ok(), &remarks)
+        }
+        (None, _) => Err(without_data(view, loss, best.err().flatten(), unusable)),
+    };
+    let mut proposal = proposal.map_err(|reason| Box::new(Next::Blocked { reason }))?;
+    proposal.decision.plan += &format!("; evidence: {}", evidence.join("; "));
+    Ok(proposal)
+}
+
+/// Why there is no plan. `unusable` describes the damaged members. The data is reported as lost only if every source was read.
+fn without_data(
+    view: &ClusterView<'_>,
+    loss: &QuorumLoss<'_>,
+    refusal: Option<Refusal>,
+    mut unusable: Vec<String>,
+) -> Reason {
+    let Some(refusal) = refusal else {
+        return Reason::AllMembersLost { unusable };
+    };
+    if stores::request(view) != Request::LATEST || !loss.alive.is_empty() {
+        return Reason::RestoreUnresolved {
+            source: "what spec.recovery names".to_owned(),
+            why: refusal.to_string(),
+        };
+    }
+    if !refusal.unread.is_empty() {
+        unusable.insert(0, refusal.to_string());
+        return Reason::RestoreUnresolved {
+            source: "its stores, and no member has usable data".to_owned(),
+            why: unusable.join(". "),
+        };
+    }
+    if matches!(refusal.cause, Cause::Empty | Cause::NoUsableBackup) {
+        unusable.splice(..0, refusal.remarks);
+    } else {
+        unusable.insert(0, format!("In its stores, {refusal}"));
+    }
+    Reason::AllMembersLost { unusable }
+}
+
+/// The best data among the damaged members, and why that of others is of no use.
+fn best_salvage<'a>(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    damaged: &[&'a Member],
+) -> (Option<Salvaged<'a>>, Vec<String>) {
+    let (mut found, mut unusable) = (Vec::new(), Vec::new());
+    for (member, salvage) in damaged.iter().filter_map(|m| Some((*m, m.salvage.as_ref()?))) {
+        let is_own = |content: &&Fingerprint| content.cluster_id.is_none_or(|id| Some(id) == view.cluster_id());
+        let content = salvage.content.as_ref().filter(is_own);
+        let rejection =
+            content.and_then(|content| journal.rejected.iter().find(|known| known.subject == content.checksum));
+        match (
+            content,
+            rejection.filter(|rejection| view.now.since(rejection.at) < survey::REJECTION_TIME),
+        ) {
+            (Some(content), None) => found.push(Salvaged {
+                member,
+                salvage,
+                content,
+            }),
+            (_, rejection) => {
+                let why = rejection.map_or(&salvage.problem, |rejection| &rejection.why);
+                unusable.push(format!(
+                    "No data can be salvaged from {}: {}",
+                    member.name,
+                    cause::abridge(why, 300)
+                ));
+            }
+        }
+    }
+    let best = found
+        .into_iter()
+        .max_by_key(|found| (found.salvage.consistent, found.content.revision, found.salvage.keys));
+    (best, unusable)
+}
+
+/// `stored` is what the stores offer instead, and `remarks` what the plan must say about them.
+fn from_salvage(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    loss: &QuorumLoss<'_>,
+    Salvaged {
+        member,
+        salvage,
+        content,
+    }: Salvaged<'_>,
+    stored: Option<Resolution>,
+    remarks: &str,
+) -> Result<Proposal, Reason> {
+    let hash = hash(view, loss, &format!("salvage {} {}", member.name, content.encode()));
+    let data = RestoreData::Salvage {
+        member: member.name.clone(),
+        expected: content.clone(),
+    };
+    let from = RecoverySource::Replacement(stores::replacement(view, data, &hash)?);
+    let mut plan = format!(
+        "salvage revision {} of {} ({} keys){remarks}",
+        content.revision, member.name, salvage.keys
+    );
+    if let Some(Choice::Backup(other)) = stored.map(|resolution| resolution.choice) {
+        let route = &other.route;
+        plan += &format!(
+            ". Backup {} has revision {} (recovery.from: Backup)",
+            route.snapshot.backup, route.revision
+        );
+    }
+    let why = Some("salvaged data replaces that of all members".to_owned());
+    Ok(Proposal::new(
+        view,
+        hash,
+        from,
+        plan,
+        salvage_loss(journal, salvage, content),
+        why,
+    ))
+}
+
+fn from_backup(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    loss: &QuorumLoss<'_>,
+    resolution: &Resolution,
+    restore: &RestorePlan,
+    salvaged: Option<Salvaged<'_>>,
+) -> Result<Proposal, Reason> {
+    let request = stores::request(view);
+    // Snapshots of one revision may differ in their users and leases.
+    let named = match request {
+        Request::Backup { .. } => restore.route.snapshot.fingerprint.as_ref().map(Fingerprint::encode),
+        Request::State(_) => None,
+    };
+    let hash = hash(
+        view,
+        loss,
+        &format!("state {} {named:?}{}", restore.state(), stores::concerns(resolution)),
+    );
+    let data = RestoreData::Backup(Box::new(restore.clone()));
+    let from = RecoverySource::Replacement(stores::replacement(view, data, &hash)?);
+    let mut plan = stores::describe(view, restore) + &stores::remarks(resolution);
+    if let Some(Salvaged { member, salvage, .. }) = salvaged.filter(|found| !found.salvage.consistent) {
+        plan += &format!(
+            ". {} keys of {} could be salvaged instead, as an incomplete state (recovery.from: Salvage)",
+            salvage.keys, member.name
+        );
+    }
+    let spec = &view.spec.recovery;
+    let approval_reason = if !spec.automatic {
+        Some("recovery.mode is Manual")
+    } else if !loss.alive.is_empty() || !loss.unreachable.is_empty() {
+        Some("not every member is proven lost")
+    } else if journal.members.is_empty() {
+        Some(UNCONFIRMED)
+    } else if !spec.from_backup_automatic {
+        Some("restoring a backup discards newer writes (recovery.fromBackup is Acknowledge)")
+    } else if request != Request::LATEST {
+        Some("spec.recovery names a backup or a target, which may be left from an earlier recovery")
+    } else {
+        None
+    };
+    let approval_reason = approval_reason
+        .map(str::to_owned)
+        .or_else(|| stores::objection(view, journal, resolution));
+    let loss_bound = stores::loss_bound(view, journal, restore, &resolution.caveats);
+    Ok(Proposal::new(view, hash, from, plan, loss_bound, approval_reason))
+}
+
+fn salvage_loss(journal: &Journal, salvage: &Salvage, content: &Fingerprint) -> String {
+    let (revision, high) = (content.revision, journal.revision_high_water);
+    match (salvage.complete, salvage.consistent) {
+        (true, _) => {
+            format!("nothing that this member had committed (revision {revision}; the highest observed is {high})")
+        }
+        (false, true) => format!(
+            "all writes after revision {revision} (the highest observed is {high}): {}",
+            salvage.problem
+        ),
+        (false, false) => format!(
+            "an unknown number of keys, and others may have older values: {}",
+            salvage.problem
+        ),
+    }
+}

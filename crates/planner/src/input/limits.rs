@@ -1,0 +1,51 @@
+//! Limits of single clients, and how much of them is used.
+
+use crate::prelude::*;
+use core::fmt;
+
+/// From this share of a limit, in percent, the condition `ClientsWithinLimits` is false.
+pub const NEARLY_USED_PERCENT: u32 = 80;
+/// The limit on replaced and deleted values, which members derive from their free space.
+pub const HISTORY: &str = "history";
+
+/// `None` means no limit.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Limits {
+    pub storage_bytes: Option<u64>,
+    pub writes_per_second: Option<u64>,
+    pub read_bytes_per_second: Option<u64>,
+    /// The keys that count as its storage.
+    pub prefixes: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct LimitUsage {
+    pub client: String,
+    /// The name of the field.
+    pub limit: &'static str,
+    pub used: u64,
+    pub allowed: u64,
+}
+
+impl LimitUsage {
+    pub fn percent(&self) -> u32 {
+        crate::report::status::percent(self.used, self.allowed)
+    }
+}
+
+impl fmt::Display for LimitUsage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.limit == HISTORY {
+            "the space for its "
+        } else {
+            "limits."
+        };
+        write!(
+            f,
+            "client {} uses {}% of {kind}{}",
+            self.client,
+            self.percent(),
+            self.limit
+        )
+    }
+}

@@ -1,0 +1,472 @@
+//! A view of the observed state that all deciders share: the current member list, voters, leader and health.
+//!
+//! Invariants:
+//! - `quorate` is true only if a member with the recorded cluster id returned a linearizable member list in this
+//!   observation.
+//! - `list` is that list. Without quorum it is the last confirmed one, and no membership change may rely on it.
+
+use super::journal::{Journal, KnownMember, LastLeader, LearnerProgress};
+use super::spec::ClusterSpec;
+use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process};
+use crate::changes::update;
+use crate::data::backup::{self, Lineage, Run};
+use crate::data::resolver::{Identity, Link};
+use crate::data::verification::{self, Verification};
+use crate::members::migration;
+use crate::members::replacement::Replacements;
+use crate::prelude::*;
+use crate::{ClusterId, MemberId, MemberRef, Timestamp};
+
+/// The journal keeps this many restores. The stores have the earlier ones.
+const LINKS_MAX: usize = 16;
+
+pub(crate) struct ClusterView<'a> {
+    pub spec: &'a ClusterSpec,
+    pub state: &'a ClusterState,
+    pub now: Timestamp,
+    /// A quorum confirmed `list` in this observation.
+    pub quorate: bool,
+    /// The member list that counts.
+    pub list: Vec<ListedMember>,
+    /// `None` without quorum.
+    pub leader: Option<MemberId>,
+    /// The report that contains `list`.
+    pub confirmed: Option<&'a MemberReport>,
+    /// Includes the comparison that has just finished.
+    pub verification: Verification,
+    pub update: update::Decision,
+    pub replacements: Replacements,
+}
+
+impl<'a> ClusterView<'a> {
+    pub fn new(spec: &'a ClusterSpec, state: &'a ClusterState, now: Timestamp) -> ClusterView<'a> {
+        let latched = state.journal.cluster_id;
+        // The owner of an external cluster may restore it from a backup, which gives it a new id.
+        let may_change = state.journal.recovery.is_some() || spec.is_external();
+        let confirmed = reports(state)
+            .filter(|a| a.linearizable && (may_change || latched.is_none_or(|id| id == a.cluster_id)))
+            .max_by_key(|a| (a.term, a.index));
+        let (list, leader) = match confirmed {
+            Some(report) => (report.members.clone(), report.leader),
+            None => (last_known_members(state), None),
+        };
+        let mut view = ClusterView {
+            spec,
+            state,
+            now,
+            quorate: confirmed.is_some(),
+            list,
+            leader,
+            confirmed,
+            verification: Verification::default(),
+            update: update::Decision::default(),
+            replacements: state.journal.replacements.clone(),
+        };
+        view.verification = verification::updated(&view);
+        view
+    }
+
+    /// The same observation with another spec.
+    pub fn with_spec(self, spec: &'a ClusterSpec) -> ClusterView<'a> {
+        ClusterView { spec, ..self }
+    }
+
+    /// The recorded cluster id. Before it is recorded, or if the journal was lost, the id on the volumes if they agree.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.state.journal.cluster_id.or_else(|| {
+            let mut ids = self.state.members.iter().filter_map(|m| m.volume.cluster_id);
+            let first = ids.next()?;
+            ids.all(|id| id == first).then_some(first)
+        })
+    }
+
+    pub fn lineage(&self) -> Lineage {
+        Lineage {
+            cluster_id: self.cluster_id(),
+            since: self.spec.created,
+        }
+    }
+
+    /// `None` until the cluster has an id.
+    pub fn identity(&self, journal: &Journal) -> Option<Identity> {
+        Some(Identity {
+            cluster_id: journal.cluster_id.or(self.cluster_id())?,
+            uid: self.spec.created.map(|_| self.spec.uid.clone()),
+            links: journal.links.clone(),
+        })
+    }
+
+    /// Records the restore or recovery that has given the cluster this id.
+    fn note_provenance(&self, journal: &mut Journal, cluster_id: ClusterId) {
+        journal.provenance = self.state.provenance(cluster_id);
+        let Some(provenance) = &mut journal.provenance else {
+            return;
+        };
+        // The first recovery from a member starts a lineage, which is named as its backups name it.
+        if let (None, Some(parent)) = (&provenance.lineage, &provenance.cluster_id) {
+            provenance.lineage = Some(self.spec.created.map_or(parent, |_| &self.spec.uid).clone());
+        }
+        if let Some(parent) = provenance.parent()
+            && journal.current_link().is_none()
+        {
+            let excess = (journal.links.len() + 1).saturating_sub(LINKS_MAX);
+            journal.links.drain(..excess);
+            journal.links.push(Link {
+                cluster_id,
+                parent,
+                at: Some(self.now),
+            });
+            journal.recorded_in.clear();
+        }
+    }
+
+    /// The newest verified backup of this cluster. Those of an earlier cluster with its name do not count.
+    pub fn newest_backup(&self) -> Option<&'a Run> {
+        backup::newest_verified(&self.state.backups, self.lineage())
+    }
+
+    /// The members that deny access, if that may be why no quorum is confirmed. A cluster that is to stop needs no access.
+    pub fn denying_members(&self) -> impl Iterator<Item = &'a Member> {
+        let matters = !self.quorate && self.spec.replicas > 0;
+        let was_removed = |m: &Member| m.id().is_some() && !self.list.is_empty() && self.listed_for(m).is_none();
+        let is_recovering = self.state.journal.recovery.is_some();
+        let members = self.state.members.iter();
+        members.filter(move |m| matters && m.access_denied.is_some() && (is_recovering || !was_removed(m)))
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &ListedMember> {
+        self.list.iter().filter(|l| !l.learner)
+    }
+
+    /// The observed members that vote. A listed voter without a pod or a volume is left out.
+    pub fn voter_members(&self) -> impl Iterator<Item = &'a Member> {
+        self.voters().filter_map(|listed| self.member_for(listed))
+    }
+
+    pub fn learner_members(&self) -> impl Iterator<Item = &'a Member> {
+        self.learners().filter_map(|listed| self.member_for(listed))
+    }
+
+    pub fn learners(&self) -> impl Iterator<Item = &ListedMember> {
+        self.list.iter().filter(|l| l.learner)
+    }
+
+    /// Whether a listed member is external. During a migration, one that was never found counts as such: it is not
+    /// ours to replace.
+    pub fn is_external(&self, listed: &ListedMember) -> bool {
+        let known = || self.state.journal.members.iter().find(|known| known.id == listed.id);
+        match (self.member_for(listed), migration::active(self)) {
+            (Some(member), _) => member.external_url.is_some(),
+            (None, Some(_)) => known().is_none_or(|known| known.external_url.is_some()),
+            (None, None) => false,
+        }
+    }
+
+    /// The number of voters that should exist. An external cluster has as many as its owner runs.
+    pub fn desired_voters(&self) -> usize {
+        if self.spec.is_external() {
+            self.voters().count().max(1)
+        } else {
+            migration::desired_voters(self).unwrap_or(self.spec.replicas as usize)
+        }
+    }
+
+    pub fn quorum(&self) -> usize {
+        self.voters().count() / 2 + 1
+    }
+
+    pub fn healthy_voters(&self) -> usize {
+        self.voters()
+            .filter(|l| self.member_for(l).is_some_and(Member::healthy))
+            .count()
+    }
+
+    /// The member for an entry of the member list: by id, or by peer URL until it first starts.
+    pub fn member_for(&self, listed: &ListedMember) -> Option<&'a Member> {
+        let members = &self.state.members;
+        members.iter().find(|m| m.id() == Some(listed.id)).or_else(|| {
+            members
+                .iter()
+                .find(|m| m.id().is_none() && listed.peer_urls.contains(&m.peer_url))
+        })
+    }
+
+    /// The member list entry of a member.
+    pub fn listed_for(&self, member: &Member) -> Option<&ListedMember> {
+        match member.id() {
+            Some(id) => self.list.iter().find(|l| l.id == id),
+            None => self.list.iter().find(|l| l.peer_urls.contains(&member.peer_url)),
+        }
+    }
+
+    pub fn member(&self, name: &str) -> Option<&'a Member> {
+        self.state.members.iter().find(|m| m.name == name)
+    }
+
+    /// The name of a member, or its id if the name is unknown.
+    pub fn name_of(&self, id: MemberId) -> String {
+        let listed = self.list.iter().find(|l| l.id == id);
+        let here = listed.and_then(|l| self.member_for(l)).map(|m| m.name.clone());
+        here.or_else(|| listed.map(|l| l.name.clone()).filter(|n| !n.is_empty()))
+            .or_else(|| {
+                self.state
+                    .members
+                    .iter()
+                    .find(|m| m.id() == Some(id))
+                    .map(|m| m.name.clone())
+            })
+            .unwrap_or_else(|| id.to_string())
+    }
+
+    pub fn member_ref(&self, member: &Member) -> MemberRef {
+        let id = self.listed_for(member).map(|l| l.id).or(member.id());
+        MemberRef {
+            name: member.name.clone(),
+            volume: member.volume.uid.clone(),
+            id,
+        }
+    }
+
+    /// All alarms, without duplicates.
+    pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
+        let mut all: Vec<Alarm> = reports(self.state)
+            .filter(|a| a.linearizable)
+            .flat_map(|a| a.alarms.iter().copied())
+            .collect();
+        all.sort();
+        all.dedup();
+        all.into_iter()
+    }
+
+    /// Entries that the member is behind the leader's commit index.
+    pub fn lag(&self, member: &Member) -> Option<u64> {
+        let head = reports(self.state).map(|a| a.index).max()?;
+        member.report.as_ref().map(|a| head.saturating_sub(a.applied))
+    }
+
+    /// The journal updated with this observation.
+    pub fn updated_journal(&self) -> Journal {
+        let mut journal = self.state.journal.clone();
+        journal.verification = self.verification.clone();
+        journal.updates = self.update.updates.clone();
+        journal.replacements = self.replacements.clone();
+        let revision = reports(self.state).map(|a| a.revision).max().unwrap_or(0);
+        journal.revision_high_water = journal.revision_high_water.max(revision);
+        // Without quorum, a member does not know what others acknowledge.
+        if self.quorate && revision > 0 {
+            journal.revision_seen = Some(self.now);
+        }
+        if journal.bootstrap.is_none() {
+            journal.bootstrap = self.bootstrap_from_volumes();
+        }
+        if !self.quorate {
+            // A member may know a later change than the last confirmed list, and may stop before it is recorded.
+            if !journal.members.is_empty() {
+                journal.members = self.known_members();
+            }
+            if self.denying_members().next().is_some() {
+                journal.quorum_lost_since = None;
+            } else if self.cluster_id().is_some() && self.spec.replicas > 0 {
+                journal.quorum_lost_since.get_or_insert(self.now);
+            }
+            return journal;
+        }
+        journal.quorum_lost_since = None;
+        if let Some(report) = self.confirmed {
+            journal.cluster_id = Some(report.cluster_id);
+            if let Some(bootstrap) = &mut journal.bootstrap {
+                bootstrap.restore = None;
+            }
+            self.note_provenance(&mut journal, report.cluster_id);
+        }
+        let before = core::mem::replace(&mut journal.members, self.known_members());
+        // The end of a silent leader's log is unknown, so the previous record proves more while the voters are the same.
+        let voters_before = before.iter().filter(|known| !known.learner).map(|known| known.id);
+        let has_same_voters = voters_before.eq(self.voters().map(|listed| listed.id));
+        let report = reports(self.state).find(|report| Some(report.member_id) == self.leader);
+        if let Some(leader) = self.leader
+            && (report.is_some() || !has_same_voters)
+        {
+            let gone = self
+                .voters()
+                .filter(|l| self.proof_of_loss(l).is_some())
+                .map(|l| l.id)
+                .collect();
+            journal.last_leader = Some(LastLeader {
+                leader,
+                at: report.map_or(self.now, |report| report.at),
+                gone,
+            });
+        }
+        self.note_learner_progress(&mut journal);
+        let members = &self.state.members;
+        journal
+            .defragmented
+            .retain(|d| members.iter().any(|m| m.name == d.member));
+        journal
+    }
+
+    /// Records progress only when the lag has halved, to limit writes.
+    fn note_learner_progress(&self, journal: &mut Journal) {
+        let learners: Vec<(String, Option<u64>)> = self
+            .learners()
+            .map(|l| (self.name_of(l.id), self.member_for(l).and_then(|m| self.lag(m))))
+            .collect();
+        let is_learner = |known: &LearnerProgress| learners.iter().any(|(name, _)| *name == known.member);
+        journal.learner_progress.retain(is_learner);
+        for (member, lag) in learners {
+            let Some(lag) = lag else { continue };
+            let at = self.now;
+            match journal.learner_progress.iter_mut().find(|known| known.member == member) {
+                None => journal.learner_progress.push(LearnerProgress { member, lag, at }),
+                Some(known) if known.lag > 0 && lag <= known.lag / 2 => {
+                    *known = LearnerProgress { member, lag, at };
+                    journal.note_progress(at);
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// The member list with the last report of each member.
+    pub fn known_members(&self) -> Vec<KnownMember> {
+        self.list
+            .iter()
+            .map(|listed| self.known(listed, &self.state.journal.members))
+            .collect()
+    }
+
+    fn known(&self, listed: &ListedMember, before: &[KnownMember]) -> KnownMember {
+        let name = self.name_of(listed.id);
+        let member = self.member_for(listed);
+        let report = member.and_then(|m| m.report.as_ref());
+        let known = before.iter().find(|k| k.id == listed.id);
+        let external_url = self.is_external(listed).then(|| {
+            let observed = member
+                .and_then(|m| m.external_url.clone())
+                .filter(|url| !url.is_empty());
+            observed.or_else(|| known?.external_url.clone()).unwrap_or_default()
+        });
+        match (report, known) {
+            (Some(a), _) => KnownMember {
+                id: listed.id,
+                name,
+                learner: listed.learner,
+                external_url,
+                term: a.term,
+                index: a.index,
+                revision: a.revision,
+                seen: Some(a.at),
+            },
+            (None, Some(known)) => KnownMember {
+                name,
+                learner: listed.learner,
+                external_url,
+                ..known.clone()
+            },
+            (None, None) => KnownMember {
+                id: listed.id,
+                name,
+                learner: listed.learner,
+                external_url,
+                term: 0,
+                index: 0,
+                revision: 0,
+                seen: None,
+            },
+        }
+    }
+
+    /// Rebuilds a lost bootstrap decision from the volumes of the initial members.
+    fn bootstrap_from_volumes(&self) -> Option<super::journal::BootstrapDecision> {
+        self.state.members.iter().find_map(|m| match &m.volume.origin {
+            Origin::Initial { cluster, token } => Some(super::journal::BootstrapDecision {
+                restore: None,
+                members: cluster.clone(),
+                token: token.clone(),
+                at: m.volume.created,
+            }),
+            Origin::Restored { token } => Some(super::journal::BootstrapDecision {
+                restore: None,
+                members: vec![m.name.clone()],
+                token: token.clone(),
+                at: m.volume.created,
+            }),
+            Origin::Joiner => None,
+        })
+    }
+
+    /// Proof that a listed member can never return under its id, or `None` if it may (§5.2).
+    pub fn proof_of_loss(&self, listed: &ListedMember) -> Option<String> {
+        let Some(member) = self.member_for(listed) else {
+            let name = self.name_of(listed.id);
+            // A volume that was retired manually is out of use. Without a volume there is no proof: the member may run
+            // elsewhere.
+            return self
+                .state
+                .retired
+                .iter()
+                .any(|r| r.member_id == Some(listed.id))
+                .then(|| format!("{name}: its volume is retired"));
+        };
+        let name = &member.name;
+        match (&member.data, member.node.state) {
+            // A running process may still serve from unlinked files.
+            (Data::Lost, _) if !matches!(member.process, Process::Running { .. } | Process::Unknown { .. }) => {
+                return Some(format!("{name}: its data directory is lost"));
+            }
+            (_, NodeState::Deleted) if member.volume.is_bound_to_node() || member.volume.deleted => {
+                return Some(format!("{name}: its node was deleted with the volume bound to it"));
+            }
+            (_, NodeState::OutOfService) if member.volume.is_bound_to_node() => {
+                return Some(format!(
+                    "{name}: its node is out of service with the volume bound to it"
+                ));
+            }
+            _ => {}
+        }
+        let no_process = !member.may_run() && !matches!(member.process, Process::Unknown { .. });
+        (member.volume.deleted && no_process)
+            .then(|| format!("{name}: its volume is deleted and no process is running"))
+    }
+}
+
+fn reports(state: &ClusterState) -> impl Iterator<Item = &MemberReport> {
+    state.members.iter().filter_map(|m| m.report.as_ref())
+}
+
+/// The last confirmed member list, or a later one that a member reports: applied changes are committed, so a reported
+/// list can be old but never wrong. If no list was ever confirmed, it is rebuilt from the volumes.
+fn last_known_members(state: &ClusterState) -> Vec<ListedMember> {
+    let confirmed_at = state.journal.members.iter().map(|k| k.index).max();
+    let latest = reports(state).max_by_key(|a| (a.applied, a.term));
+    if let Some(report) = latest.filter(|a| confirmed_at.is_none_or(|index| a.applied > index) && !a.members.is_empty())
+    {
+        return report.members.clone();
+    }
+    if confirmed_at.is_some() {
+        let url = |name: &str| {
+            state
+                .members
+                .iter()
+                .find(|m| m.name == name)
+                .map(|m| m.peer_url.clone())
+        };
+        let entry = |k: &KnownMember| ListedMember {
+            id: k.id,
+            name: k.name.clone(),
+            peer_urls: url(&k.name).into_iter().collect(),
+            learner: k.learner,
+        };
+        return state.journal.members.iter().map(entry).collect();
+    }
+    let entry = |m: &Member| {
+        Some(ListedMember {
+            id: m.volume.member_id?,
+            name: m.name.clone(),
+            peer_urls: vec![m.peer_url.clone()],
+            learner: false,
+        })
+    };
+    state.members.iter().filter_map(entry).collect()
+}

@@ -1,0 +1,12 @@
+//! Which members exist and run, and where.
+
+pub(crate) mod bootstrap;
+pub(crate) mod denied;
+pub(crate) mod evictions;
+pub(crate) mod external;
+pub(crate) mod membership;
+pub mod migration;
+pub(crate) mod placement;
+pub(crate) mod processes;
+pub mod replacement;
+pub(crate) mod retention;

@@ -1,0 +1,238 @@
+//! Asks the resolver what `bootstrap.restore` restores.
+//!
+//! Invariants:
+//! - A cluster starts empty only if every store was read, and none holds anything of it.
+//! - A manifest that was applied before does not go back behind the cluster that came from it, unless that plan is approved.
+//! - The result is recorded, so that a store that keeps growing does not restart the restore.
+
+use crate::Next;
+use crate::actions::resources::short_hash;
+use crate::actions::step::{CreateMode, RestoreData};
+use crate::data::continuous::Target;
+use crate::data::recovery::stores;
+use crate::data::resolver::{BackupRef, Cause, Caveat, Choice, Request, Resolution, RestorePlan, Subject};
+use crate::data::survey::{self, Answer, Inquiry, Outcome, Purpose};
+use crate::input::journal::{BootstrapRestore, Journal};
+use crate::input::spec::{BackupSource, Bootstrap, RestoreSource};
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+use crate::report::reason::{Occasion, Reason, rounded};
+
+/// The one object that `bootstrap.restore.source` names. Whether a path is a file is known once it was surveyed.
+fn source_key(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
+    let location = view.state.stores.known.first()?;
+    let surveyed = journal.surveys.iter().filter(|survey| survey.store == location.id);
+    let file = surveyed
+        .filter_map(|survey| survey.last.as_ref())
+        .find_map(|last| match &last.outcome {
+            Outcome::Read(inventory) => inventory.only_key.clone(),
+            Outcome::Failed(_) => None,
+        });
+    location.key.clone().or(file)
+}
+
+fn question(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -> Inquiry {
+    let stores = &view.state.stores;
+    let request = match &source.from {
+        BackupSource::Backup(name) => stores.request(name, source.target),
+        BackupSource::Location => match source_key(view, journal) {
+            Some(key) => Request::Backup {
+                backup: BackupRef::Key(key),
+                replay: source.target,
+            },
+            None => Request::State(source.target.unwrap_or(Target::Latest)),
+        },
+    };
+    Inquiry {
+        purpose: Purpose::Recovery,
+        subject: Subject::New {
+            anchor: source.cluster_id,
+        },
+        request,
+        since: view.spec.generation.to_string(),
+    }
+}
+
+/// Identifies the settings that a result rests on.
+fn input_hash(view: &ClusterView<'_>, source: &RestoreSource) -> String {
+    let origins = view.state.stores.known.iter().filter(|store| store.is_origin);
+    let origins: Vec<&str> = origins.map(|store| store.id.as_str()).collect();
+    short_hash(&format!("{source:?} {origins:?}"))
+}
+
+/// The recorded result, unless the settings have changed.
+fn recorded<'j>(view: &ClusterView<'_>, journal: &'j Journal, source: &RestoreSource) -> Option<&'j RestoreData> {
+    let decision = journal.bootstrap.as_ref()?;
+    let restore = decision
+        .restore
+        .as_ref()
+        .filter(|restore| restore.input_hash == input_hash(view, source))?;
+    Some(&restore.data)
+}
+
+fn is_failing(journal: &Journal) -> bool {
+    let mut members = journal.bootstrap.iter().flat_map(|decision| &decision.members);
+    members.any(|member| journal.has_failed_to_create(member))
+}
+
+/// The question for which the stores must be read now.
+pub fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
+    let Bootstrap::Restore(source) = &view.spec.bootstrap else {
+        return None;
+    };
+    let is_new = journal.bootstrap.is_some() && journal.cluster_id.is_none() && view.state.members.is_empty();
+    let is_open = recorded(view, journal, source).is_none() || is_failing(journal);
+    (is_new && is_open && view.spec.replicas > 0).then(|| question(view, journal, source))
+}
+
+/// The data of the first member, or what has to happen before it is known.
+pub(super) fn data(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    source: &RestoreSource,
+) -> Result<RestoreData, Box<Next>> {
+    let data = match recorded(view, journal, source).cloned() {
+        Some(data) if !is_failing(journal) => return Ok(data),
+        // Its store may have gone down.
+        Some(data) => match (resolve(view, journal, source), &data) {
+            (Ok(RestoreData::Backup(new)), RestoreData::Backup(old)) if new.store != old.store => {
+                RestoreData::Backup(new)
+            }
+            _ => data,
+        },
+        None => resolve(view, journal, source)?,
+    };
+    if let Some(decision) = &mut journal.bootstrap {
+        decision.restore = Some(BootstrapRestore {
+            data: data.clone(),
+            input_hash: input_hash(view, source),
+        });
+    }
+    Ok(data)
+}
+
+fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -> Result<RestoreData, Box<Next>> {
+    let unresolved = |why: String| {
+        let source = source.from.to_string();
+        Box::new(Next::Blocked {
+            reason: Reason::RestoreUnresolved { source, why },
+        })
+    };
+    let inquiry = question(view, journal, source);
+    let missing = match (&source.from, &inquiry.request) {
+        (
+            BackupSource::Backup(name),
+            Request::Backup {
+                backup: BackupRef::Name(_),
+                ..
+            },
+        ) if !view.state.stores.has_object(name) => {
+            format!(
+                "there is no EtcdBackup {name}: create it with the destination that holds the backup, or set bootstrap.restore.source"
+            )
+        }
+        _ => String::new(),
+    };
+    if view.state.stores.known.is_empty() {
+        return Err(unresolved(missing));
+    }
+    // Whoever names a cluster id, a target or a single backup expects data.
+    let may_be_empty = source.is_optional
+        && source.cluster_id.is_none()
+        && source.target.is_none()
+        && matches!(
+            inquiry.request,
+            Request::State(_)
+                | Request::Backup {
+                    backup: BackupRef::Key(_),
+                    ..
+                }
+        );
+    let resolution = match inquiry.resolve(view, journal, None) {
+        Answer::Waiting(pending) => return Err(Box::new(survey::wait(pending))),
+        Answer::Refused(refusal) if refusal.cause == Cause::Empty && may_be_empty => return Ok(RestoreData::Empty),
+        Answer::Refused(refusal) if missing.is_empty() => return Err(unresolved(refusal.to_string())),
+        Answer::Refused(refusal) => {
+            return Err(unresolved(format!("{missing}. In the cluster's own stores, {refusal}")));
+        }
+        Answer::Resolved(resolution) => resolution,
+    };
+    let Choice::Backup(plan) = &resolution.choice else {
+        return Err(unresolved(Cause::NoUsableBackup.to_string()));
+    };
+    match approval(view, journal, &resolution, plan) {
+        Some(reason) => Err(Box::new(Next::Blocked { reason })),
+        None => Ok(RestoreData::Backup(plan.clone())),
+    }
+}
+
+/// The plan to approve, if it may discard the writes of an earlier cluster from the same manifests.
+fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, plan: &RestorePlan) -> Option<Reason> {
+    let descendant = resolution.caveats.iter().find_map(|caveat| match caveat {
+        Caveat::Descendant {
+            cluster_id, revision, ..
+        } => Some((cluster_id, revision)),
+        _ => None,
+    });
+    let (loss_bound, approval_reason) = match (descendant, resolution.unread.first()) {
+        (Some((id, revision)), _) => (
+            format!("all writes of cluster id {id}, up to revision {revision}"),
+            "this manifest may be left from an earlier restore. To get the newest data instead, set bootstrap.restore to \
+             backupRef with the cluster's own policy, without target and clusterID"
+                .to_owned(),
+        ),
+        (None, Some(unread)) => {
+            let waited = view.now.since(journal.bootstrap.as_ref()?.at);
+            let left = view.spec.repair.after.checked_sub(waited)?;
+            (
+                format!("the writes that only {} has", unread.store),
+                format!("that store is waited for until repair.after has passed ({} left)", rounded(left)),
+            )
+        }
+        (None, None) => return None,
+    };
+    let hash = short_hash(&format!(
+        "bootstrap {} {}{}",
+        view.spec.uid,
+        plan.state(),
+        stores::concerns(resolution)
+    ));
+    if view.spec.recovery.acknowledged.contains(&hash) {
+        return None;
+    }
+    Some(Reason::RecoveryRequired {
+        hash,
+        plan: stores::describe(view, plan) + &stores::remarks(resolution),
+        loss_bound,
+        approval_reason,
+        occasion: Occasion::Bootstrap,
+        backup: Some(plan.route.snapshot.backup.clone()),
+    })
+}
+
+pub(super) fn mode(source: &RestoreSource, data: RestoreData, token: &str) -> CreateMode {
+    CreateMode::Restored {
+        data,
+        recovery: None,
+        token: token.to_owned(),
+        above_revision: None,
+        revision_bump: source.revision_bump,
+        skip_hash_check: source.skip_hash_check,
+    }
+}
+
+/// Lets a forecast continue as if the stores had the backup that the spec names.
+pub fn assume(view: &ClusterView<'_>, journal: &mut Journal) {
+    let (Bootstrap::Restore(source), Some(decision)) = (&view.spec.bootstrap, &mut journal.bootstrap) else {
+        return;
+    };
+    let mut plan = RestorePlan::default();
+    plan.route.snapshot.backup = match &source.from {
+        BackupSource::Backup(name) => name.clone(),
+        BackupSource::Location => "bootstrap.restore.source".to_owned(),
+    };
+    decision.restore.get_or_insert(BootstrapRestore {
+        data: RestoreData::Backup(Box::new(plan)),
+        input_hash: input_hash(view, source),
+    });
+}

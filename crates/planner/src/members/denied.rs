@@ -1,0 +1,65 @@
+//! A cluster whose members run, but cannot be called: a login, a certificate or a connection is rejected.
+//!
+//! Invariant: such a cluster may serve its clients, so it is not reported as without quorum, and no recovery is proposed for it.
+
+use super::{bootstrap, processes};
+use crate::Next;
+use crate::changes::rollout;
+use crate::data::recovery;
+use crate::input::journal::Journal;
+use crate::input::state::Rejected;
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+use crate::report::cause;
+use crate::report::reason::Reason;
+
+/// Starts members that should run, and otherwise reports the rejection. `None` if access is not denied.
+pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let reason = reason(view)?;
+    if view.spec.is_external() {
+        return Some(Next::Blocked { reason });
+    }
+    let is_step = |next: &Next| matches!(next, Next::Take { .. });
+    let has_own_members = view.state.members.iter().any(|m| m.external_url.is_none());
+    let step = match (has_own_members, view.state.journal.recovery.is_some()) {
+        (false, _) => None,
+        // It was decided while the cluster could be observed.
+        (true, true) => recovery::decide(view, journal).filter(is_step),
+        (true, false) => None
+            .or_else(|| rollout::restart_stuck_member(view))
+            .or_else(|| bootstrap::decide(view, journal).filter(is_step))
+            .or_else(|| processes::start(view, journal)),
+    };
+    step.or(Some(Next::Blocked { reason }))
+}
+
+pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
+    let denying: Vec<_> = view.denying_members().collect();
+    let first = denying.first()?;
+    let message = &first.health.message;
+    let rejected = first.access_denied?;
+    let is_external = first.external_url.is_some();
+    let remedy = match (rejected, view.spec.is_external()) {
+        (Rejected::Connection, _) => {
+            "check the NetworkPolicies, the service mesh and the firewall between the operator and port 2379: \
+             see docs/network.md"
+        }
+        (Rejected::Login, true) => "set external.passwordSecretRef to the password of a user with the role root",
+        (Rejected::Certificate, true) => {
+            "check the scheme of external.endpoints and the Secret in external.clientTLSSecretRef"
+        }
+        (Rejected::Login, false) => {
+            "set auth.enabled to true and auth.rootPasswordSecretRef to the password that root has in etcd"
+        }
+        (Rejected::Certificate, false) if is_external && view.spec.adopts() => {
+            "check the scheme of bootstrap.adopt.endpoints and the Secret in bootstrap.adopt.clientTLSSecretRef"
+        }
+        (Rejected::Certificate, false) => "check the certificates that tls.client names, and their expiry",
+    };
+    Some(Reason::AccessDenied {
+        rejected,
+        members: denying.iter().map(|m| m.name.clone()).collect(),
+        detail: cause::truncate(message.split_once(" failed: ").map_or(message, |(_, cause)| cause)),
+        remedy,
+    })
+}

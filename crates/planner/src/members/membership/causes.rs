@@ -1,0 +1,145 @@
+//! Why a listed member must be replaced, from facts about that member.
+
+use crate::prelude::*;
+use core::time::Duration;
+
+use crate::changes::{rollout, update};
+use crate::data::commits;
+use crate::input::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
+use crate::input::view::ClusterView;
+use crate::report::reason::Cause;
+
+/// Why a listed member must be replaced.
+pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cause> {
+    if view.is_external(listed) {
+        return None;
+    }
+    let Some(member) = view.member_for(listed) else {
+        return Some(Cause::NoVolume);
+    };
+    if view.spec.replace_member.as_deref() == Some(&member.name) {
+        return Some(Cause::Requested);
+    }
+    if member.volume.is_marked_for_deletion() {
+        return Some(Cause::VolumeGone);
+    }
+    if member.volume.is_bound_to_node() && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
+        return Some(Cause::NodeGone);
+    }
+    let patience_over = member.health_for(view.now) >= view.spec.repair.corrupt;
+    match &member.data {
+        Data::Lost if patience_over => return Some(Cause::DataLost),
+        Data::Corrupt { reason } if patience_over && may_replace_corrupt(view) => {
+            return Some(Cause::Corrupt(reason.clone()));
+        }
+        // Foreign data is never touched without a request.
+        Data::Foreign { .. } | Data::Lost | Data::Corrupt { .. } => return None,
+        Data::Unknown | Data::Fresh | Data::Present => {}
+    }
+    if view.verification.is_damaged(listed.id) && (listed.learner || view.spec.maintenance.corrupt_replace) {
+        return Some(Cause::Outvoted);
+    }
+    // The operator's comparison takes precedence over that of the members.
+    if view.verification.difference.is_none()
+        && view
+            .alarms()
+            .any(|a| a.member == listed.id && a.kind == AlarmKind::Corrupt)
+        && may_replace_corrupt(view)
+    {
+        return Some(Cause::Corrupt("alarm CORRUPT".into()));
+    }
+    if let Some(cause) = excluded_volume(view, member)
+        && needs_new_pod(view, member)
+        && !(listed.learner && joins_before_the_edit(view, member))
+    {
+        return Some(cause);
+    }
+    if let NodeState::NotReady(since) = member.node.state
+        && member.healthy()
+        && view.now.since(since) >= view.spec.repair.after
+    {
+        return Some(Cause::NodeNotReady(member.node.name.clone()));
+    }
+    // It continues with its data once there is space. A new volume of the same size would be as full.
+    if member.disk_full && member.report.is_some() && !listed.learner {
+        return None;
+    }
+    let unreachable = unreachable_for(view, member)?;
+    if matches!(member.process, Process::Running { .. }) && commits::have_just_resumed(view) {
+        return None;
+    }
+    (unreachable >= view.spec.repair.after && !is_on_trial(view, member)).then_some(Cause::Unreachable(unreachable))
+}
+
+/// How long the member has been down, not counting the time before its last start. `None` if it is healthy.
+pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option<Duration> {
+    if member.healthy() {
+        return None;
+    }
+    let sick = member.health_for(view.now);
+    // A process cannot be started while its data is unavailable.
+    if member.data == Data::Unknown && !member.may_run() {
+        return Some(sick);
+    }
+    Some(match &member.process {
+        // The start resets the clock: members of a cluster that hibernated for a week have been down for a week.
+        Process::Pending { since, .. } | Process::Running { since } => sick.min(view.now.since(*since)),
+        Process::Exited { restarts, .. } if *restarts < 5 => Duration::ZERO,
+        Process::Absent => Duration::ZERO,
+        Process::Exited { .. } | Process::Unknown { .. } => sick,
+    })
+}
+
+/// A member that fails with the candidate returns to the working settings, and keeps its data.
+fn is_on_trial(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.update.candidate_of(member).is_some()
+        && !update::awaits_its_node(member)
+        && !matches!(member.process, Process::Unknown { .. })
+}
+
+/// Corrupt members are replaced only while they are a minority, and only if the policy allows it.
+fn may_replace_corrupt(view: &ClusterView<'_>) -> bool {
+    let alarmed: Vec<_> = view
+        .alarms()
+        .filter(|a| a.kind == AlarmKind::Corrupt)
+        .map(|a| a.member)
+        .collect();
+    let corrupt = view
+        .voters()
+        .filter(|l| {
+            alarmed.contains(&l.id)
+                || view
+                    .member_for(l)
+                    .is_some_and(|m| matches!(m.data, Data::Corrupt { .. }))
+        })
+        .count();
+    view.spec.maintenance.corrupt_replace && corrupt <= view.voters().count().saturating_sub(1) / 2
+}
+
+/// Whether a learner is meant to have the working settings during an update. Its successor could land on the same node.
+fn joins_before_the_edit(view: &ClusterView<'_>, member: &Member) -> bool {
+    view.update.updates.as_ref().is_some_and(|updates| {
+        updates.active_candidate().is_some() && *updates.settings_for(view, member) == updates.working
+    })
+}
+
+/// Why no pod with the current spec could use the member's volume.
+fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<Cause> {
+    let node = Some(&member.node)
+        .filter(|node| node.scheduling == Scheduling::Excluded && view.update.has_requested_placement)?;
+    match member.volume.topology {
+        Topology::Node => Some(Cause::NodeExcluded(node.name.clone())),
+        Topology::Zone => {
+            let mut eligible = view.state.eligible_nodes.as_ref()?.iter();
+            let can_follow = eligible.any(|other| other.zone == node.zone && other.is_usable());
+            node.zone.clone().filter(|_| !can_follow).map(Cause::ZoneExcluded)
+        }
+        Topology::Anywhere | Topology::Unknown => None,
+    }
+}
+
+fn needs_new_pod(view: &ClusterView<'_>, member: &Member) -> bool {
+    let is_due_to_restart =
+        view.update.allows_restarts() && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
+    is_due_to_restart || matches!(member.process, Process::Absent | Process::Pending { .. })
+}

@@ -1,0 +1,111 @@
+//! Detects that an adoption is being undone, by the owner of the old members or by the network, and stops it.
+//!
+//! Invariants:
+//! - A removal is recorded before it is executed, so a member that is missing without a record was removed by somebody else.
+//! - A stopped adoption continues only when `bootstrap.adopt.attempt` changes.
+
+use crate::actions::step::Step;
+use crate::input::journal::{Journal, Setbacks};
+use crate::input::spec::Goal;
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+use crate::{MemberId, Next, Reason, safety};
+
+/// Learners in a row that may fail. Each leaves a volume behind.
+const FAILED_LEARNERS_MAX: usize = 3;
+/// Old members that may add themselves again. One return can be a race with the removal of the others.
+const RETURNS_MAX: u32 = 1;
+
+/// Updates the journal with what has happened to the member list.
+pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal, attempt: u32) {
+    let setbacks = &mut journal.setbacks;
+    if setbacks.attempt != attempt {
+        *setbacks = Setbacks {
+            attempt,
+            removed: core::mem::take(&mut setbacks.removed),
+            ..Setbacks::default()
+        };
+    }
+    if !view.quorate {
+        return;
+    }
+    let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
+    let is_listed = |id: MemberId| view.list.iter().any(|listed| listed.id == id);
+    setbacks
+        .removed
+        .retain(|id| is_listed(*id) || own().any(|m| m.id() == Some(*id)));
+    let mut missing = Vec::new();
+    for (id, name) in own().filter_map(|m| Some((m.id()?, m.name.as_str()))) {
+        if !is_listed(id) && !setbacks.removed.contains(&id) {
+            setbacks.removed.push(id);
+            missing.push(name);
+        }
+    }
+    if goal == Goal::Leave || view.state.journal.recovery.is_some() {
+        return;
+    }
+    if !missing.is_empty() && setbacks.stopped.is_none() {
+        setbacks.stopped = Some(format!(
+            "another client removed {} from the cluster. Disable whatever manages the old members' membership: for Bitnami's chart \
+             the upgrade hook (preUpgradeJob.enabled: false), for Cluster API the control plane's controller (annotation \
+             cluster.x-k8s.io/paused)",
+            missing.join(", ")
+        ));
+    }
+    let known = &view.state.journal.members;
+    let mut external = view.list.iter().filter(|listed| view.is_external(listed));
+    let added = external.find(|listed| !known.is_empty() && known.iter().all(|known| known.id != listed.id));
+    if let Some(added) = added
+        && goal == Goal::Replace
+        && setbacks.is_replacing
+    {
+        setbacks.returns += 1;
+        if setbacks.returns > RETURNS_MAX && setbacks.stopped.is_none() {
+            setbacks.stopped = Some(format!(
+                "old members are added again after their removal, most recently {}. Stop what restarts that member: for \
+                 Bitnami's chart, scale the StatefulSet down by one pod at a time while a majority of all members keeps running",
+                added.peer_urls.join(", ")
+            ));
+        }
+    }
+    if setbacks.failed_learners.len() >= FAILED_LEARNERS_MAX && setbacks.stopped.is_none() {
+        setbacks.stopped = Some(format!(
+            "{FAILED_LEARNERS_MAX} new members in a row did not catch up. The old members must resolve and reach their peer URLs, \
+             and accept their certificates from the address that they connect from: the old leader's log shows the cause"
+        ));
+    }
+}
+
+/// Records the membership change that is about to be executed.
+pub(super) fn note(view: &ClusterView<'_>, journal: &mut Journal, next: &Next) {
+    let Next::Take { step, reason } = next else { return };
+    let setbacks = &mut journal.setbacks;
+    match step {
+        Step::RemoveMember { id, .. } => {
+            if !setbacks.removed.contains(id) {
+                setbacks.removed.push(*id);
+            }
+            setbacks.is_replacing |= *reason == Reason::Adopting;
+            // A learner that is removed because it is not needed has not failed.
+            let has_failed = matches!(reason, Reason::LearnerUseless { .. })
+                && view.state.members.iter().any(|m| {
+                    let is_behind = !m.healthy() || safety::reason_unsafe_to_promote(view, m).is_some();
+                    m.id() == Some(*id) && is_behind
+                });
+            if has_failed && !setbacks.failed_learners.contains(id) {
+                setbacks.failed_learners.push(*id);
+            }
+        }
+        Step::Promote { .. } => setbacks.failed_learners.clear(),
+        _ => {}
+    }
+}
+
+/// Why the adoption has stopped, and how to continue.
+pub(super) fn problem(journal: &Journal) -> Option<String> {
+    let why = journal.setbacks.stopped.as_ref()?;
+    let next = journal.setbacks.attempt.saturating_add(1);
+    Some(format!(
+        "{why}. Then set bootstrap.adopt.attempt to {next} to continue, or goal to Leave to undo the adoption"
+    ))
+}

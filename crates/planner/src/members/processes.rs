@@ -1,0 +1,217 @@
+//! Decides which processes should run: paused, deleted and hibernating clusters, and members that have stopped.
+//!
+//! Invariants:
+//! - A process that exits with its data intact is restarted; its membership never changes because of that.
+//! - No process is started on foreign, corrupt or lost data, or for a member that was removed from the cluster.
+
+use crate::prelude::*;
+use core::time::Duration;
+
+use super::migration;
+use crate::actions::step::{StartMode, Step};
+use crate::input::journal::Journal;
+use crate::input::spec::DeletionPolicy;
+use crate::input::state::{Data, Member, NodeState, Process};
+use crate::input::view::ClusterView;
+use crate::report::reason::{Cause, Reason};
+use crate::{Next, failure_backoff};
+
+/// A paused cluster is left alone, unless it is being deleted.
+pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
+    (view.spec.paused && view.spec.deleting.is_none()).then_some(Next::Blocked { reason: Reason::Paused })
+}
+
+/// Deletes the cluster according to its deletion policy: final backup, stop, release.
+pub(crate) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let since = view.spec.deleting?;
+    if migration::must_leave_first(view) {
+        return None;
+    }
+
+    let has_data = view.cluster_id().is_some();
+    if view.spec.deletion_policy == DeletionPolicy::SnapshotThenDelete && has_data {
+        let newest = view.newest_backup().and_then(|run| run.completed);
+        if newest.is_none_or(|completed| completed < since) {
+            // The backup is taken from a running member, and the cluster may be hibernating.
+            if let Some(next) = start(view, journal) {
+                return Some(next);
+            }
+            let no_destination = !view.spec.backups.iter().any(|policy| policy.verifies);
+            let reason = Reason::FinalBackup { no_destination };
+            return Some(if no_destination {
+                Next::Blocked { reason }
+            } else {
+                Next::Wait {
+                    reason,
+                    requeue_after: Duration::from_secs(5),
+                }
+            });
+        }
+    }
+    Some(stop_next(view, Reason::Deleting).unwrap_or_else(|| Next::Take {
+        step: Step::Release {
+            delete_data: view.spec.deletion_policy != DeletionPolicy::Retain,
+        },
+        reason: Reason::Deleting,
+    }))
+}
+
+/// `replicas: 0`: no process runs, all data stays.
+pub(crate) fn hibernate(view: &ClusterView<'_>) -> Option<Next> {
+    if view.spec.replicas > 0 {
+        return None;
+    }
+    let voters = view.voter_members();
+    let last_users = voters.filter(|member| member.volume.deleted && member.may_run());
+    let members: Vec<String> = last_users.map(|member| member.name.clone()).collect();
+    if !members.is_empty() && view.voters().count() - members.len() < view.quorum() {
+        let reason = Reason::VolumeDeleted { members };
+        return Some(Next::Blocked { reason });
+    }
+    Some(stop_next(view, Reason::Hibernating).unwrap_or(Next::Settled))
+}
+
+/// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member with the newest
+/// data does. A successor is offered the volume of the last one.
+fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
+    let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
+    // A process on an unreachable node cannot be confirmed stopped: it must not delay the others.
+    let unreachable = |m: &Member| matches!(m.process, Process::Unknown { .. });
+    let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
+    let running = own().filter(|m| m.may_run() && !unreachable(m));
+    let member = running.min_by_key(|m| (leads(m), m.report.as_ref().map(|report| report.revision)))?;
+    Some(Next::Take {
+        step: Step::StopMember {
+            member: view.member_ref(member),
+        },
+        reason,
+    })
+}
+
+/// Reports a cluster that has a quorum, but that no client can reach.
+pub(crate) fn wait_for_service(view: &ClusterView<'_>) -> Option<Next> {
+    Some(Next::Wait {
+        reason: reason_not_in_service(view)?,
+        requeue_after: Duration::from_secs(1),
+    })
+}
+
+pub(crate) fn reason_not_in_service(view: &ClusterView<'_>) -> Option<Reason> {
+    let members = &view.state.members;
+    if !view.quorate || members.iter().any(|member| member.in_service) {
+        return None;
+    }
+    let unready = members.iter().filter(|member| member.node.state != NodeState::Ready);
+    let mut causes: Vec<String> = unready
+        .map(|member| format!("node {} is not ready", member.node.name))
+        .collect();
+    causes.extend_from_slice(&view.state.problems);
+    Some(Reason::NotInService { causes })
+}
+
+/// Starts stopped members on their existing data.
+pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    // Recovery decides which members run: a survivor that is started too early would change while it is copied.
+    if journal.recovery.is_some() {
+        return None;
+    }
+    // A process that has lost its files and does not respond cannot recover; while it runs, it only hides the loss.
+    // One that keeps exiting holds room on its node, which a voter may need to restore the quorum.
+    let needs_room = !view.quorate && view.voter_members().any(|member| member.awaits_node_since().is_some());
+    let is_in_the_way = |m: &Member| match m.process {
+        Process::Running { .. } => true,
+        Process::Exited { .. } => needs_room,
+        _ => false,
+    };
+    if let Some(member) = view
+        .state
+        .members
+        .iter()
+        .find(|m| m.data == Data::Lost && is_in_the_way(m) && m.report.is_none() && !m.healthy())
+    {
+        let reason = Reason::Replace {
+            member: member.name.clone(),
+            cause: Cause::DataLost,
+        };
+        return Some(Next::Take {
+            step: Step::StopMember {
+                member: view.member_ref(member),
+            },
+            reason,
+        });
+    }
+    let (now, held_back): (Vec<_>, Vec<_>) =
+        startable(view).partition(|(step, _)| failure_backoff(step, journal, view.now).is_none());
+    // With quorum, a member that cannot start (for example because its port is in use) does not delay the others.
+    let (step, member) = if view.quorate {
+        now.into_iter().next()?
+    } else {
+        now.into_iter().chain(held_back).next()?
+    };
+    let reason = down_reason(member);
+    Some(Next::Take { step, reason })
+}
+
+/// Retries a failed start when there is nothing else to do, so that the error is reported.
+pub(crate) fn retry_start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    let (step, member) = startable(view).find(|(step, _)| failure_backoff(step, journal, view.now).is_some())?;
+    let reason = down_reason(member);
+    Some(Next::Take { step, reason })
+}
+
+/// Stopped members that should run, with the step that starts each.
+fn startable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = (Step, &'a Member)> {
+    let members = view.state.members.iter().filter(|m| {
+        m.data == Data::Present
+            && !m.volume.deleted
+            && may_be_listed(view, m)
+            && start_backoff(m, view).is_some_and(|p| p.is_zero())
+    });
+    members.map(|m| {
+        let member = view.member_ref(m);
+        let start = StartMode::Resume;
+        (Step::StartMember { member, start }, m)
+    })
+}
+
+/// Why a member that is about to be started is down.
+pub(crate) fn down_reason(member: &Member) -> Reason {
+    match &member.process {
+        Process::Exited { message, .. } => Reason::ProcessDied {
+            member: member.name.clone(),
+            message: message.clone(),
+        },
+        Process::Absent | Process::Pending { .. } | Process::Running { .. } | Process::Unknown { .. } => {
+            Reason::NotRunning {
+                member: member.name.clone(),
+            }
+        }
+    }
+}
+
+/// False for a member that is missing from a confirmed member list. An unconfirmed list excludes no member: the member
+/// that reports it may have missed changes.
+fn may_be_listed(view: &ClusterView<'_>, member: &Member) -> bool {
+    let confirmed = view.quorate || !view.state.journal.members.is_empty();
+    !confirmed || view.listed_for(member).is_some()
+}
+
+/// How long to wait before the process is started: zero is now, `None` if it is running or the runtime restarts it. The
+/// delay grows with consecutive exits, up to a minute.
+pub(crate) fn start_backoff(member: &Member, view: &ClusterView<'_>) -> Option<Duration> {
+    match &member.process {
+        Process::Absent => Some(Duration::ZERO),
+        Process::Exited {
+            restarts_automatically: true,
+            ..
+        } => None,
+        Process::Exited { at, restarts, .. } => {
+            let pause = match restarts {
+                0 | 1 => Duration::ZERO,
+                n => Duration::from_millis(500 << (*n).min(7)).min(Duration::from_secs(60)),
+            };
+            Some(pause.saturating_sub(view.now.since(*at)))
+        }
+        Process::Pending { .. } | Process::Running { .. } | Process::Unknown { .. } => None,
+    }
+}

@@ -1,0 +1,696 @@
+//! The conditions of a cluster, derived from its view and the plan's next action.
+//!
+//! Invariant: `Available` is `True` only if a quorum confirmed a read in this observation and clients can reach a
+//! member.
+
+use super::reason::{Cause, Reason, UseVolumes};
+use super::status::Condition;
+use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
+use super::{credentials, progress};
+use crate::changes::{revocation, rollout};
+use crate::data::resolver::Caveat;
+use crate::data::restorable::{self, Assessment, Latest};
+use crate::data::verification::{self, Summary};
+use crate::data::{backup, commits};
+use crate::input::view::ClusterView;
+use crate::members::placement::{self, Spread};
+use crate::members::{evictions, membership, migration, replacement};
+use crate::prelude::*;
+use crate::{Journal, Next};
+use mutant::Bug;
+
+/// `StorageReady` turns `False` at this share of the quota, in percent.
+pub(crate) const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
+
+/// Conditions that only members can answer. They are `Unknown` while the members deny access.
+const FROM_REPORTS: [ConditionType; 4] = [
+    ConditionType::Available,
+    ConditionType::QuorumHealthy,
+    ConditionType::AlarmsClear,
+    ConditionType::StorageReady,
+];
+
+pub(crate) struct Draft {
+    kind: ConditionType,
+    /// `None` is `Unknown`.
+    on: Option<bool>,
+    reason: ConditionReason,
+    message: String,
+}
+
+impl Draft {
+    pub fn new(kind: ConditionType, on: bool, reason: ConditionReason, message: impl Into<String>) -> Draft {
+        Draft {
+            kind,
+            on: Some(on),
+            reason,
+            message: message.into(),
+        }
+    }
+
+    fn unknown(kind: ConditionType, reason: ConditionReason, message: String) -> Draft {
+        Draft {
+            on: None,
+            ..Draft::new(kind, false, reason, message)
+        }
+    }
+
+    fn because(kind: ConditionType, on: bool, reason: &Reason) -> Draft {
+        Draft::new(kind, on, reason.code(), reason.to_string())
+    }
+
+    /// Takes reason and message from the plan's reason, if it has one.
+    fn planned(kind: ConditionType, on: bool, planned: Option<&Reason>, default: ConditionReason) -> Draft {
+        match planned {
+            Some(planned) => Draft::because(kind, on, planned),
+            None => Draft::new(kind, on, default, ""),
+        }
+    }
+
+    /// True with `reason` if `names` is empty; otherwise false with `failed` and the names.
+    fn none_of(kind: ConditionType, names: &[String], reason: ConditionReason, failed: ConditionReason) -> Draft {
+        let on = names.is_empty();
+        Draft::new(kind, on, if on { reason } else { failed }, names.join(", "))
+    }
+}
+
+pub(crate) fn conditions(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    next: &Next,
+    quota_percent: u32,
+) -> Vec<Condition> {
+    let planned = planned_reason(journal, next);
+    let planned = planned.as_ref();
+    let upgrading = upgrading(view, planned);
+    let is_rolling = view.update.allows_restarts() && rollout::outdated_members(view).next().is_some();
+    let is_deferred = view.update.is_deferred && !is_rolling;
+    let changes_class = matches!(
+        rollout::voter_with_outdated_volume(view),
+        Some((_, Cause::OtherStorageClass))
+    );
+    let ready = is_ready(view)
+        && (!changes_class || view.spec.paused || view.spec.replicas == 0)
+        && (upgrading.on == Some(false) || is_deferred)
+        && journal.recovery.is_none();
+    let matches_spec = ready && membership::required_replacements(view).is_empty();
+    let stuck = progress::is_overdue(view, journal, next, matches_spec);
+    let available = available(view, planned);
+    let started = started(view, available.on == Some(true));
+    let mut drafts = vec![
+        readiness(view, ready, planned),
+        progress(
+            ConditionType::Reconciling,
+            !ready && in_progress(next) && !stuck,
+            planned,
+            stuck,
+        ),
+        stalled(view, needs_action(next) || (stuck && !matches_spec), planned, stuck),
+        available,
+        quorum_healthy(view),
+        progressing(next, planned, stuck),
+        degraded(view, next, planned, stuck),
+        upgrading,
+        alarms_clear(view),
+        data_verified(view),
+        volume_gone(view),
+        storage_ready(quota_percent),
+        disk_full(view),
+        platform_ready(view),
+        credentials::certificates_valid(view),
+        started,
+    ];
+    drafts.extend(credentials::clients_must_reload(view));
+    drafts.extend(credentials::authentication_enabled(view));
+    drafts.extend(revocation::condition(view, journal));
+    let assessment = restorable::assess(view, journal);
+    drafts.extend(backup_ready(view, assessment.as_ref()));
+    drafts.extend(assessment.as_ref().and_then(backup_warning));
+    drafts.extend(restore_recorded(view, journal));
+    drafts.extend(volumes_left(view));
+    drafts.extend(backups_left(view));
+    drafts.extend(spread(view));
+    let drain = evictions::waiting_drain(view, journal);
+    drafts.extend(drain.map(|(reason, message)| Draft::new(ConditionType::DrainWaiting, true, reason, message)));
+    drafts.extend(migration::old_quorum_problem(view).map(|problem| {
+        Draft::new(
+            ConditionType::OldQuorumKept,
+            false,
+            ConditionReason::NeedsNewMembers,
+            problem,
+        )
+    }));
+    drafts.extend(
+        view.update
+            .halt()
+            .map(|halt| Draft::new(ConditionType::UpdateHalted, true, halt.code(), halt.to_string())),
+    );
+    drafts.extend(crashes(view));
+    drafts.extend(within_limits(view));
+    drafts.push(paused(view));
+    // These stay visible while the cluster does other work.
+    let rejection = view.spec.rejected.clone().map(|why| Reason::SpecRefused { why });
+    if let Some(reason) = rejection.or(view.update.failure().filter(|_| !needs_action(next))) {
+        for draft in drafts
+            .iter_mut()
+            .filter(|draft| [ConditionType::Ready, ConditionType::Stalled].contains(&draft.kind))
+        {
+            *draft = Draft::because(draft.kind, draft.kind == ConditionType::Stalled, &reason);
+        }
+    }
+    drafts.push(recovery_required(planned));
+    let denied = crate::members::denied::reason(view);
+    drafts
+        .into_iter()
+        .map(|draft| {
+            let draft = match &denied {
+                Some(reason) if FROM_REPORTS.contains(&draft.kind) => {
+                    Draft::unknown(draft.kind, reason.code(), reason.to_string())
+                }
+                _ => draft,
+            };
+            let status = match draft.on {
+                Some(true) => ConditionStatus::True,
+                Some(false) => ConditionStatus::False,
+                None => ConditionStatus::Unknown,
+            };
+            Condition {
+                kind: draft.kind,
+                status,
+                reason: draft.reason,
+                message: draft.message,
+                since: journal.note_condition(draft.kind.name(), &status.to_string(), view.now),
+            }
+        })
+        .collect()
+}
+
+/// Why the plan does what it does. While a step is retried, that is still its last failure.
+fn planned_reason(journal: &Journal, next: &Next) -> Option<Reason> {
+    match next {
+        Next::Settled => None,
+        Next::Take { step, reason } => match journal.failure(step) {
+            Some(failure) => Some(failure.reason(step, reason)),
+            None => Some(reason.clone()),
+        },
+        Next::Wait { reason, .. } | Next::Blocked { reason } => Some(reason.clone()),
+    }
+}
+
+fn in_progress(next: &Next) -> bool {
+    matches!(next, Next::Take { .. } | Next::Wait { .. })
+}
+
+/// Someone must act before the cluster can become what its spec says.
+fn needs_action(next: &Next) -> bool {
+    matches!(next, Next::Blocked { reason } if !matches!(reason, Reason::Paused | Reason::Hibernating))
+}
+
+/// All desired members serve, on volumes that will last. Maintenance of a healthy cluster does not change that.
+fn is_ready(view: &ClusterView<'_>) -> bool {
+    let desired = view.desired_voters();
+    let serving = view.quorate
+        && commits::failure(view).is_none()
+        && view.verification.difference.is_none()
+        && view.state.members.iter().any(|m| m.in_service);
+    let is_losing_volume = view
+        .state
+        .members
+        .iter()
+        .any(|member| member.volume.is_marked_for_deletion())
+        && !mutant::planted(Bug::ReportReadyWithDeletedVolumes);
+    match desired {
+        0 => view.state.members.iter().all(|m| !m.may_run()),
+        _ => serving && !is_losing_volume && view.healthy_voters() == desired && view.voters().count() == desired,
+    }
+}
+
+/// `Ready`, with `Reconciling` and `Stalled`, is what Flux, Helm and other tools wait for (kstatus).
+fn readiness(view: &ClusterView<'_>, ready: bool, planned: Option<&Reason>) -> Draft {
+    match (ready, view.spec.replicas) {
+        (true, 0) => Draft::new(
+            ConditionType::Ready,
+            true,
+            ConditionReason::Hibernating,
+            "replicas is 0",
+        ),
+        (true, _) => Draft::new(
+            ConditionType::Ready,
+            true,
+            ConditionReason::AsWanted,
+            healthy_count(view),
+        ),
+        (false, _) => Draft::planned(ConditionType::Ready, false, planned, ConditionReason::MembersUnhealthy),
+    }
+}
+
+fn healthy_count(view: &ClusterView<'_>) -> String {
+    let (healthy, voters) = (view.healthy_voters(), view.voters().count());
+    format!("{healthy} of {voters} voters healthy, quorum is {}", view.quorum())
+}
+
+fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
+    let kind = ConditionType::Available;
+    let in_service = view.state.members.iter().any(|m| m.in_service);
+    let on = (view.quorate && in_service) || mutant::planted(Bug::ReportAvailableWithoutQuorum);
+    if let Some(reason) = commits::failure(view) {
+        Draft::because(kind, false, &reason)
+    } else if view.quorate && in_service {
+        Draft::new(kind, on, ConditionReason::QuorumConfirmsReads, healthy_count(view))
+    } else if let Some(reason) = crate::members::processes::reason_not_in_service(view) {
+        Draft::because(kind, on, &reason)
+    } else if view.spec.replicas == 0 {
+        Draft::new(kind, on, ConditionReason::Hibernating, "replicas is 0")
+    } else {
+        Draft::planned(kind, on, planned, ConditionReason::NoQuorum)
+    }
+}
+
+/// Tells an outage from a cluster that is not meant to serve, or not yet.
+fn started(view: &ClusterView<'_>, is_available: bool) -> Draft {
+    let kind = ConditionType::Started;
+    let recorded = view.state.journal.conditions.iter().find(|(known, ..)| *known == kind);
+    let has_served = match recorded {
+        Some((_, status, _)) => *status == ConditionStatus::True.to_string(),
+        // The journal is new, lost, or from an earlier release.
+        None => view.cluster_id().is_some(),
+    };
+    let reason = if view.spec.deleting.is_some() {
+        ConditionReason::Deleting
+    } else if view.spec.replicas == 0 && !view.spec.is_external() {
+        ConditionReason::Hibernating
+    } else if has_served || is_available {
+        ConditionReason::HasServed
+    } else {
+        ConditionReason::Starting
+    };
+    Draft::new(kind, reason == ConditionReason::HasServed, reason, "")
+}
+
+fn quorum_healthy(view: &ClusterView<'_>) -> Draft {
+    let on = view.quorate && view.healthy_voters() >= view.quorum();
+    let reason = if view.quorate {
+        ConditionReason::Quorum
+    } else {
+        ConditionReason::NoQuorum
+    };
+    Draft::new(ConditionType::QuorumHealthy, on, reason, healthy_count(view))
+}
+
+/// Like [`Draft::planned`], but a stuck plan has the reason `DeadlineExceeded`, with its own reason in the message. A condition that is
+/// not true does not repeat the message.
+fn progress(kind: ConditionType, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
+    let mut draft = Draft::planned(kind, on, planned, ConditionReason::Settled);
+    if stuck {
+        let message = format!("{}: {}", draft.reason, draft.message);
+        draft = Draft::new(kind, on, ConditionReason::DeadlineExceeded, message);
+    }
+    if !on {
+        draft.message.clear();
+    }
+    draft
+}
+
+/// A step may wait for something that the platform refuses, such as the Secret of a member.
+fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
+    let mut draft = progress(ConditionType::Stalled, on, planned, stuck);
+    if on && stuck {
+        for problem in &view.state.problems {
+            if !draft.message.contains(problem) {
+                draft.message = format!("{}; {problem}", draft.message);
+            }
+        }
+    }
+    draft
+}
+
+fn progressing(next: &Next, planned: Option<&Reason>, stuck: bool) -> Draft {
+    progress(ConditionType::Progressing, in_progress(next) && !stuck, planned, stuck)
+}
+
+fn degraded(view: &ClusterView<'_>, next: &Next, planned: Option<&Reason>, stuck: bool) -> Draft {
+    let kind = ConditionType::Degraded;
+    let on = view.spec.replicas > 0
+        && (needs_action(next)
+            || stuck
+            || commits::failure(view).is_some()
+            || view.verification.difference.is_some()
+            || view.healthy_voters() < view.voters().count()
+            || (view.cluster_id().is_some() && !view.quorate));
+    match (on, planned) {
+        (true, Some(_)) => progress(kind, on, planned, stuck),
+        (true, None) => Draft::new(kind, on, ConditionReason::MembersUnhealthy, healthy_count(view)),
+        (false, _) => Draft::new(kind, on, ConditionReason::AsWanted, healthy_count(view)),
+    }
+}
+
+/// Also between two restarts: otherwise tools would take the cluster for ready after the first one.
+fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
+    let kind = ConditionType::Upgrading;
+    let is_upgrade = |reason: &Reason| {
+        matches!(
+            reason,
+            Reason::Outdated { .. } | Reason::Downgrade { .. } | Reason::ChangeUnfinished { .. }
+        )
+    };
+    let rolling = match planned {
+        Some(Reason::LeaderFirst { goal, .. }) => is_upgrade(goal),
+        planned => planned.is_some_and(is_upgrade),
+    };
+    let unfinished = !view.spec.paused
+        && (rollout::outdated_members(view).next().is_some() || rollout::unproven_member(view).is_some());
+    if rolling || unfinished || view.update.hold.is_some() {
+        Draft::planned(kind, true, planned, ConditionReason::Outdated)
+    } else {
+        Draft::new(kind, false, ConditionReason::UpToDate, "")
+    }
+}
+
+fn alarms_clear(view: &ClusterView<'_>) -> Draft {
+    let alarms: Vec<String> = view
+        .alarms()
+        .map(|a| format!("{:?} of {}", a.kind, view.name_of(a.member)))
+        .collect();
+    Draft::none_of(
+        ConditionType::AlarmsClear,
+        &alarms,
+        ConditionReason::NoAlarms,
+        ConditionReason::AlarmRaised,
+    )
+}
+
+fn data_verified(view: &ClusterView<'_>) -> Draft {
+    let kind = ConditionType::DataVerified;
+    match verification::summary(view) {
+        Summary::Verified(reason) => Draft::new(kind, true, reason, ""),
+        Summary::Different(reason) => Draft::because(kind, false, &reason),
+        Summary::Unknown { reason, message } => Draft::unknown(kind, reason, message),
+    }
+}
+
+fn volume_gone(view: &ClusterView<'_>) -> Draft {
+    let deleted = view.state.members.iter().filter(|m| m.volume.is_marked_for_deletion());
+    let names: Vec<String> = deleted.map(|m| m.name.clone()).collect();
+    let reason = if names.is_empty() {
+        ConditionReason::VolumesPresent
+    } else {
+        ConditionReason::VolumeDeleted
+    };
+    Draft::new(ConditionType::VolumeGone, !names.is_empty(), reason, names.join(", "))
+}
+
+fn storage_ready(quota_percent: u32) -> Draft {
+    let on = quota_percent < QUOTA_NEARLY_USED_PERCENT;
+    let reason = if on {
+        ConditionReason::SpaceLeft
+    } else {
+        ConditionReason::QuotaNearlyUsed
+    };
+    Draft::new(
+        ConditionType::StorageReady,
+        on,
+        reason,
+        format!("{quota_percent}% of the quota used"),
+    )
+}
+
+fn disk_full(view: &ClusterView<'_>) -> Draft {
+    let full: Vec<&str> = (view.state.members.iter())
+        .filter(|m| m.disk_full)
+        .map(|m| m.name.as_str())
+        .collect();
+    if full.is_empty() {
+        return Draft::new(ConditionType::DiskFull, false, ConditionReason::SpaceLeft, "");
+    }
+    let message = format!(
+        "{}: writes wait for space; raise spec.storage.size, or delete other files on these disks",
+        full.join(", ")
+    );
+    Draft::new(ConditionType::DiskFull, true, ConditionReason::NoSpaceOnDisk, message)
+}
+
+fn platform_ready(view: &ClusterView<'_>) -> Draft {
+    let problems = &view.state.problems;
+    let on = problems.is_empty();
+    let reason = if on {
+        ConditionReason::NothingInTheWay
+    } else {
+        ConditionReason::PlatformRefused
+    };
+    Draft::new(ConditionType::PlatformReady, on, reason, problems.join("; "))
+}
+
+/// Only for clusters with backup policies.
+fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Option<Draft> {
+    let kind = ConditionType::BackupReady;
+    let policies = &view.spec.backups;
+    if policies.is_empty() {
+        return None;
+    }
+    let own = view.state.backups.iter().filter(|run| view.lineage().owns(run));
+    let latest = own
+        .filter(|run| !run.phase.open() || run.problem.is_some())
+        .max_by_key(|run| run.scheduled);
+    if let Some((run, problem)) = latest.and_then(|run| Some((run, run.problem.as_ref()?))) {
+        let reason = if run.phase == backup::Phase::Unusable {
+            ConditionReason::Unusable
+        } else {
+            ConditionReason::Failing
+        };
+        return Some(Draft::new(
+            kind,
+            false,
+            reason,
+            format!("backup {}: {problem}", run.name),
+        ));
+    }
+    let plan = match assessment.map(|assessment| &assessment.latest) {
+        Some(Latest::Restorable(plan)) => plan,
+        Some(Latest::Unreadable(why)) => return Some(Draft::new(kind, false, ConditionReason::StoreUnreadable, why)),
+        Some(Latest::Doubtful(caveat)) => {
+            let reason = if matches!(caveat, Caveat::Disproved { .. }) {
+                ConditionReason::Disproved
+            } else {
+                ConditionReason::Incomplete
+            };
+            return Some(Draft::new(kind, false, reason, caveat.to_string()));
+        }
+        Some(Latest::Missing(why)) if !why.is_empty() => {
+            return Some(Draft::new(
+                kind,
+                false,
+                ConditionReason::Unusable,
+                format!("no store of a policy has a usable backup: {why}"),
+            ));
+        }
+        Some(Latest::Missing(_)) if view.newest_backup().is_some() => {
+            let message = "no current destination of a policy holds a verified backup of this cluster: take a backup";
+            return Some(Draft::new(kind, false, ConditionReason::DestinationEmpty, message));
+        }
+        Some(Latest::Missing(_)) | None => {
+            return Some(Draft::new(
+                kind,
+                false,
+                ConditionReason::NoneVerified,
+                "no verified backup yet",
+            ));
+        }
+    };
+    // A survey reads only names and manifests.
+    if let Some(why) = &policies[0].read_failure
+        && policies.iter().all(|policy| policy.read_failure.is_some())
+    {
+        return Some(Draft::new(kind, false, ConditionReason::StoreUnreadable, why));
+    }
+    let snapshot = &plan.route.snapshot;
+    // The chosen snapshot may be an older one that the archive continues.
+    let newest = view
+        .newest_backup()
+        .and_then(|run| run.completed)
+        .unwrap_or_default()
+        .max(snapshot.taken);
+    if policies.iter().any(|policy| policy.overdue_after(newest)) {
+        let name = view.newest_backup().map_or(&snapshot.backup, |run| &run.name);
+        let message = format!("{name} is the last verified backup, and newer ones are overdue: check their status");
+        return Some(Draft::new(kind, false, ConditionReason::Overdue, message));
+    }
+    Some(Draft::new(
+        kind,
+        true,
+        ConditionReason::Verified,
+        format!("{} is verified", snapshot.backup),
+    ))
+}
+
+/// Only while the resolver has a warning about the stores.
+fn backup_warning(assessment: &Assessment) -> Option<Draft> {
+    let warnings = &assessment.warnings;
+    (!warnings.is_empty()).then(|| {
+        Draft::new(
+            ConditionType::BackupWarning,
+            true,
+            ConditionReason::StoreNeedsAttention,
+            warnings.join("; "),
+        )
+    })
+}
+
+/// Only if the cluster was restored or recovered, and has a store.
+fn restore_recorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
+    let lacking = restorable::unrecorded(view, journal)?;
+    if lacking.is_empty() {
+        return Some(Draft::new(
+            ConditionType::RestoreRecorded,
+            true,
+            ConditionReason::Recorded,
+            "every store knows of the last restore",
+        ));
+    }
+    let reason = if lacking.iter().any(|store| store.cause.is_some()) {
+        ConditionReason::RecordingFailed
+    } else {
+        ConditionReason::Recording
+    };
+    let stores: Vec<String> = lacking.iter().map(ToString::to_string).collect();
+    let message = format!(
+        "the last restore is not recorded in {}, so a rebuild from there may bring back the state before it",
+        stores.join(" and ")
+    );
+    Some(Draft::new(ConditionType::RestoreRecorded, false, reason, message))
+}
+
+/// Only where members run on nodes, and could survive the loss of one.
+fn spread(view: &ClusterView<'_>) -> Option<Draft> {
+    let has_nodes = view.state.members.iter().any(|m| !m.node.name.is_empty());
+    if view.spec.replicas < 3 || !has_nodes || !view.quorate {
+        return None;
+    }
+    let kind = ConditionType::Spread;
+    let (reason, problem) = match placement::judge(view) {
+        Spread::Best => return Some(Draft::new(kind, true, ConditionReason::NodesIndependent, "")),
+        Spread::Unknown(zone) => {
+            let message = format!("zone {zone}, and the operator cannot list the nodes of other zones");
+            return Some(Draft::unknown(kind, ConditionReason::ZoneHoldsQuorum, message));
+        }
+        Spread::NodeHoldsQuorum(node) => (
+            ConditionReason::NodeHoldsQuorum,
+            format!("the loss of one node would break the quorum: {node}"),
+        ),
+        Spread::ZoneHoldsQuorum(zone) => (
+            ConditionReason::ZoneHoldsQuorum,
+            format!("the loss of one zone would break the quorum: {zone}"),
+        ),
+        Spread::Uneven => (
+            ConditionReason::Uneven,
+            "members share a zone or a node, although another one has fewer".to_owned(),
+        ),
+    };
+    Some(Draft::new(
+        kind,
+        false,
+        reason,
+        format!("{problem}; {}", replacement::outlook(view)),
+    ))
+}
+
+/// Only if volumes of an earlier cluster with the same name exist.
+fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
+    let volumes = &view.state.predecessor.volumes;
+    let message = || {
+        format!(
+            "an earlier cluster of this name left volumes that this one does not use: delete them, or this EtcdCluster and create it \
+             again. {}",
+            UseVolumes(volumes)
+        )
+    };
+    (!volumes.names.is_empty()).then(|| {
+        Draft::new(
+            ConditionType::VolumesLeft,
+            true,
+            ConditionReason::EarlierCluster,
+            message(),
+        )
+    })
+}
+
+/// Only if the newest backup of a policy has found those of an earlier cluster with the same name.
+fn backups_left(view: &ClusterView<'_>) -> Option<Draft> {
+    view.spec.backups.iter().find_map(|policy| {
+        let own = view.state.backups.iter().filter(|run| view.lineage().owns(run));
+        let completed = own.filter(|run| run.policy.as_ref() == Some(&policy.name) && run.completed.is_some());
+        let found = completed.max_by_key(|run| run.scheduled)?.predecessor.as_ref()?;
+        let message = format!(
+            "the store of {} holds backups of an earlier cluster of this name ({found}), and this cluster does not have that data: \
+             restore it with bootstrap.restore, or delete or move those backups",
+            policy.name
+        );
+        Some(Draft::new(ConditionType::BackupsLeft, true, ConditionReason::EarlierCluster, message))
+    })
+}
+
+/// Only if a member has crashed in the last day. It is healthy again, so nothing else would show it.
+fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
+    let recent = view.state.members.iter().filter_map(|member| {
+        let crash = member
+            .last_crash
+            .as_ref()
+            .filter(|crash| view.now.since(crash.at).as_secs() < 24 * 3600)?;
+        Some(format!(
+            "{} has crashed {} times, last at {}: {}",
+            member.name,
+            crash.count,
+            crash.at,
+            super::cause::short(&crash.message)
+        ))
+    });
+    let recent: Vec<String> = recent.collect();
+    (!recent.is_empty()).then(|| {
+        Draft::new(
+            ConditionType::MembersCrashed,
+            true,
+            ConditionReason::Restarted,
+            recent.join("; "),
+        )
+    })
+}
+
+/// Only while members report the use of limits.
+fn within_limits(view: &ClusterView<'_>) -> Option<Draft> {
+    let limits = &view.state.limits;
+    let near = limits
+        .iter()
+        .filter(|usage| usage.percent() >= crate::input::limits::NEARLY_USED_PERCENT);
+    let near: Vec<String> = near.map(ToString::to_string).collect();
+    (!limits.is_empty()).then(|| {
+        Draft::none_of(
+            ConditionType::ClientsWithinLimits,
+            &near,
+            ConditionReason::BelowLimits,
+            ConditionReason::LimitNearlyUsed,
+        )
+    })
+}
+
+fn paused(view: &ClusterView<'_>) -> Draft {
+    let on = view.spec.paused;
+    Draft::new(
+        ConditionType::Paused,
+        on,
+        if on {
+            ConditionReason::Paused
+        } else {
+            ConditionReason::Active
+        },
+        "",
+    )
+}
+
+fn recovery_required(planned: Option<&Reason>) -> Draft {
+    let kind = ConditionType::RecoveryRequired;
+    match planned {
+        Some(reason @ (Reason::RecoveryRequired { .. } | Reason::AllMembersLost { .. })) => {
+            Draft::because(kind, true, reason)
+        }
+        _ => Draft::new(kind, false, ConditionReason::NotRequired, ""),
+    }
+}

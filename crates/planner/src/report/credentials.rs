@@ -1,0 +1,120 @@
+//! What is known about a cluster's certificates and users, and the conditions that report it.
+
+use core::time::Duration;
+
+use super::conditions::Draft;
+use super::status::values::{ConditionReason, ConditionType};
+use crate::Timestamp;
+use crate::input::access::SecretFormat;
+use crate::input::view::ClusterView;
+
+const DAY: Duration = Duration::from_secs(86_400);
+const EXPIRY_WARNING_MAX: Duration = DAY.saturating_mul(30);
+const RELOAD_WARNING: Duration = DAY.saturating_mul(60);
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Credentials {
+    /// `None` until the Secrets and etcd's users are known to be up to date.
+    pub revoked_cas: Option<RevokedCas>,
+    pub client_ca_change: Option<CaChange>,
+    /// `None` if the members have not been queried.
+    pub authentication: Option<Authentication>,
+}
+
+/// What is left of revoked CAs in the members' Secrets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RevokedCas {
+    #[default]
+    Gone,
+    /// They stay trusted until all members present new certificates.
+    Trusted,
+    /// They sign until all members trust the new CAs.
+    Signing,
+}
+
+/// A routine rotation of the client CA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CaChange {
+    /// Secrets contain the new CA since this time.
+    pub published: Timestamp,
+    /// Members present its certificates from this time on.
+    pub deadline: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Authentication {
+    Enabled,
+    /// With the number of users other than the administrators.
+    Disabled {
+        users: usize,
+    },
+}
+
+pub(crate) fn certificates_valid(view: &ClusterView<'_>) -> Draft {
+    let kind = ConditionType::CertificatesValid;
+    let all = view
+        .state
+        .members
+        .iter()
+        .filter_map(|member| member.certificate.as_ref());
+    let first = all.min_by_key(|certificate| certificate.not_after);
+    let Some(first) = first.filter(|first| first.not_after <= view.now.plus(expiry_warning(view))) else {
+        return Draft::new(kind, true, ConditionReason::Valid, "");
+    };
+    let (what, at) = (&first.description, first.not_after);
+    if at <= view.now {
+        let message = format!("{what} expired at {at}: new connections fail until its issuer renews it");
+        return Draft::new(kind, false, ConditionReason::Expired, message);
+    }
+    let message = format!("{what} expires at {at}: renew it, or find out why its issuer does not");
+    Draft::new(kind, true, ConditionReason::ExpiresSoon, message)
+}
+
+/// A short-lived certificate is reported only once its renewal is overdue.
+fn expiry_warning(view: &ClusterView<'_>) -> Duration {
+    let sides = [&view.spec.tls.client, &view.spec.tls.peer].into_iter().flatten();
+    let margins = sides.flat_map(|side| [side.renew_before / 2, side.ca_renew_before / 8]);
+    margins.fold(EXPIRY_WARNING_MAX, Duration::min)
+}
+
+/// Only during a routine rotation of the client CA.
+pub(crate) fn clients_must_reload(view: &ClusterView<'_>) -> Option<Draft> {
+    let CaChange { published, deadline } = view.state.credentials.client_ca_change?;
+    let reason = if deadline.since(view.now) <= RELOAD_WARNING {
+        ConditionReason::ChangeIsNear
+    } else {
+        ConditionReason::ChangeIsScheduled
+    };
+    let message = format!(
+        "the members change to a new client CA by {deadline}: before then, restart the clients that have not read \
+         ca.crt since {published}, such as kube-apiservers"
+    );
+    Some(Draft::new(ConditionType::ClientsMustReload, true, reason, message))
+}
+
+/// Only if somebody seems to rely on permissions that etcd does not enforce.
+pub(crate) fn authentication_enabled(view: &ClusterView<'_>) -> Option<Draft> {
+    if view.spec.auth == Some(true) {
+        return None;
+    }
+    let mut clients = view.spec.clients.iter();
+    let has_tenants = clients.any(|client| client.secret.format == SecretFormat::Kamaji);
+    let consequence = match view.state.credentials.authentication {
+        Some(Authentication::Enabled) if view.spec.auth.is_none() => return None,
+        _ if has_tenants => "Kamaji's tenants can read and write each other's keys",
+        Some(Authentication::Disabled { users: 1.. }) => "the permissions of etcd's users have no effect",
+        Some(_) | None => return None,
+    };
+    let remedy = if view.spec.is_external() {
+        "run etcdctl auth enable"
+    } else {
+        "set spec.auth.enabled to true"
+    };
+    let message = format!("authentication is disabled, so {consequence}: {remedy}");
+    Some(Draft::new(
+        ConditionType::AuthenticationEnabled,
+        false,
+        ConditionReason::PermissionsIgnored,
+        message,
+    ))
+}

@@ -1,0 +1,64 @@
+//! Decides whether a cluster has missed its progress deadline.
+//!
+//! Invariant: while a cluster does not match its spec, only what brings it closer restarts the deadline. Retries, new learners and
+//! routine work such as comparisons do not.
+
+use mutant::Bug;
+
+use crate::Next;
+use crate::actions::step::{CreateMode, Step};
+use crate::input::journal::{Journal, Progress};
+use crate::input::state::{Member, Process};
+use crate::input::view::ClusterView;
+
+/// Whether a step that has succeeded brings a cluster closer to its spec for good.
+pub(crate) fn is_progress(step: &Step) -> bool {
+    match step {
+        Step::CreateMember { create, .. } => *create != CreateMode::Joiner,
+        Step::RemoveMember { learner, .. } => !learner,
+        Step::Record { .. }
+        | Step::RestartMember { .. }
+        | Step::Promote { .. }
+        | Step::InspectLog { .. }
+        | Step::InspectDamage { .. }
+        | Step::CopyVolume { .. }
+        | Step::RecoverQuorum { .. }
+        | Step::EnableDowngrade { .. }
+        | Step::CancelDowngrade { .. }
+        | Step::RevokeCredentials { .. }
+        | Step::PointService { .. }
+        | Step::ExpandVolume { .. } => true,
+        Step::StartMember { .. }
+        | Step::StopMember { .. }
+        | Step::AddLearner { .. }
+        | Step::MoveLeader { .. }
+        | Step::RetireMember { .. }
+        | Step::Compact { .. }
+        | Step::Defragment { .. }
+        | Step::DisarmAlarm { .. }
+        | Step::Release { .. } => false,
+    }
+}
+
+/// Starts or stops the deadline, and returns whether it has passed. In a cluster that matches its spec, it applies to each step or
+/// wait of the maintenance.
+pub(crate) fn is_overdue(view: &ClusterView<'_>, journal: &mut Journal, next: &Next, matches_spec: bool) -> bool {
+    let is_working = matches!(next, Next::Take { .. } | Next::Wait { .. }) && !next.is_idle();
+    let generation = view.spec.generation;
+    let known = journal.progress.take().filter(|known| known.generation == generation);
+    if !is_working {
+        // Pods that are created again and again alternate with a blocked plan.
+        let is_starting = |member: &Member| matches!(member.process, Process::Pending { .. });
+        if matches!(next, Next::Blocked { .. }) && view.state.members.iter().any(is_starting) {
+            journal.progress = known;
+        }
+        return false;
+    }
+    let since = if matches_spec || mutant::planted(Bug::CountRoutineWorkAsProgress) {
+        journal.next_since.as_ref().map_or(view.now, |(_, since)| *since)
+    } else {
+        let at = view.now;
+        journal.progress.insert(known.unwrap_or(Progress { generation, at })).at
+    };
+    view.now.since(since) >= view.spec.progress_deadline
+}

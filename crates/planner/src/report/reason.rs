@@ -1,0 +1,984 @@
+//! Why a step is taken, delayed or refused: a stable name for machines and a sentence for people.
+//!
+//! Invariant: a reason that requires manual action names the remedy.
+
+use super::status::values::ConditionReason;
+use crate::prelude::*;
+use core::fmt;
+use core::time::Duration;
+
+use super::cause::{damage, short};
+use crate::input::spec::MinorVersion;
+use crate::input::state::{AlarmKind, LeftVolumes, Rejected};
+use crate::{ClusterId, MemberId};
+
+/// How to continue with the data of volumes that this cluster does not use.
+pub(crate) struct UseVolumes<'a>(pub &'a LeftVolumes);
+
+impl fmt::Display for UseVolumes<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(first) = self.0.names.first() else {
+            return f.write_str("It starts empty");
+        };
+        write!(
+            f,
+            "It starts empty, or with the data of one of the volumes {} if its spec contains bootstrap: {{restore: {{source: \
+             {{pvc: {{claimName: {first}, subPath: data/member/snap/db}}}}, skipHashCheck: true}}}}",
+            self.0.names.join(", ")
+        )?;
+        if self.0.is_first_newest {
+            write!(f, ". {first} has the newest data")
+        } else {
+            f.write_str(
+                ". It is unknown which has the newest data: compare their revisions with etcdutl snapshot status",
+            )
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reason {
+    // --- cluster lifecycle
+    Paused,
+    Hibernating,
+    /// The cluster is to hibernate, but stopping these members would complete the deletion of their volumes.
+    VolumeDeleted {
+        members: Vec<String>,
+    },
+    Deleting,
+    /// `SnapshotThenDelete` waits for a verified backup.
+    FinalBackup {
+        /// No policy of the cluster takes verified backups.
+        no_destination: bool,
+    },
+    Bootstrap,
+    Restore {
+        backup: String,
+    },
+    /// A backup tool has restored the objects of an earlier cluster with the same name.
+    PredecessorRestored {
+        cluster: String,
+        /// Its members that run.
+        running: Vec<String>,
+        volumes: LeftVolumes,
+    },
+    /// The member has been started but does not respond yet.
+    Starting {
+        member: String,
+        /// What it is waiting for, as the runtime reports it.
+        detail: String,
+    },
+    /// The process exited although its data is intact.
+    ProcessDied {
+        member: String,
+        /// Exit status and last log lines.
+        message: String,
+    },
+    /// The process keeps exiting; the next start is delayed.
+    CrashLoop {
+        member: String,
+        restarts: u32,
+        /// Exit status and last log lines.
+        message: String,
+    },
+    NotRunning {
+        member: String,
+    },
+    /// The runtime has no unused name for a new member.
+    NoFreshName,
+    /// The last attempt failed; the next one is delayed.
+    StepFailed {
+        step: String,
+        /// Why the step is taken.
+        goal: Box<Reason>,
+        error: String,
+        /// Failed attempts in a row.
+        count: u32,
+    },
+
+    // --- membership
+    ScaleOut {
+        from: usize,
+        to: u32,
+    },
+    ScaleIn {
+        from: usize,
+        to: u32,
+    },
+    Replace {
+        member: String,
+        cause: Cause,
+    },
+    /// A member cannot leave its cordoned node. The text has the cause and the time of the next attempt.
+    MoveFailed(String),
+    /// The member should be replaced, but `repair.mode` is `Manual`.
+    RepairIsManual {
+        member: String,
+        cause: Cause,
+    },
+    /// The member is unreachable, for less than `repair.after`.
+    MemberUnreachable {
+        member: String,
+        since: Duration,
+        /// `repair.after`.
+        after: Duration,
+    },
+    /// The volume holds the data of another member or cluster.
+    ForeignData {
+        member: String,
+        found: String,
+    },
+    /// A member that is down leaves before its successor has joined, because it holds the room that the successor needs.
+    MakingRoom {
+        member: String,
+    },
+    LearnerCatchingUp {
+        member: String,
+        /// Entries behind the leader.
+        lag: u64,
+    },
+    LearnerReady {
+        member: String,
+    },
+    /// The learner makes no progress or is no longer needed.
+    LearnerUseless {
+        member: String,
+        detail: String,
+    },
+    /// A volume or an alarm of a member that was removed from the cluster.
+    NotAMember {
+        member: String,
+    },
+    /// Leadership is transferred before the leader is disrupted.
+    LeaderFirst {
+        member: String,
+        /// What the transfer prepares.
+        goal: Box<Reason>,
+    },
+    /// Requested by annotation.
+    Requested {
+        member: String,
+    },
+    /// The requested leader is not a voter.
+    NoSuchVoter {
+        member: String,
+    },
+
+    // --- vetoes
+    QuorumAtRisk {
+        /// The member to be removed or stopped.
+        member: String,
+        /// Healthy voters that would remain.
+        healthy: usize,
+        quorum: usize,
+    },
+    OtherUnhealthy {
+        member: String,
+        detail: String,
+    },
+    /// Another member has been healthy for less than `minReadySeconds`.
+    SettlingDown {
+        member: String,
+    },
+    /// The members are healthy, but the platform routes no clients to them.
+    NotInService {
+        /// What is known to be wrong with the platform.
+        causes: Vec<String>,
+    },
+    FarBehind {
+        member: String,
+        /// Entries behind the leader.
+        lag: u64,
+    },
+    /// Members report different cluster ids.
+    SplitBrain {
+        found: Vec<(String, ClusterId)>,
+        expected: Option<ClusterId>,
+    },
+
+    // --- verification
+    /// A step waits for a comparison of the members.
+    Comparing {
+        /// Why the last one failed.
+        problem: Option<String>,
+    },
+    /// Members have different data, and it is unknown which is correct.
+    MembersDisagree {
+        difference: String,
+        token: String,
+    },
+    /// Members have different data, and it is known which is damaged.
+    DataDamaged {
+        difference: String,
+        remedy: String,
+    },
+
+    // --- quorum lost
+    QuorumLost {
+        /// Voters that respond or can be started.
+        alive: usize,
+        quorum: usize,
+        missing: Vec<String>,
+    },
+    /// Members respond, but cannot be observed. They may have quorum.
+    AccessDenied {
+        rejected: Rejected,
+        members: Vec<String>,
+        /// The error of the first one.
+        detail: String,
+        remedy: &'static str,
+    },
+    /// No member list was ever confirmed and no member responds.
+    ClusterUnreachable,
+    /// The recovery plan needs approval.
+    RecoveryRequired {
+        /// The value to acknowledge.
+        hash: String,
+        /// The proposed recovery with its evidence.
+        plan: String,
+        loss_bound: String,
+        /// Why the recovery is not automatic.
+        approval_reason: String,
+        occasion: Occasion,
+        /// The `EtcdBackup` that would be restored.
+        backup: Option<String>,
+    },
+    /// Jobs read these stores for the resolver.
+    ReadingStores {
+        stores: Vec<String>,
+    },
+    /// The resolver has refused `bootstrap.restore`.
+    RestoreUnresolved {
+        source: String,
+        why: String,
+    },
+    /// Quorum has not come back by itself, and there is no plan that could be recommended.
+    QuorumStuck {
+        cause: Box<Reason>,
+        cluster: String,
+        /// The state of each member that does not serve.
+        members: Vec<String>,
+    },
+    /// A rollback waits for a backup of the current state.
+    BackupBeforeRestore {
+        backup: String,
+        problem: Option<String>,
+    },
+    RestoreRefused {
+        why: String,
+    },
+    /// The last accepted spec is fulfilled, but the current one is rejected.
+    SpecRefused {
+        why: String,
+    },
+    Recovering {
+        hash: String,
+        /// The recovery with its evidence.
+        plan: String,
+        loss_bound: String,
+    },
+    /// There is neither a survivor nor a verified backup.
+    AllMembersLost {
+        /// Backups and damaged members that are of no use, each with the cause.
+        unusable: Vec<String>,
+    },
+
+    // --- rollout
+    /// The member runs with an old template.
+    Outdated {
+        member: String,
+        /// Both programs, if it runs another one now.
+        change: Option<String>,
+    },
+    /// The spec asks for the previous minor version, and etcd has to convert the data.
+    Downgrade {
+        to: MinorVersion,
+    },
+    /// The downgrade waits for a verified backup.
+    DowngradeBackup {
+        to: MinorVersion,
+        policy: String,
+    },
+    /// A downgrade is in progress that the spec does not ask for any more.
+    DowngradeUnwanted {
+        to: MinorVersion,
+    },
+    Revoking {
+        /// What has yet to happen.
+        detail: String,
+    },
+    /// etcd accepts no new member during a downgrade.
+    JoinsDuringDowngrade {
+        member: String,
+    },
+    /// The members have to run the previous program of the spec first.
+    ChangeUnfinished {
+        program: String,
+    },
+    /// etcd moves by one minor version at a time.
+    VersionTooFar {
+        from: MinorVersion,
+        to: MinorVersion,
+    },
+    UpdateHeld(crate::changes::update::Hold),
+    VolumeTooSmall {
+        member: String,
+    },
+    /// A quorum confirms reads, but commits nothing.
+    WritesStalled {
+        error: String,
+        unhealthy: Vec<String>,
+    },
+    /// A member cannot write.
+    DiskFull {
+        member: String,
+    },
+    /// The volume was expanded, but has not grown.
+    VolumeNotGrown {
+        member: String,
+        /// In bytes.
+        size: u64,
+        /// In bytes.
+        quota: u64,
+    },
+    /// The database is larger than the new quota, so writes would be refused.
+    QuotaTooSmall {
+        member: String,
+        /// Of the database file, in bytes.
+        size: u64,
+        /// In bytes.
+        quota: u64,
+    },
+
+    // --- maintenance
+    NoSpace,
+    NearlyFull {
+        member: String,
+        /// Share of the quota in use.
+        percent: u32,
+    },
+    /// Compaction and defragmentation did not free enough space.
+    NoSpaceStillFull {
+        member: String,
+        /// Share of the quota in use.
+        percent: u32,
+        /// Somebody else runs the member, and sets its quota.
+        external: bool,
+        /// Why the quota of the spec is not in effect.
+        obstacle: Option<Box<Reason>>,
+    },
+    /// `maintenance.alarms` says to report the alarm only.
+    AlarmReported {
+        member: String,
+        kind: AlarmKind,
+    },
+    /// Too many members are corrupt to replace them automatically.
+    CorruptMajority {
+        members: Vec<MemberId>,
+    },
+    Fragmented {
+        member: String,
+        /// Free bytes in the database file.
+        reclaim: u64,
+    },
+    /// Defragmentation was scheduled or requested.
+    DefragDue {
+        member: String,
+    },
+    /// Pause between the defragmentation of two members.
+    Settle,
+    /// A compaction waits for the recorder of a continuous backup.
+    RecorderBehind {
+        policy: String,
+        revision: i64,
+    },
+    /// The operator compacts this cluster regularly.
+    HistoryDue,
+
+    // --- external clusters
+    /// A precondition of a migration does not hold.
+    MigrationBlocked {
+        /// Each with its remedy.
+        problems: Vec<String>,
+    },
+    /// The operator's members join an adopted cluster, and the old ones leave.
+    Adopting,
+    /// The operator's members leave a cluster whose external members stay.
+    HandingOver,
+    /// An external learner.
+    LearnerElsewhere {
+        member: String,
+        /// The oldest version that can join.
+        version: Option<MinorVersion>,
+    },
+    ExternalUnreachable {
+        /// What each member or endpoint returned, and problems of the runtime.
+        details: Vec<String>,
+    },
+    /// Only its owner can repair the member.
+    RepairElsewhere {
+        member: String,
+        detail: String,
+    },
+}
+
+/// Why a member is replaced. The journal stores the names of the variants.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub enum Cause {
+    DataLost,
+    Corrupt(String),
+    /// A comparison has decided against its data.
+    Outvoted,
+    VolumeGone,
+    /// The node that the volume is bound to is gone.
+    NodeGone,
+    Unreachable(Duration),
+    /// It responds, but gets no clients, because this node has not been ready for `repair.after`.
+    NodeNotReady(String),
+    /// The member is in the member list but has no volume.
+    NoVolume,
+    Requested,
+    /// It shares this node with another voter, and there is room elsewhere.
+    SharesNode(String),
+    /// It shares this zone with another voter, and a zone with fewer voters has a node.
+    SharesZone(String),
+    /// Its volume is bound to this cordoned node.
+    NodeCordoned(String),
+    /// Its volume is bound to this node, on which a pod with the current spec cannot run.
+    NodeExcluded(String),
+    /// Its volume is bound to this zone, in which a pod with the current spec cannot run.
+    ZoneExcluded(String),
+    /// Its volume is smaller than the spec says, and is not expanded in place.
+    VolumeTooSmall,
+    OtherStorageClass,
+}
+
+/// How much a cluster needs a replacement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// The member is down, or its data cannot be trusted.
+    Repair,
+    /// The member may be healthy, but it cannot keep its node or its volume.
+    Relocation,
+    /// The member could also be evicted.
+    Drain,
+    /// The member could stay.
+    Spread,
+}
+
+impl Cause {
+    fn need(&self) -> Need {
+        match self {
+            Cause::DataLost
+            | Cause::Corrupt(_)
+            | Cause::Outvoted
+            | Cause::NodeGone
+            | Cause::Unreachable(_)
+            | Cause::NoVolume => Need::Repair,
+            Cause::VolumeGone
+            | Cause::NodeNotReady(_)
+            | Cause::Requested
+            | Cause::NodeExcluded(_)
+            | Cause::ZoneExcluded(_)
+            | Cause::VolumeTooSmall
+            | Cause::OtherStorageClass => Need::Relocation,
+            Cause::NodeCordoned(_) => Need::Drain,
+            Cause::SharesNode(_) | Cause::SharesZone(_) => Need::Spread,
+        }
+    }
+
+    pub(crate) fn is_repair(&self) -> bool {
+        self.need() == Need::Repair
+    }
+
+    /// Whether the replacement is given up if its new member finds no better node.
+    pub(crate) fn is_move(&self) -> bool {
+        matches!(self.need(), Need::Drain | Need::Spread)
+    }
+
+    /// Whether the replacement only improves the spread.
+    pub(crate) fn is_optional(&self) -> bool {
+        self.need() == Need::Spread
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Cause::DataLost => f.write_str("its data directory is lost"),
+            Cause::Corrupt(reason) => f.write_str(damage(reason)),
+            Cause::Outvoted => f.write_str("its data differs from that of the intact members"),
+            Cause::VolumeGone => f.write_str("its volume was deleted"),
+            Cause::NodeGone => f.write_str("the node that its volume is bound to is gone"),
+            Cause::Unreachable(since) => write!(f, "unreachable for {} s", since.as_secs()),
+            Cause::NodeNotReady(node) => write!(f, "its node {node} is not ready"),
+            Cause::NoVolume => f.write_str("it is in the member list but has no volume"),
+            Cause::VolumeTooSmall => f.write_str("its volume is smaller than spec.storage.size"),
+            Cause::OtherStorageClass => {
+                f.write_str("its volume does not have the class in spec.storage.storageClassName")
+            }
+            Cause::Requested => f.write_str("replacement requested"),
+            Cause::NodeCordoned(node) => write!(f, "its volume is bound to node {node}, which is cordoned"),
+            Cause::NodeExcluded(node) => {
+                write!(
+                    f,
+                    "its volume is bound to node {node}, which is tainted or not matched by spec.podTemplate"
+                )
+            }
+            Cause::ZoneExcluded(zone) => write!(
+                f,
+                "its volume is bound to zone {zone}, where no node matches spec.podTemplate"
+            ),
+            Cause::SharesZone(zone) => write!(
+                f,
+                "it shares zone {zone} with another member, and another zone has fewer"
+            ),
+            Cause::SharesNode(node) => write!(
+                f,
+                "it shares node {node} with another member, and another node has room"
+            ),
+        }
+    }
+}
+
+/// A size as a manifest has it.
+pub(crate) fn in_units(bytes: u64) -> String {
+    match bytes % (1 << 30) {
+        0 => format!("{}Gi", bytes >> 30),
+        _ => format!("{}Mi", bytes >> 20),
+    }
+}
+
+fn next_to(a: MinorVersion, b: MinorVersion) -> bool {
+    a.major == b.major && a.minor.abs_diff(b.minor) == 1
+}
+
+/// A rounded duration, so that a message does not change every second.
+pub fn rounded(time: Duration) -> String {
+    match time.as_secs() {
+        0..=59 => "less than a minute".into(),
+        seconds @ 60..=7199 => format!("{} min", seconds / 60),
+        seconds @ 7200..=172_799 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Why a plan to restore data is offered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    QuorumLoss,
+    /// The annotation `quorate.dev/restore` requests it.
+    Rollback,
+    Bootstrap,
+}
+
+impl Reason {
+    /// A key for deduplicating events: it does not change with the ages and counts in the message.
+    pub fn identity(&self) -> String {
+        match self {
+            Reason::RecoveryRequired { hash, .. } => format!("{} {hash}", self.name()),
+            Reason::StepFailed { step, error, .. } => format!("{} {step} {error}", self.name()),
+            Reason::RepairIsManual { member, .. } | Reason::RepairElsewhere { member, .. } => {
+                format!("{} {member}", self.name())
+            }
+            Reason::ExternalUnreachable { .. } | Reason::QuorumStuck { .. } => self.name().into(),
+            other => other.to_string(),
+        }
+    }
+
+    /// The CamelCase name in conditions, events and metrics.
+    pub fn name(&self) -> &'static str {
+        self.code().name()
+    }
+
+    /// The reason that conditions get.
+    pub fn code(&self) -> ConditionReason {
+        match self {
+            Reason::Paused => ConditionReason::Paused,
+            Reason::Hibernating => ConditionReason::Hibernating,
+            Reason::VolumeDeleted { .. } => ConditionReason::VolumeDeleted,
+            Reason::Deleting => ConditionReason::Deleting,
+            Reason::FinalBackup { .. } => ConditionReason::FinalBackup,
+            Reason::Bootstrap => ConditionReason::Bootstrap,
+            Reason::Restore { .. } => ConditionReason::Restore,
+            Reason::PredecessorRestored { .. } => ConditionReason::PredecessorRestored,
+            Reason::Starting { .. } => ConditionReason::Starting,
+            Reason::ProcessDied { .. } => ConditionReason::ProcessDied,
+            Reason::CrashLoop { .. } => ConditionReason::CrashLoop,
+            Reason::NotRunning { .. } => ConditionReason::NotRunning,
+            Reason::NoFreshName => ConditionReason::NoFreshName,
+            Reason::StepFailed { .. } => ConditionReason::StepFailed,
+            Reason::ScaleOut { .. } => ConditionReason::ScaleOut,
+            Reason::ScaleIn { .. } => ConditionReason::ScaleIn,
+            Reason::Replace { .. } => ConditionReason::Replace,
+            Reason::MoveFailed(_) => ConditionReason::MoveFailed,
+            Reason::RepairIsManual { .. } => ConditionReason::RepairIsManual,
+            Reason::MemberUnreachable { .. } => ConditionReason::MemberUnreachable,
+            Reason::ForeignData { .. } => ConditionReason::ForeignData,
+            Reason::MakingRoom { .. } => ConditionReason::MakingRoom,
+            Reason::LearnerCatchingUp { .. } => ConditionReason::LearnerCatchingUp,
+            Reason::LearnerReady { .. } => ConditionReason::LearnerReady,
+            Reason::LearnerUseless { .. } => ConditionReason::LearnerUseless,
+            Reason::NotAMember { .. } => ConditionReason::NotAMember,
+            Reason::LeaderFirst { .. } => ConditionReason::LeaderFirst,
+            Reason::Requested { .. } => ConditionReason::Requested,
+            Reason::NoSuchVoter { .. } => ConditionReason::NoSuchVoter,
+            Reason::QuorumAtRisk { .. } => ConditionReason::QuorumAtRisk,
+            Reason::OtherUnhealthy { .. } => ConditionReason::OtherUnhealthy,
+            Reason::NotInService { .. } => ConditionReason::NotInService,
+            Reason::SettlingDown { .. } => ConditionReason::SettlingDown,
+            Reason::FarBehind { .. } => ConditionReason::FarBehind,
+            Reason::SplitBrain { .. } => ConditionReason::SplitBrain,
+            Reason::Comparing { .. } => ConditionReason::Comparing,
+            Reason::MembersDisagree { .. } => ConditionReason::MembersDisagree,
+            Reason::DataDamaged { .. } => ConditionReason::DataDamaged,
+            Reason::QuorumLost { .. } => ConditionReason::QuorumLost,
+            Reason::AccessDenied { .. } => ConditionReason::AccessDenied,
+            Reason::ClusterUnreachable => ConditionReason::ClusterUnreachable,
+            Reason::RecoveryRequired { .. } => ConditionReason::RecoveryRequired,
+            Reason::ReadingStores { .. } => ConditionReason::ReadingStores,
+            Reason::RestoreUnresolved { .. } => ConditionReason::RestoreUnresolved,
+            Reason::Recovering { .. } => ConditionReason::Recovering,
+            Reason::AllMembersLost { .. } => ConditionReason::AllMembersLost,
+            Reason::QuorumStuck { cause, .. } => cause.code(),
+            Reason::BackupBeforeRestore { .. } => ConditionReason::BackupBeforeRestore,
+            Reason::RestoreRefused { .. } => ConditionReason::RestoreRefused,
+            Reason::SpecRefused { .. } => ConditionReason::SpecRefused,
+            Reason::Outdated { .. } => ConditionReason::Outdated,
+            Reason::Downgrade { .. } => ConditionReason::Downgrade,
+            Reason::DowngradeBackup { .. } => ConditionReason::DowngradeBackup,
+            Reason::Revoking { .. } => ConditionReason::Revoking,
+            Reason::DowngradeUnwanted { .. } => ConditionReason::DowngradeUnwanted,
+            Reason::JoinsDuringDowngrade { .. } => ConditionReason::JoinsDuringDowngrade,
+            Reason::ChangeUnfinished { .. } => ConditionReason::ChangeUnfinished,
+            Reason::VersionTooFar { .. } => ConditionReason::VersionTooFar,
+            Reason::UpdateHeld(hold) => hold.code(),
+            Reason::VolumeTooSmall { .. } => ConditionReason::VolumeTooSmall,
+            Reason::WritesStalled { .. } => ConditionReason::WritesStalled,
+            Reason::DiskFull { .. } => ConditionReason::DiskFull,
+            Reason::VolumeNotGrown { .. } => ConditionReason::VolumeNotGrown,
+            Reason::QuotaTooSmall { .. } => ConditionReason::QuotaTooSmall,
+            Reason::NoSpace => ConditionReason::NoSpace,
+            Reason::NearlyFull { .. } => ConditionReason::NearlyFull,
+            Reason::NoSpaceStillFull { .. } => ConditionReason::NoSpaceStillFull,
+            Reason::AlarmReported { .. } => ConditionReason::AlarmReported,
+            Reason::CorruptMajority { .. } => ConditionReason::CorruptMajority,
+            Reason::Fragmented { .. } => ConditionReason::Fragmented,
+            Reason::DefragDue { .. } => ConditionReason::DefragDue,
+            Reason::Settle => ConditionReason::Settle,
+            Reason::RecorderBehind { .. } => ConditionReason::RecorderBehind,
+            Reason::HistoryDue => ConditionReason::HistoryDue,
+            Reason::MigrationBlocked { .. } => ConditionReason::MigrationBlocked,
+            Reason::Adopting => ConditionReason::Adopting,
+            Reason::HandingOver => ConditionReason::HandingOver,
+            Reason::LearnerElsewhere { .. } => ConditionReason::LearnerElsewhere,
+            Reason::ExternalUnreachable { .. } => ConditionReason::ExternalUnreachable,
+            Reason::RepairElsewhere { .. } => ConditionReason::RepairElsewhere,
+        }
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reason::Paused => f.write_str("spec.paused is true: set it to false to resume reconciliation"),
+            Reason::Hibernating => {
+                f.write_str("spec.replicas is 0: the cluster hibernates and keeps its data; set an odd number to wake it")
+            }
+            Reason::VolumeDeleted { members } => write!(
+                f,
+                "the volumes of {} are being deleted, and would be lost if their members stopped: set spec.replicas to its \
+                 previous value until the operator has replaced them",
+                members.join(", ")
+            ),
+            Reason::Deleting => f.write_str("the cluster is being deleted"),
+            Reason::FinalBackup { no_destination: false } => f.write_str(
+                "deletionPolicy SnapshotThenDelete: waiting for a final verified backup; to skip it, set deletionPolicy to \
+                 Retain or Delete",
+            ),
+            Reason::FinalBackup { no_destination: true } => f.write_str(
+                "deletionPolicy SnapshotThenDelete needs a destination for the final backup: create an EtcdBackup for this \
+                 cluster (with verify: Hash or Restore), or set deletionPolicy to Retain or Delete",
+            ),
+            Reason::Bootstrap => f.write_str("bootstrapping a new cluster"),
+            Reason::Restore { backup } => write!(f, "restoring the cluster from {backup}"),
+            Reason::PredecessorRestored {
+                cluster,
+                running,
+                volumes,
+            } => {
+                write!(f, "a backup tool has restored an earlier cluster {cluster}, so no members are started")?;
+                if !running.is_empty() {
+                    write!(f, " (running: {})", running.join(", "))?;
+                }
+                write!(
+                    f,
+                    ". Delete this EtcdCluster and the restored objects: kubectl delete \
+                     pod,service,secret,configmap,poddisruptionbudget,networkpolicy -l quorate.dev/cluster={cluster}. Then \
+                     create the EtcdCluster again. {}",
+                    UseVolumes(volumes)
+                )
+            }
+            Reason::Starting { member, detail } if detail.is_empty() => write!(f, "{member} is starting"),
+            Reason::Starting { member, detail } => write!(f, "{member} is starting: {detail}"),
+            Reason::ProcessDied { member, message } => write!(f, "the process of {member} exited ({})", short(message)),
+            Reason::CrashLoop {
+                member,
+                restarts,
+                message,
+            } => write!(
+                f,
+                "the process of {member} exited {restarts} times in a row ({}); it is restarted after a delay",
+                short(message)
+            ),
+            Reason::MakingRoom { member } => write!(f, "{member} does not serve, and a new member needs its room"),
+            Reason::NotRunning { member } => write!(f, "{member} is not running"),
+            Reason::NoFreshName => f.write_str("could not generate a name for a new member"),
+            Reason::StepFailed {
+                step,
+                goal,
+                error,
+                count,
+            } => write!(f, "could not {step} ({count} times): {error}; retrying soon. Purpose: {goal}"),
+            Reason::ScaleOut { from, to } => write!(f, "scaling out from {from} to {to} voters"),
+            Reason::ScaleIn { from, to } => write!(f, "scaling in from {from} to {to} voters"),
+            Reason::Replace { member, cause } => write!(f, "replacing {member}: {cause}"),
+            Reason::MoveFailed(text) => f.write_str(text),
+            Reason::RepairIsManual { member, cause } => write!(
+                f,
+                "{member} needs to be replaced ({cause}), but repair.mode is Manual: annotate the cluster with \
+                 quorate.dev/replace-member={member}, or set repair.mode to Automatic"
+            ),
+            Reason::MemberUnreachable { member, since, after } => write!(
+                f,
+                "{member} has been unreachable for {} s; it is replaced after {} s (repair.after)",
+                since.as_secs(),
+                after.as_secs()
+            ),
+            Reason::ForeignData { member, found } => write!(
+                f,
+                "the volume of {member} holds the data of {found}, which is neither used nor deleted: restore the member's own \
+                 data, or request a replacement with quorate.dev/replace-member={member}"
+            ),
+            Reason::LearnerCatchingUp { member, lag } => {
+                write!(f, "learner {member} is catching up, {lag} entries behind")
+            }
+            Reason::LearnerReady { member } => write!(f, "learner {member} has caught up"),
+            Reason::LearnerUseless { member, detail } => write!(f, "removing learner {member}: {detail}"),
+            Reason::NotAMember { member } => write!(f, "{member} is no longer a member of the cluster"),
+            Reason::LeaderFirst { member, goal } => {
+                write!(f, "{member} is the leader: transferring leadership first. Then: {goal}")
+            }
+            Reason::Requested { member } => write!(f, "requested by annotation for {member}"),
+            Reason::NoSuchVoter { member } => write!(
+                f,
+                "quorate.dev/move-leader names {member}, which is not a voter of this cluster: name a voter, or remove the \
+                 annotation"
+            ),
+            Reason::QuorumAtRisk {
+                member,
+                healthy,
+                quorum,
+            } => write!(f, "without {member}, only {healthy} healthy voters would remain; quorum is {quorum}"),
+            Reason::OtherUnhealthy { member, detail } if detail.is_empty() => write!(f, "{member} is unhealthy"),
+            Reason::OtherUnhealthy { member, detail } => write!(f, "{member} is unhealthy ({})", short(detail)),
+            Reason::NotInService { causes } if causes.is_empty() => f.write_str("no pod is ready, so clients cannot connect"),
+            Reason::NotInService { causes } => write!(f, "clients cannot connect: {}", causes.join("; ")),
+            Reason::SettlingDown { member } => write!(f, "{member} has only just become healthy"),
+            Reason::FarBehind { member, lag } => write!(f, "{member} is {lag} entries behind the leader"),
+            Reason::SplitBrain { found, expected } => {
+                f.write_str("members belong to different clusters (")?;
+                for (i, (member, id)) in found.iter().enumerate() {
+                    write!(f, "{}{member}: {id}", if i == 0 { "" } else { ", " })?;
+                }
+                match expected {
+                    Some(id) => write!(f, "; this cluster is {id})")?,
+                    None => f.write_str(")")?,
+                }
+                f.write_str(": manual action required, decide which data to keep")
+            }
+            Reason::Comparing { problem: None } => f.write_str("comparing the data of the members"),
+            Reason::Comparing { problem: Some(problem) } => write!(
+                f,
+                "comparing the data of the members again, because the last attempt failed: {problem}. To continue without \
+                 comparisons, set spec.maintenance.compareInterval to 0s"
+            ),
+            Reason::MembersDisagree { difference, token } => write!(
+                f,
+                "{difference}. No independent member can decide, so none is replaced: read the keys from each member, then name \
+                 a correct one in the annotation quorate.dev/trust=MEMBER@{token}"
+            ),
+            Reason::DataDamaged { difference, remedy } => write!(f, "{difference}: {remedy}"),
+            Reason::QuorumLost { alive, quorum, missing } => write!(
+                f,
+                "quorum is lost: {alive} of {quorum} required voters are available; missing: {}",
+                missing.join(", ")
+            ),
+            Reason::AccessDenied { rejected, members, detail, remedy } => {
+                let what = match rejected {
+                    Rejected::Login => "the operator's login is rejected by",
+                    Rejected::Certificate => "the TLS handshake fails with",
+Rejected::Connection => "the operator cannot connect to the ready pods of",
+                };
+                write!(f, "{what} {} ({detail}), so the cluster's state is unknown: {remedy}", members.join(", "))
+            }
+            Reason::ClusterUnreachable => f.write_str("no member responds, and no member list was ever confirmed"),
+            Reason::RecoveryRequired {
+                hash,
+                plan,
+                loss_bound,
+                approval_reason,
+                occasion,
+                ..
+            } => write!(
+                f,
+                "{}. Recovery plan {hash}: {plan}. Potential data loss: {loss_bound}. Not automatic because \
+                 {approval_reason}. To approve, set spec.recovery.acknowledge to {hash}",
+                match occasion {
+                    Occasion::QuorumLoss => "quorum is lost",
+                    Occasion::Rollback => "an in-place restore is requested",
+                    Occasion::Bootstrap => "bootstrap.restore may not restore the newest data",
+                }
+            ),
+            Reason::ReadingStores { stores } => write!(f, "reading {}, to decide what is restored", stores.join(" and ")),
+            Reason::RestoreUnresolved { source, why } => {
+                write!(f, "the cluster cannot be restored from {source}. Correct this, or choose another backup: {why}")
+            }
+            Reason::QuorumStuck { cause, cluster, members } => write!(
+                f,
+                "{cause}. What is left: {}. To bring the members back with their data, uncordon their nodes, restart those that hang, revert an \
+                 edit with which they fail, and look for the cause with kubectl quorate doctor {cluster}. Only if their volumes \
+                 are unusable, set spec.recovery.from to Backup: a plan with its data loss is then offered",
+                members.join("; ")
+            ),
+            Reason::BackupBeforeRestore { backup, problem: None } => write!(f, "the restore waits for backup {backup} of the current state"),
+            Reason::BackupBeforeRestore { backup, problem: Some(problem) } => write!(
+                f,
+                "the restore waits for backup {backup} of the current state. Request the restore again to retry, or with --no-backup. \
+                 The backup reports: {problem}"
+            ),
+            Reason::RestoreRefused { why } => write!(f, "correct or remove the annotation quorate.dev/restore: {why}"),
+            Reason::SpecRefused { why } => write!(f, "the last accepted spec remains in effect, because {why}"),
+// The plan and its loss bound are in status.recovery and in the event of the decision.
+            Reason::Recovering { hash, .. } => write!(f, "recovery {hash} is in progress"),
+            Reason::AllMembersLost { unusable } => {
+                f.write_str(
+                    "no member has usable data, and no usable verified backup is found in the destinations of the \
+                     cluster's EtcdBackups: add an EtcdBackup whose destination holds one, or create a new cluster with \
+                     bootstrap.restore from another backup; this cluster will not be re-bootstrapped automatically",
+                )?;
+                unusable.iter().try_for_each(|why| write!(f, ". {why}"))
+            }
+Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"),
+            Reason::Outdated {
+                member,
+                change: Some(change),
+            } => write!(f, "{member} changes from {change}"),
+            Reason::Downgrade { to } => write!(
+                f,
+                "spec.version requests etcd {to}: members restart with it once their data is converted"
+            ),
+            Reason::DowngradeBackup { to, policy } => write!(
+                f,
+                "the downgrade to etcd {to} waits for a verified backup of EtcdBackup {policy}. If it fails, its status has the \
+                 cause. To continue without one, set suspend: true there"
+            ),
+            Reason::Revoking { detail } => write!(f, "to revoke the earlier credentials, {detail}"),
+            Reason::DowngradeUnwanted { to } => write!(f, "the spec no longer requests etcd {to}"),
+            Reason::JoinsDuringDowngrade { member } => write!(f, "{member} cannot join the cluster during a downgrade"),
+            Reason::ChangeUnfinished { program } => write!(f, "all members have to run {program} first"),
+            Reason::VersionTooFar { from, to } if next_to(*from, *to) => write!(
+                f,
+                "etcd cannot be downgraded to {to}: set spec.version to {from}, or restore a backup into a new EtcdCluster"
+            ),
+            Reason::VersionTooFar { from, to } => write!(
+                f,
+                "the members' data has version {from}, and etcd moves by one minor version at a time: change to a version \
+                 between it and {to} first"
+            ),
+            Reason::UpdateHeld(hold) => hold.fmt(f),
+            Reason::VolumeTooSmall { member } => write!(f, "the volume of {member} is smaller than spec.storage.size"),
+            Reason::WritesStalled { error, unhealthy } => {
+                let members = if unhealthy.is_empty() { "the members".to_owned() } else { unhealthy.join(", ") };
+                write!(f, "writes do not commit ({error}): check the disks of {members}")
+            }
+            Reason::DiskFull { member } => write!(
+                f,
+                "the disk of {member} is full, so it cannot write: raise spec.storage.size, or delete other files on \
+                 that disk; {member} then resumes automatically"
+            ),
+            Reason::VolumeNotGrown { member, size, quota } => write!(
+                f,
+                "{member} keeps its previous settings: its volume expansion was requested, but it still has {}, too little for a quota of {}. \
+                 kubectl describe pvc {member} shows why. If it cannot grow while in use, set storage.expansion: Replace, or set \
+                 storage.size back to status.volumeSize",
+                in_units(*size),
+                in_units(*quota)
+            ),
+            Reason::QuotaTooSmall { member, size, quota } => write!(
+                f,
+                "{member} keeps its previous settings: its database has {}, and writes would be refused with a quota of {}. Raise \
+                 options.quotaBackendBytes (and storage.size), or delete keys and run kubectl quorate defrag",
+                in_units(*size),
+                in_units(*quota)
+            ),
+            Reason::NoSpace => f.write_str("alarm NOSPACE: the backend quota is exceeded and writes are refused"),
+            Reason::NearlyFull { member, percent } => {
+                write!(f, "{member} uses {percent}% of its quota: compacting to avoid NOSPACE")
+            }
+            Reason::NoSpaceStillFull { obstacle: Some(obstacle), .. } => {
+                write!(f, "alarm NOSPACE persists, so writes are refused: {obstacle}")
+            }
+            Reason::NoSpaceStillFull {
+                member,
+                percent,
+                external,
+                ..
+            } => {
+                let quota = if *external {
+"--quota-backend-bytes of the members"
+} else {
+"options.quotaBackendBytes (and storage.size)"
+};
+                write!(
+                    f,
+                    "alarm NOSPACE persists: {member} uses {percent}% of its quota after compaction and defragmentation; \
+                     delete keys, or raise {quota}"
+                )
+            }
+            Reason::AlarmReported { member, kind } => {
+                write!(f, "alarm {kind:?} of {member}: maintenance.alarms is set to report only")
+            }
+            Reason::CorruptMajority { members } => write!(
+                f,
+                "alarm CORRUPT names {} members, not a minority: compare their hashes and decide which to keep",
+                members.len()
+            ),
+            Reason::Fragmented { member, reclaim } => write!(f, "{member} can free {reclaim} bytes by defragmentation"),
+            Reason::DefragDue { member } => write!(f, "defragmentation of {member} is due"),
+            Reason::Settle => f.write_str("waiting before defragmenting the next member"),
+            Reason::RecorderBehind { policy, revision } => write!(f, "the compaction waits until EtcdBackup {policy} has archived revision {revision}"),
+ Reason::HistoryDue => f.write_str("history older than external.compactionRetention is deleted"),
+            Reason::MigrationBlocked { problems } => write!(f, "the migration waits: {}", problems.join("; ")),
+            Reason::Adopting => f.write_str("the operator's members take over the cluster"),
+            Reason::HandingOver => f.write_str("the other members take over the cluster"),
+            Reason::LearnerElsewhere { member, version } => {
+                let version = version.map_or_else(String::new, |version| format!(" with etcd {version} or later"));
+                write!(
+                    f,
+                    "{member} is an external learner: it is promoted once it has started{version} and caught up"
+                )
+            }
+            Reason::ExternalUnreachable { details } => write!(
+                f,
+                "no quorum of the external cluster responds ({}): check external.endpoints, external.clientTLSSecretRef and the \
+                 members; the operator cannot start them",
+                details.join("; ")
+            ),
+            Reason::RepairElsewhere { member, detail } => write!(
+                f,
+                "{member} is unhealthy ({detail}): repair or replace it where it runs, because the operator only maintains this cluster"
+            ),
+        }
+    }
+}

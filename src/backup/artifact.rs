@@ -1,0 +1,8 @@
+//! Turns a snapshot into a stored object with a manifest, and back.
+
+pub(super) mod checksum;
+pub mod manifest;
+pub(super) mod pack;
+pub mod seal;
+pub(super) mod unpack;
+pub(super) mod worker;

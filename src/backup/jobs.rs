@@ -1,0 +1,8 @@
+//! The jobs of an `EtcdBackup`, and the pods that run them.
+
+pub(super) mod idle;
+pub mod mounts;
+pub mod pod;
+pub(super) mod recheck;
+pub mod run;
+pub(super) mod store_probe;

@@ -1,0 +1,191 @@
+//! Reads what a store contains, for the [catalog](crate::backup::catalog).
+//!
+//! Invariant: a store that cannot be read is an error, and never an empty store.
+
+use super::fetch;
+use crate::backup::Error;
+use crate::backup::artifact::manifest::SUFFIX;
+use crate::backup::catalog::{self, Contents, Thinning, Unreadable};
+use crate::backup::storage::location::StoreLocation;
+use crate::backup::storage::store::{self, Cause, Store};
+use crate::planner::Timestamp;
+use futures_util::StreamExt;
+
+/// Manifests that are read at the same time.
+const CONCURRENCY: usize = 16;
+
+/// The objects below one prefix, as of the last refresh.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    pub location: StoreLocation,
+    pub prefix: String,
+    pub contents: Contents,
+    pub incomplete: Option<Incomplete>,
+    /// The archive in which the reader deletes the segments that others contain. A large listing leaves them out elsewhere.
+    pub garbage_prefix: Option<String>,
+    /// The number of visible objects, including those that were left out.
+    pub objects: u64,
+}
+
+/// Why the store has not returned some manifests. They may be intact, and newer than all others.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{why}")]
+pub struct Incomplete {
+    pub why: String,
+    /// It will last until someone changes a permission or a setting.
+    pub is_lasting: bool,
+}
+
+impl Listing {
+    /// It is empty until it is refreshed.
+    pub fn new(location: StoreLocation, prefix: String) -> Listing {
+        let contents = Contents {
+            key_ids: location.keys.iter().map(|key| key.id().to_owned()).collect(),
+            ..Contents::default()
+        };
+        Listing {
+            location,
+            prefix,
+            contents,
+            incomplete: None,
+            garbage_prefix: None,
+            objects: 0,
+        }
+    }
+
+    /// Lists the directory of the snapshot `key`, in which the other backups of its cluster are, or else the whole location.
+    pub async fn read(location: &StoreLocation, key: Option<&str>) -> Result<Listing, Error> {
+        let directory = key.map(|key| key.rfind('/').map_or("", |at| &key[..=at]).to_owned());
+        let mut listing = Listing::new(location.clone(), directory.unwrap_or_else(|| location.below()));
+        listing.refresh().await?;
+        Ok(listing)
+    }
+
+    async fn list(&mut self) -> Result<(), Error> {
+        let store = &self.location.store;
+        let (mut keys, mut objects) = (Thinning::new(&self.contents, self.garbage_prefix.clone()), 0_u64);
+        let mut add = |key| {
+            keys.add(key);
+            objects += 1;
+            if objects.is_multiple_of(100_000) {
+                tracing::info!("listed {objects} objects");
+            }
+        };
+        store.list_each(&self.prefix, &mut add).await?;
+        (self.incomplete, self.objects) = (None, objects);
+        if let Store::S3(bucket) = store
+            && bucket.shows_hidden
+            && let Err(error) = bucket.list_hidden(&self.prefix, &mut keys).await
+        {
+            self.incomplete = Some(Incomplete {
+                why: error.to_string(),
+                is_lasting: !error.retryable(),
+            });
+        }
+        keys.finish(&mut self.contents);
+        Ok(())
+    }
+
+    /// Lists the store. Manifests never change, so only new ones are read.
+    pub async fn refresh(&mut self) -> Result<(), Error> {
+        self.list().await?;
+        let (store, contents) = (&self.location.store, &mut self.contents);
+        let keys = &contents.keys;
+        contents
+            .manifests
+            .retain(|artifact, _| keys.contains(&format!("{artifact}{SUFFIX}")));
+        contents.defects.retain(|key, _| keys.contains(key));
+        contents
+            .unreadable
+            .retain(|artifact, known| known.is_inaccessible && keys.contains(&format!("{artifact}{SUFFIX}")));
+        let mut reads = Vec::new();
+        for artifact in keys.iter().filter_map(|key| key.strip_suffix(SUFFIX)) {
+            if !contents.manifests.contains_key(artifact) && !contents.unreadable.contains_key(artifact) {
+                reads.push(artifact.to_owned());
+            }
+        }
+        let read = |artifact: String| async move {
+            let result = fetch::read_manifest(store, &artifact).await;
+            let mut stored = None;
+            if result.as_ref().is_err_and(|error| error.defect().is_some()) {
+                // Whatever has damaged the manifest may have changed its time, so that of the snapshot is preferred.
+                let manifest = format!("{artifact}{SUFFIX}");
+                let time = store.modified(keys.get(&artifact).unwrap_or(&manifest)).await;
+                stored = time.ok().flatten().map(|time| Timestamp(catalog::milliseconds(time)));
+            }
+            (result, artifact, stored)
+        };
+        let mut results = futures_util::stream::iter(reads)
+            .map(read)
+            .buffer_unordered(CONCURRENCY);
+        let (mut failure, mut absent) = (None, Vec::new());
+        while let Some((result, artifact, stored)) = results.next().await {
+            match result {
+                Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
+                Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
+                Err(error) => {
+                    let is_stalled = error.cause() == Some(Cause::Stalled);
+                    if is_stalled || error.defect().is_none() && (error.retryable() || error.cause().is_some()) {
+                        self.incomplete = Some(Incomplete {
+                            why: format!("the manifest of {artifact}: {error}"),
+                            is_lasting: error.is_lasting(),
+                        });
+                    } else {
+                        let cause = error.to_string();
+                        let is_inaccessible = matches!(error, Error::Store(store::Error::Inaccessible { .. }));
+                        contents.unreadable.insert(
+                            artifact,
+                            Unreadable {
+                                cause,
+                                is_inaccessible,
+                                stored,
+                            },
+                        );
+                    }
+                    if error.defect().is_none() {
+                        failure = Some(error);
+                    }
+                    // Each further batch might stall as long.
+                    if is_stalled {
+                        break;
+                    }
+                }
+            }
+        }
+        drop(results);
+        // Only a second listing shows that they were deleted after the first one.
+        if !absent.is_empty() && failure.is_none() {
+            let mut listed = Vec::new();
+            store
+                .list_each(&self.prefix, &mut |key| {
+                    listed.extend(absent.contains(&key).then_some(key))
+                })
+                .await?;
+            absent = listed;
+        }
+        if let Some(key) = absent.first() {
+            self.incomplete.get_or_insert_with(|| Incomplete {
+                why: format!(
+                    "{} is listed, but the store reports that it does not exist",
+                    store.uri(key)
+                ),
+                is_lasting: false,
+            });
+        }
+        match failure {
+            Some(error) if contents.manifests.is_empty() => Err(error),
+            // A store that fails to list as well is down, which says nothing about single objects.
+            Some(_) => Ok(store.list_each(&self.prefix, &mut drop).await?),
+            None => Ok(()),
+        }
+    }
+
+    /// Remembers that an object is unusable. Returns any other error.
+    pub fn note_defect(&mut self, key: &str, error: Error) -> Result<(), Error> {
+        if error.defect().is_none() {
+            return Err(error);
+        }
+        self.contents.defects.insert(key.to_owned(), error.to_string());
+        Ok(())
+    }
+}

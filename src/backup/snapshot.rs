@@ -1,0 +1,8 @@
+//! Takes a snapshot, and verifies its content.
+
+pub(super) mod source;
+pub(super) mod structure;
+pub mod take;
+pub mod tool;
+pub mod trial_restore;
+pub(super) mod witnesses;

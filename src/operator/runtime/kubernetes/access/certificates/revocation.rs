@@ -1,0 +1,56 @@
+//! Replaces the credentials in a cluster's Secrets.
+
+use crate::api::keys::{JOB_OF, SECRETS_CHANGED};
+use crate::operator::reconciler::certificates::{CLIENT, PEER};
+use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::planner::resources::short_hash;
+use crate::planner::spec::Issuer;
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::ListParams;
+use serde_json::json;
+use std::sync::Arc;
+
+impl KubernetesRuntime {
+    pub(crate) async fn revoke(&mut self, token: &str) -> Result<(), Failure> {
+        let desired = Arc::clone(&self.observer.render.desired);
+        for (side, settings) in [(CLIENT, &desired.tls.client), (PEER, &desired.tls.peer)] {
+            if let Some(settings) = settings
+                .as_ref()
+                .filter(|settings| settings.issuer == Issuer::SelfSigned)
+            {
+                self.revoke_ca(side, settings, token).await?;
+            }
+        }
+        let Some(settings) = &desired.passwords else {
+            return Ok(());
+        };
+        self.passwords.revoke(token, &desired.clients);
+        let published = self.publish_clients(&desired.clients).await;
+        if self.passwords.has_replacements() {
+            published?;
+        }
+        self.revoke_login(settings).await
+    }
+
+    /// A kubelet updates mounted Secrets about once a minute, or when their pod changes. So the pods of members and jobs
+    /// are annotated whenever `revoked_bundles` changes. A failure only delays the revocation.
+    pub(super) async fn refresh_mounted_secrets(&mut self, revoked_bundles: &str) {
+        if self.observer.secrets.announced == revoked_bundles {
+            return;
+        }
+        revoked_bundles.clone_into(&mut self.observer.secrets.announced);
+        let render = Arc::clone(&self.observer.render);
+        for selector in [
+            render.names.selector_text(),
+            format!("{JOB_OF}={}", render.desired.name),
+        ] {
+            let pods = self.api::<Pod>().list(&ListParams::default().labels(&selector)).await;
+            for pod in pods.into_iter().flatten() {
+                let annotations = json!({ SECRETS_CHANGED: short_hash(revoked_bundles) });
+                if let Err(error) = self.patch_metadata(&pod, "annotations", annotations).await {
+                    tracing::info!(%error, "cannot annotate a pod, so its Secrets are updated later");
+                }
+            }
+        }
+    }
+}

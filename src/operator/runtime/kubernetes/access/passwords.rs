@@ -1,0 +1,116 @@
+//! The Secrets with the root password and the token key.
+
+use crate::etcd_client::login::Login;
+use crate::operator::reconciler::access::Users;
+use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
+use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver, KubernetesRuntime};
+use crate::planner::ClusterId;
+use crate::planner::access::{Client, Passwords};
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use std::sync::Arc;
+
+const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
+
+impl SecretReader for KubernetesObserver {
+    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
+        let secret = match place {
+            Place::User(name) => self.secret(name).await,
+            Place::Login => self.own_secret(&self.render.names.login_secret()).await,
+            Place::Root => self.own_secret(&self.render.names.root_secret()).await,
+            // Only the runtime publishes them.
+            Place::Client(_) => Ok(None),
+        };
+        entries(secret)
+    }
+}
+
+impl SecretReader for KubernetesRuntime {
+    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
+        match place {
+            Place::Client(client) => entries(self.published_for(client).await),
+            Place::User(_) | Place::Login | Place::Root => self.observer.entries(place).await,
+        }
+    }
+}
+
+fn entries(secret: Result<Option<Secret>, Failure>) -> Result<Option<Entries>, passwords::Error> {
+    let secret = secret.map_err(|error| passwords::Error::Read(error.into()))?;
+    Ok(secret
+        .map(|secret| passwords::text_entries(secret.data.into_iter().flatten().map(|(key, bytes)| (key, bytes.0)))))
+}
+
+impl KubernetesObserver {
+    /// Uses the current login for connections to members. Returns why a part of it could not be read.
+    pub(crate) async fn load_login(&mut self) -> Option<String> {
+        let desired = Arc::clone(&self.render.desired);
+        let (login, problem) = passwords::observe(self, &desired).await;
+        // A failed read of a Secret must not end working sessions.
+        if login.is_some() || problem.is_none() {
+            self.connections.log_in(login);
+        }
+        problem
+    }
+}
+
+impl KubernetesRuntime {
+    pub(crate) async fn ensure_login(&mut self, settings: &Passwords) -> Result<(), Failure> {
+        let login = passwords::desired_login(self, settings).await?;
+        let name = self.observer.render.names.root_secret();
+        match passwords::root_entries(settings, &login) {
+            // The Secret is only created: its owner may write another password into it.
+            Some(entries) if self.observer.own_secret(&name).await?.is_none() => {
+                self.put_entries(&name, BASIC_AUTH, entries).await?
+            }
+            Some(_) | None => {}
+        }
+        self.store_login(login).await
+    }
+
+    pub(crate) async fn revoke_login(&mut self, settings: &Passwords) -> Result<(), Failure> {
+        let login = passwords::revoked_login(self, settings).await?;
+        if let Some(entries) = passwords::root_entries(settings, &login) {
+            let name = self.observer.render.names.root_secret();
+            self.put_entries(&name, BASIC_AUTH, entries).await?;
+        }
+        self.store_login(login).await
+    }
+
+    pub(crate) async fn ensure_access(
+        &mut self,
+        enabled: bool,
+        clients: &[Client],
+        cluster: ClusterId,
+    ) -> Result<(), Failure> {
+        let desired = Arc::clone(&self.observer.render.desired);
+        let mut known = std::mem::take(&mut self.passwords);
+        let passwords = known.all(self, &desired).await;
+        self.passwords = known;
+        let users = Users::new(&desired, enabled, clients, passwords?, cluster);
+        let synced = self
+            .access
+            .ensure(&self.observer.connections, self.observer.endpoints.values(), users);
+        synced.await.map_err(|error| Failure::Other(error.to_string()))?;
+        if enabled
+            && let Some(settings) = &desired.passwords
+            && let Some(login) = passwords::without_previous(self, settings).await?
+        {
+            self.store_login(login).await?;
+        }
+        Ok(())
+    }
+
+    async fn store_login(&mut self, login: Login) -> Result<(), Failure> {
+        let name = self.observer.render.names.login_secret();
+        self.put_entries(&name, "Opaque", login.entries()).await?;
+        self.observer.connections.log_in(Some(login));
+        Ok(())
+    }
+
+    async fn put_entries(&mut self, name: &str, kind: &str, entries: Entries) -> Result<(), Failure> {
+        let data = entries
+            .into_iter()
+            .map(|(key, text)| (key, ByteString(text.into_bytes())));
+        self.put_secret(name, kind, data.collect()).await
+    }
+}

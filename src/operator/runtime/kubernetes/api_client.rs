@@ -1,0 +1,7 @@
+//! Reads, caches and writes Kubernetes objects.
+
+pub(crate) mod apply;
+pub mod cache;
+pub(super) mod digest;
+pub(crate) mod reader;
+pub mod watched;

@@ -1,0 +1,240 @@
+//! Work on the data of a stopped member, in a pod that mounts its volume and runs `quorate volume`.
+//!
+//! Invariant: one pod per volume at a time. Its name is a function of the member and the work, so a restarted operator waits
+//! for the pod that exists.
+
+use super::cluster_pods::{self, location_argument};
+use super::volume_command::Restored;
+use super::{JobPod, Progress};
+use crate::backup::jobs::mounts;
+use crate::operator::reconciler::data_dir::Recovered;
+use crate::operator::reconciler::runtime::{Error, Observer};
+use crate::operator::reconciler::volume::LogRecord;
+use crate::operator::reconciler::volume::SalvageRecord;
+use crate::operator::runtime::kubernetes::jobs;
+use crate::operator::runtime::kubernetes::manifests::names::MEMBER;
+use crate::operator::runtime::kubernetes::members::stale_pods;
+use crate::operator::runtime::kubernetes::observation::pods;
+use crate::operator::runtime::kubernetes::preflight::trial_pod;
+use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver, KubernetesRuntime};
+use crate::planner::backup::Provenance;
+use crate::planner::step::{CreateMode, RestoreData};
+use crate::system::clock;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::api::Api;
+use std::time::Duration;
+
+/// A running job on existing data is waited for this long at a time, so that the plan does not change under it.
+const EXCLUSIVE_TIME: Duration = Duration::from_secs(3600);
+/// Reading a log takes seconds even on a slow disk. Attaching the volume can take minutes.
+const INSPECT_LIFETIME: Duration = Duration::from_secs(900);
+/// Any other job is waited for this long at a time, so that the planner can withdraw it.
+const POLL_TIME: Duration = Duration::from_secs(5);
+/// The step of a blocked pod fails after this long. Observations report the pod earlier.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl KubernetesObserver {
+    pub(crate) fn job_progress(&self, pod: &Pod) -> Progress {
+        jobs::progress(pod, &self.watched.nodes, self.now())
+    }
+
+    /// Notes the pods of surveys, and returns what keeps the cluster's jobs from running.
+    pub(crate) fn observe_jobs(&mut self, pods: &[Pod]) -> Vec<String> {
+        let mut problems = Vec::new();
+        self.trial_pod = None;
+        self.surveys.pods.clear();
+        for pod in pods {
+            if !self.is_ours(pod) || !pods::is_data_job(pod) {
+                continue;
+            }
+            if trial_pod::image_of(pod).is_some() {
+                self.trial_pod = Some(Box::new(pod.clone()));
+                continue;
+            }
+            if !pod.labels().contains_key(MEMBER) {
+                self.surveys.pods.push(pod.clone());
+            } else if let Progress::Blocked(why) | Progress::Unreachable(why) = self.job_progress(pod) {
+                problems.push(why);
+            }
+        }
+        problems
+    }
+}
+
+impl KubernetesRuntime {
+    pub(crate) async fn inspect(&self, member: &str) -> Result<LogRecord, Error> {
+        let mut job = self.observer.render.volume_job(member, "inspect", Vec::new());
+        job.lifetime = Some(INSPECT_LIFETIME);
+        let result = self.run_job(&job, EXCLUSIVE_TIME).await?;
+        serde_json::from_str(&result).map_err(|error| {
+            Error::runtime(format!(
+                "pod {member}-inspect did not return a log position ({error}): {result}"
+            ))
+        })
+    }
+
+    pub(crate) async fn copy(&self, member: &str) -> Result<(), Error> {
+        let job = self.observer.render.volume_job(member, "copy", Vec::new());
+        self.run_job(&job, EXCLUSIVE_TIME).await.map(drop)
+    }
+
+    pub(crate) async fn recover(
+        &self,
+        member: &str,
+        above_revision: i64,
+        hash: &str,
+    ) -> Result<Option<Recovered>, Error> {
+        let arguments = vec![
+            format!("--name={member}"),
+            format!("--peer-url={}", self.observer.render.peer_url(member)),
+            format!("--token={}-{hash}", self.observer.render.desired.uid),
+            format!("--above-revision={above_revision}"),
+            format!("--mark={hash}"),
+        ];
+        let job = self.observer.render.volume_job(member, "recover", arguments);
+        // Pods of earlier releases report the hash.
+        Ok(serde_json::from_str(&self.run_job(&job, EXCLUSIVE_TIME).await?)
+            .ok()
+            .flatten())
+    }
+
+    /// Creates a new member's data from a backup or from a damaged member.
+    pub(crate) async fn restore_data(&self, member: &str, create: &CreateMode) -> Result<Option<Provenance>, Error> {
+        let CreateMode::Restored {
+            data,
+            token,
+            above_revision,
+            revision_bump,
+            skip_hash_check,
+            ..
+        } = create
+        else {
+            return Ok(None);
+        };
+        let render = &self.observer.render;
+        let mut arguments = vec![
+            format!("--name={member}"),
+            format!("--peer-url={}", render.peer_url(member)),
+            format!("--token={token}"),
+        ];
+        arguments.extend(above_revision.map(|revision| format!("--above-revision={revision}")));
+        arguments.extend(revision_bump.map(|bump| format!("--revision-bump={bump}")));
+        arguments.extend(skip_hash_check.then(|| "--skip-hash-check".to_owned()));
+        let mut job = render.volume_job(member, "restore", arguments);
+        job.arguments.push(format!(
+            "--data={}",
+            serde_json::to_string(data).map_err(Error::runtime)?
+        ));
+        match data {
+            RestoreData::Salvage { member: damaged, .. } => self.mount_damaged(&mut job, damaged).await?,
+            RestoreData::Backup(plan) => {
+                let access = self
+                    .observer
+                    .cluster_stores()
+                    .access_for(plan)
+                    .map_err(Error::runtime)?;
+                job.arguments.push(location_argument(&access));
+                cluster_pods::read_for_restore(&mut job, &access);
+            }
+            RestoreData::Empty => {}
+        }
+        match serde_json::from_str(&self.run_job(&job, POLL_TIME).await?) {
+            Ok(Restored::Unusable(defect)) => Err(Error::Unusable(defect)),
+            Ok(Restored::From(provenance)) => Ok(Some(provenance)),
+            Ok(Restored::Done(_)) => Ok(None),
+            Err(error) => Err(Error::runtime(format!(
+                "pod {member}-restore did not return a result: {error}"
+            ))),
+        }
+    }
+
+    /// Finds out what can be read from the damaged data of a member.
+    pub(crate) async fn salvage(&self, member: &str) -> Result<SalvageRecord, Error> {
+        let render = &self.observer.render;
+        let mut job = render.volume_job(member, "salvage", Vec::new());
+        // The result goes to scratch space: the volume is only read.
+        job.mounts = vec![mounts::spool()];
+        job.scratch_bytes = render
+            .object
+            .status
+            .as_ref()
+            .and_then(|status| status.db_size)
+            .map(jobs::scratch_bytes);
+        self.mount_damaged(&mut job, member).await?;
+        let result = self.run_job(&job, POLL_TIME).await?;
+        serde_json::from_str(&result).map_err(|error| {
+            Error::runtime(format!(
+                "pod {member}-salvage did not return a report ({error}): {result}"
+            ))
+        })
+    }
+
+    async fn mount_damaged(&self, job: &mut JobPod, member: &str) -> Result<(), Failure> {
+        let node = self
+            .observer
+            .find::<Pod>(member)
+            .await?
+            .and_then(|pod| pod.spec?.node_name);
+        cluster_pods::mount_damaged(job, member, node.as_deref());
+        Ok(())
+    }
+
+    /// Returns the pod of a job, which is created unless it exists. The pod of other work or of outdated settings is deleted first.
+    async fn ensure_job(&self, job: &JobPod) -> Result<Pod, Error> {
+        let mut desired = job.render(&self.observer.render.settings);
+        stale_pods::add_gate(&mut desired);
+        let (pods, name): (Api<Pod>, _) = (self.api(), desired.name_any());
+        let live = match pods.get_opt(&name).await? {
+            Some(live) => live,
+            None => jobs::create(&self.client, &desired).await?,
+        };
+        self.observer.must_be_ours(&live)?;
+        // The highest revision rises while a running cluster is restored in place. The margin covers that.
+        let work = |pod| {
+            pods::job_arguments(pod)
+                .iter()
+                .filter(|argument| !argument.starts_with("--above-revision"))
+        };
+        let is_blocked = matches!(self.observer.job_progress(&live), Progress::Blocked(_));
+        if work(&live).ne(work(&desired)) || (is_blocked && jobs::is_outdated(&live, &desired)) {
+            jobs::delete(&pods, &live, self.observer.now()).await?;
+            return Err(Error::runtime(format!(
+                "pod {name} is out of date and is being replaced"
+            )));
+        }
+        stale_pods::remove_gate(&pods, &live).await?;
+        Ok(live)
+    }
+
+    /// Runs a job and returns its termination message. Returns [`Error::InProgress`] and keeps the pod if it takes longer than `patience`.
+    async fn run_job(&self, job: &JobPod, patience: Duration) -> Result<String, Error> {
+        let pod = self.ensure_job(job).await?;
+        let (pods, name, start): (Api<Pod>, _, _) = (self.api(), pod.name_any(), clock::now());
+        loop {
+            let (live, now, waited) = (pods.get(&name).await?, self.observer.now(), clock::since(start));
+            if live.uid() != pod.uid() {
+                return Err(Error::runtime(format!("pod {name} was replaced while it was running")));
+            }
+            let progress = self.observer.job_progress(&live);
+            if let Progress::Blocked(why) | Progress::Unreachable(why) = progress {
+                if now.since(pods::creation_time(&live)) > START_TIMEOUT {
+                    return Err(Error::runtime(why));
+                }
+                if waited > POLL_TIME {
+                    return Err(Error::InProgress(why));
+                }
+            } else if let Some(result) = progress.result() {
+                match jobs::delete(&pods, &live, now).await {
+                    // A kubelet wrote the status of an injected container in between: read the pod again.
+                    Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 && waited <= patience => continue,
+                    deleted => deleted?,
+                }
+                return result.map_err(|failure| Error::runtime(format!("pod {name} {failure}")));
+            } else if waited > patience {
+                return Err(Error::InProgress(format!("pod {name} is running")));
+            }
+            clock::sleep(Duration::from_millis(500)).await;
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! `quorate volume ...`: runs in a pod that mounts the volume of a stopped member, or in one that only reads a store.
+
+use crate::api::parts::Store;
+use crate::backup::jobs::pod;
+use crate::backup::recovery::restore;
+use crate::backup::recovery::survey::{self, message};
+use crate::backup::storage::location::{StoreContext, StoreLocation};
+use crate::operator::reconciler::data_dir::{self, DataDir, NewMember, PrivatePorts, RevisionFloor};
+use crate::planner::backup::Provenance;
+use crate::planner::cause::abridge;
+use crate::planner::resolver::Defect;
+use crate::planner::step::RestoreData;
+use crate::system::files;
+use crate::system::process::Programs;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+/// The pod has a network namespace of its own, and no Service selects it.
+const PORTS: PrivatePorts = PrivatePorts {
+    client: 12379,
+    peer: 12380,
+};
+
+/// Mount path of a volume with damaged data.
+pub const DAMAGED: &str = "/run/quorate/damaged";
+
+/// The result of [`DataCommand::Restore`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Restored {
+    /// Nothing is known about the origin of the data.
+    Done(String),
+    From(Provenance),
+    /// Why a retry with the same data is of no use.
+    Unusable(Defect),
+}
+
+impl Restored {
+    fn of(provenance: Option<Provenance>) -> Restored {
+        provenance.map_or_else(|| Restored::Done("the data is in place".to_owned()), Restored::From)
+    }
+}
+
+/// Work on the volume of a stopped member.
+#[derive(Debug, Clone, clap::Subcommand)]
+pub enum DataCommand {
+    /// Print the end of the write-ahead log.
+    Inspect,
+    /// Print what can be salvaged from damaged data.
+    Salvage,
+    /// Copy the data.
+    Copy,
+    /// Make this member the only one of a new cluster that holds everything in its log.
+    Recover {
+        /// The member's name.
+        #[arg(long)]
+        name: String,
+        /// Its advertised peer URL.
+        #[arg(long)]
+        peer_url: String,
+        /// Token of the new cluster.
+        #[arg(long)]
+        token: String,
+        /// The revision that the key space must exceed.
+        #[arg(long)]
+        above_revision: i64,
+        /// Identifies the recovery, which is done once.
+        #[arg(long)]
+        mark: String,
+    },
+    /// Create the data from a backup.
+    Restore {
+        /// The member's name.
+        #[arg(long)]
+        name: String,
+        /// Its advertised peer URL.
+        #[arg(long)]
+        peer_url: String,
+        /// Token of the new cluster.
+        #[arg(long)]
+        token: String,
+        /// Location of the backup, as in `spec.bootstrap.restore.source`, in JSON.
+        #[arg(long)]
+        location: Option<String>,
+        /// The revision that the key space must exceed.
+        #[arg(long)]
+        above_revision: Option<i64>,
+        /// Increment of all revisions; computed if it is not set.
+        #[arg(long)]
+        revision_bump: Option<u64>,
+        /// Accept a file without a hash at its end.
+        #[arg(long)]
+        skip_hash_check: bool,
+        /// What to restore, as the operator has planned it, in JSON.
+        #[arg(long)]
+        data: String,
+    },
+    /// Print what a store holds of a cluster. Needs no volume.
+    Search {
+        /// Location, as in `spec.destination` of an EtcdBackup, in JSON.
+        #[arg(long)]
+        location: String,
+        /// The question of the resolver, in JSON.
+        #[arg(long)]
+        selection: String,
+    },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    File(#[from] files::Error),
+    #[error(transparent)]
+    Data(#[from] data_dir::Error),
+    #[error(transparent)]
+    Backup(#[from] crate::backup::Error),
+    #[error(transparent)]
+    Message(#[from] message::Error),
+    #[error("{0}")]
+    Other(String),
+}
+
+/// Runs a command on the volume at `root` with `exe` (this program). Returns the result for the operator.
+pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<String, Error> {
+    let dir = DataDir {
+        root: root.to_owned(),
+        programs: Programs::bundled(exe),
+    };
+    let damaged = DataDir {
+        root: DAMAGED.into(),
+        ..dir.clone()
+    };
+    match command {
+        DataCommand::Salvage => json(
+            &damaged
+                .inspect_damage(&Path::new(pod::SPOOL).join("salvage.db"))
+                .await?,
+        ),
+        DataCommand::Inspect => json(&dir.inspect().await?),
+        DataCommand::Copy => {
+            // An older copy belongs to the recovery that this data is the result of, and there may be no room for both.
+            let copies = root.join("copies");
+            files::remove(&copies)?;
+            files::make_directory(&copies)?;
+            dir.copy(copies, "").await?;
+            Ok("copied".to_owned())
+        }
+        DataCommand::Recover {
+            name,
+            peer_url,
+            token,
+            above_revision,
+            mark,
+        } => {
+            let member = NewMember::new(name, peer_url, token);
+            json(&dir.recover(&member, *above_revision, mark, PORTS).await?)
+        }
+        DataCommand::Restore {
+            name,
+            peer_url,
+            token,
+            location,
+            above_revision,
+            revision_bump,
+            skip_hash_check,
+            data,
+        } => {
+            if dir.data().exists() {
+                return json(&Restored::of(dir.provenance()?));
+            }
+            let snapshot = root.join("snapshot.db");
+            let fetched = match parse("--data", data)? {
+                RestoreData::Backup(plan) => {
+                    restore::execute(&open(location.as_deref().unwrap_or_default())?, &plan, &snapshot).await?
+                }
+                RestoreData::Salvage { member, expected } => {
+                    damaged.fetch_salvaged(&member, &expected, &snapshot).await?
+                }
+                RestoreData::Empty => Ok(restore::write_empty(&snapshot).await?),
+            };
+            let fetched = match fetched {
+                Ok(fetched) => fetched,
+                Err(Defect { key, cause }) => {
+                    return json(&Restored::Unusable(Defect {
+                        key,
+                        cause: abridge(&cause, 2500),
+                    }));
+                }
+            };
+            let floor = RevisionFloor {
+                above: *above_revision,
+                bump: *revision_bump,
+            };
+            let member = NewMember::new(name, peer_url, token);
+            json(&Restored::of(
+                dir.restore(&member, &snapshot, fetched, floor, *skip_hash_check)
+                    .await?,
+            ))
+        }
+        DataCommand::Search { location, selection } => {
+            let question = parse("--selection", selection)?;
+            let inventory = survey::run(&open(location)?, &question, Path::new(pod::SPOOL)).await?;
+            Ok(message::encode(inventory, &question, message::BYTES_MAX)?)
+        }
+    }
+}
+
+fn json(value: &impl serde::Serialize) -> Result<String, Error> {
+    serde_json::to_string(value).map_err(|error| Error::Other(error.to_string()))
+}
+
+fn parse<T: for<'a> Deserialize<'a>>(flag: &str, text: &str) -> Result<T, Error> {
+    serde_json::from_str(text).map_err(|error| Error::Other(format!("{flag} cannot be read: {error}")))
+}
+
+fn open(location: &str) -> Result<StoreLocation, Error> {
+    let (store, secrets): (Store, _) = (parse("--location", location)?, pod::MountedSecrets(pod::SECRETS.into()));
+    let opened = StoreLocation::open(&store, &secrets, StoreContext::Pod(Path::new(pod::VOLUME)));
+    Ok(opened.map_err(crate::backup::Error::from)?)
+}

@@ -1,0 +1,139 @@
+//! Guards against stale pods: create requests of a previous leader that reach the API server after it has lost its lease.
+//!
+//! A create request has no precondition, so the API server cannot reject it.
+//!
+//! Invariants:
+//! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource version.
+//! 2. Each observation deletes gated pods and pods of retired members.
+//! 3. A pod is deleted by force only if its member is retired, its grace period has ended, and a quota refuses another member's pod.
+//!    The quota `count/pods` counts it for as long as its node is down.
+
+use super::chores::Chore;
+use super::volumes::{classes, is_unbound};
+use crate::operator::reconciler::runtime::Observer;
+use crate::operator::runtime::kubernetes::api_client::apply;
+use crate::operator::runtime::kubernetes::manifests::names::WORK_GATE;
+use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER_UID, MEMBER, Names};
+use crate::operator::runtime::kubernetes::observation::pods::{is_member, timestamp};
+use crate::operator::runtime::kubernetes::publish::record::state_of;
+use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::planner::journal::Shortage;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
+use kube::ResourceExt;
+use kube::api::{Api, Patch};
+use serde_json::json;
+use std::collections::BTreeMap;
+
+pub(crate) fn add_gate(pod: &mut Pod) {
+    let gate = PodSchedulingGate {
+        name: WORK_GATE.to_owned(),
+    };
+    pod.spec.get_or_insert_default().scheduling_gates = Some(vec![gate]);
+}
+
+/// Lets a pod be scheduled. Gates that admission controllers have added stay.
+pub(crate) async fn remove_gate(api: &Api<Pod>, pod: &Pod) -> Result<(), Failure> {
+    if !is_gated(pod) {
+        return Ok(());
+    }
+    let others: Vec<_> = gates(pod).filter(|gate| gate.name != WORK_GATE).collect();
+    let patch = json!({"metadata": {"resourceVersion": pod.resource_version()}, "spec": {"schedulingGates": others}});
+    api.patch(&pod.name_any(), &apply::merge(), &Patch::Merge(&patch))
+        .await?;
+    Ok(())
+}
+
+fn gates(pod: &Pod) -> impl Iterator<Item = &PodSchedulingGate> {
+    pod.spec.iter().flat_map(|spec| spec.scheduling_gates.iter().flatten())
+}
+
+fn is_gated(pod: &Pod) -> bool {
+    gates(pod).any(|gate| gate.name == WORK_GATE)
+}
+
+impl KubernetesObserver {
+    pub(crate) fn find_stale_pods(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
+        let shortage = self.record.as_ref().and_then(|record| record.journal.shortage());
+        let lacks_pod_quota = shortage == Some(Shortage::PodQuota);
+        for pod in pods {
+            if !self.is_ours(pod) {
+                continue;
+            }
+            let is_retired = self.is_of_retired_member(pod, claims);
+            match &pod.metadata.deletion_timestamp {
+                None if is_retired || is_gated(pod) => self.chores.push(Chore::DeletePod(Box::new(pod.clone()))),
+                Some(deadline) if is_retired && lacks_pod_quota && timestamp(deadline) < self.now() => {
+                    self.chores.push(Chore::ForceDeletePod(Box::new(pod.clone())));
+                }
+                None | Some(_) => {}
+            }
+        }
+    }
+
+    /// Finds the jobs and the unfinished volume of a recovery that was withdrawn, and inspections that nothing waits for. They hold
+    /// no data that exists nowhere else.
+    pub(crate) fn find_abandoned_restores(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
+        let Some(record) = self.record.as_ref().filter(|record| !record.missing) else {
+            return;
+        };
+        let journal = &record.journal;
+        let replacement = journal
+            .recovery
+            .as_ref()
+            .and_then(|decision| decision.from.replacement());
+        // The restore starts again with a claim of the corrected class.
+        let storage = &self.render.desired.storage;
+        let has_wrong_class = |claim: &PersistentVolumeClaim| is_unbound(claim) && !storage.accepts(&classes(claim));
+        let is_decided = |name: &String| {
+            let is_initial = journal
+                .bootstrap
+                .as_ref()
+                .is_some_and(|decision| decision.members.contains(name));
+            (is_initial || replacement.is_some_and(|new| new.member == *name))
+                && !claims.get(name).is_some_and(has_wrong_class)
+        };
+        let mut abandoned = Vec::new();
+        for (name, claim) in claims {
+            let is_ours = claim.annotations().get(CLUSTER_UID) == Some(&self.render.desired.uid);
+            let is_partial = state_of(claim).is_some_and(|state| state.is_partial_restore());
+            if is_ours
+                && is_partial
+                && !is_decided(name)
+                && !record.volumes.contains_key(name)
+                && claim.metadata.deletion_timestamp.is_none()
+            {
+                self.chores.push(Chore::DeleteClaim(Box::new(claim.clone())));
+            }
+            if !record
+                .volumes
+                .get(name)
+                .is_some_and(|volume| volume.state.refused.is_some() && volume.state.salvage.is_none())
+            {
+                abandoned.push(Names::work_pod(name, "salvage"));
+            }
+        }
+        for pod in pods
+            .iter()
+            .filter(|pod| self.is_ours(*pod) && pod.metadata.deletion_timestamp.is_none())
+            .collect::<Vec<_>>()
+        {
+            let is_restore =
+                |member: &String| pod.name_any() == Names::work_pod(member, "restore") && !is_decided(member);
+            if abandoned.contains(&pod.name_any()) || pod.labels().get(MEMBER).is_some_and(is_restore) {
+                self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
+            }
+        }
+    }
+
+    fn is_of_retired_member(&self, pod: &Pod, claims: &BTreeMap<String, PersistentVolumeClaim>) -> bool {
+        if !is_member(pod) {
+            return false;
+        }
+        let name = pod.name_any();
+        match self.recorded_volume(&name) {
+            Some(volume) => volume.state.retired.is_some(),
+            // A scheduled pod is kept: the record may be lost, and its claim may lack the labels.
+            None => !claims.contains_key(&name) && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_none()),
+        }
+    }
+}

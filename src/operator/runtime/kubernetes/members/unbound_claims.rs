@@ -1,0 +1,86 @@
+//! PersistentVolumeClaims that were never bound: they are created again when their StorageClass changes, or when a user deletes one,
+//! before the cluster is bootstrapped.
+//!
+//! Invariants:
+//! 1. A claim is deleted only if it was never bound, and only before the cluster has an id, so it holds no data.
+//! 2. It is removed from the record before it is deleted, so that a crash in between leaves a claim that is found again.
+
+use super::volumes::{classes, is_unbound};
+use crate::operator::reconciler::runtime::Runtime;
+use crate::operator::runtime::kubernetes::api_client::apply;
+use crate::operator::runtime::kubernetes::publish::record::Record;
+use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::planner::ClusterSpec;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+use kube::api::Api;
+use std::collections::BTreeMap;
+
+/// Whether the observed claims include one that may have to be created again.
+pub(crate) fn has_unusable(
+    record: &Record,
+    desired: &ClusterSpec,
+    claims: &BTreeMap<String, PersistentVolumeClaim>,
+) -> bool {
+    let mut untouched = record.volumes.iter().filter(|(_, volume)| !volume.state.wrote);
+    untouched.any(|(name, volume)| {
+        let claim = claims
+            .get(name)
+            .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
+        claim.is_none_or(|claim| is_unbound(claim) && !desired.storage.accepts(&classes(claim)))
+    })
+}
+
+impl KubernetesRuntime {
+    /// Deletes unusable claims. The planner creates their members again, under the same names.
+    pub(crate) async fn recreate_unusable_claims(&mut self) -> Result<(), Failure> {
+        let Some(record) = self.observer.record.clone() else {
+            return Ok(());
+        };
+        if record.journal.cluster_id.is_some() || !self.observer.has_unusable_claims || !self.observer.confirm().await?
+        {
+            return Ok(());
+        }
+        let claims: Api<PersistentVolumeClaim> = self.api();
+        let mut untouched = Vec::new();
+        for (name, volume) in record.volumes.iter().filter(|(_, volume)| !volume.state.wrote) {
+            let live = claims.get_opt(name).await?;
+            untouched.push((name, live.filter(|claim| claim.uid().as_deref() == Some(&volume.uid))));
+        }
+        let has_data = record.volumes.values().any(|volume| volume.state.wrote);
+        // A user who deletes a pending claim wants a new attempt, also for the others.
+        let retry = !has_data && untouched.iter().any(|(_, live)| live.is_none());
+        let (mut recreated, mut deleted) = (Vec::new(), Vec::new());
+        for (name, live) in untouched {
+            let wrong = match &live {
+                None => retry,
+                Some(claim) => {
+                    is_unbound(claim) && (retry || !self.observer.render.desired.storage.accepts(&classes(claim)))
+                }
+            };
+            if wrong {
+                tracing::info!(claim = name, "recreating an unusable claim");
+                self.stop(name).await?;
+                recreated.push(name);
+                deleted.extend(live);
+            }
+        }
+        if recreated.is_empty() {
+            return Ok(());
+        }
+        if let Some(record) = &mut self.observer.record {
+            record.volumes.retain(|name, _| !recreated.contains(&name));
+        }
+        self.persist(&record.journal)
+            .await
+            .map_err(|error| Failure::Other(error.to_string()))?;
+        for claim in &deleted {
+            // It may have been bound since. Then it stays.
+            let now = claims.get_opt(&claim.name_any()).await?;
+            if let Some(now) = now.filter(|now| now.uid() == claim.uid() && is_unbound(now)) {
+                apply::delete(&claims, &now, None).await?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,396 @@
+//! The nodes, PersistentVolumes and StorageClasses that a cluster uses. They change rarely, so live reads are reused for a while.
+//!
+//! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
+
+use super::pods::{creation_time, timestamp};
+use crate::api::parts::PodSpec;
+use crate::operator::reconciler::runtime::Observer;
+use crate::operator::runtime::kubernetes::KubernetesObserver;
+use crate::operator::runtime::kubernetes::api_client::cache::Key;
+use crate::operator::runtime::kubernetes::api_client::watched::trim_node;
+use crate::operator::runtime::kubernetes::preflight::scheduling;
+use crate::planner::Timestamp;
+use crate::planner::state::{self, Member, NodeState, Scheduling, Topology};
+use crate::system::clock::{self, Instant};
+use k8s_openapi::api::core::v1::{
+    Node, NodeCondition, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim,
+};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use kube::api::ListParams;
+use kube::core::PartialObjectMeta;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The state of a node, and a StorageClass that does not exist, are read again after this long.
+const NODE_INTERVAL: Duration = Duration::from_secs(3);
+/// Without a watch, the nodes are listed again after this long, unless a member has to leave its node.
+const LIST_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
+pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
+/// An administrator's statement that all pods of a node are stopped.
+const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
+#[derive(Debug, Default)]
+pub struct NodeCache {
+    nodes: BTreeMap<String, (state::Node, Instant)>,
+    /// States that the current observation took from the watch cache.
+    pub(crate) unconfirmed: BTreeMap<String, state::Node>,
+    /// By the name of the PersistentVolume.
+    bindings: BTreeMap<String, Binding>,
+    /// The last list of all nodes and its time, if they are not watched.
+    listed: Option<(Option<Vec<Arc<Node>>>, Instant)>,
+    /// Whether a StorageClass exists, and when it was read.
+    classes: BTreeMap<String, (bool, Instant)>,
+    /// Why something cannot be read.
+    pub error: Option<ReadError>,
+}
+
+/// Where a volume can be used.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Binding {
+    pub topology: Topology,
+    /// Its only node, if it has one.
+    pub host: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("cannot read Node {name}, so lost nodes cannot be detected: {source}")]
+    Node {
+        name: String,
+        source: crate::operator::runtime::kubernetes::Failure,
+    },
+    #[error("cannot read PersistentVolume {name} and its nodes, so volumes on lost nodes cannot be detected: {source}")]
+    Volume {
+        name: String,
+        source: crate::operator::runtime::kubernetes::Failure,
+    },
+}
+
+impl KubernetesObserver {
+    /// Why a claim cannot be bound, if its owner must act. The scheduler does not report it.
+    pub(crate) async fn why_unbound(&mut self, claim: &PersistentVolumeClaim) -> Option<String> {
+        let class = claim.spec.as_ref()?.storage_class_name.clone();
+        let Some(class) = class.filter(|class| !class.is_empty()) else {
+            return Some("there is no default StorageClass: name one in spec.storage.storageClassName".to_owned());
+        };
+        let exists = match self.nodes.classes.get(&class) {
+            Some((exists, read)) if *exists || clock::since(*read) < NODE_INTERVAL => *exists,
+            _ => {
+                let found = self.reader.all::<StorageClass>().get_metadata_opt(&class).await;
+                let found = found.inspect_err(|error| tracing::debug!(class, %error, "cannot read a StorageClass"));
+                let exists = found.ok()?.is_some();
+                self.nodes.classes.insert(class.clone(), (exists, clock::now()));
+                exists
+            }
+        };
+        (!exists).then(|| {
+            format!(
+                "StorageClass {class:?} does not exist: create it, or name another in spec.storage.storageClassName"
+            )
+        })
+    }
+
+    pub(crate) async fn binding(&mut self, claim: &PersistentVolumeClaim) -> Binding {
+        let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.clone());
+        let Some(name) = name.filter(|name| !name.is_empty()) else {
+            return Binding::default();
+        };
+        if let Some(known) = self.nodes.bindings.get(&name) {
+            return known.clone();
+        }
+        match self.read_binding(&name).await {
+            Ok(Some(binding)) => {
+                self.nodes.error = None;
+                self.nodes.bindings.insert(name, binding.clone());
+                binding
+            }
+            Ok(None) => Binding::default(),
+            Err(error) => {
+                // An operator without the permission could never release a drain that it holds.
+                let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
+                self.nodes.error = Some(ReadError::Volume {
+                    name,
+                    source: error.into(),
+                });
+                Binding {
+                    topology: if is_forbidden {
+                        Topology::Anywhere
+                    } else {
+                        Topology::Unknown
+                    },
+                    host: None,
+                }
+            }
+        }
+    }
+
+    /// `None` if there is no such volume.
+    async fn read_binding(&self, name: &str) -> Result<Option<Binding>, kube::Error> {
+        let volumes = self.reader.all::<PersistentVolume>();
+        let Some(volume) = volumes.get_opt(name).await? else {
+            return Ok(None);
+        };
+        let nodes = self.reader.all::<Node>();
+        for (key, value) in required_labels(&volume) {
+            if ["metadata.name", HOSTNAME].contains(&key.as_str())
+                || names_nodes(
+                    &key,
+                    &nodes.list_metadata(&ListParams::default().labels(&key)).await?.items,
+                )
+            {
+                return Ok(Some(Binding {
+                    topology: Topology::Node,
+                    host: Some(value),
+                }));
+            }
+        }
+        let affinity = volume.spec.and_then(|spec| spec.node_affinity?.required);
+        Ok(Some(Binding {
+            topology: affinity.map_or(Topology::Anywhere, |_| Topology::Zone),
+            host: None,
+        }))
+    }
+
+    /// Whether no kubelet on this node would confirm the end of a pod.
+    pub(crate) async fn is_silent(&mut self, node: &str) -> bool {
+        let at = self.now();
+        !node.is_empty() && self.observe_node(node, at).await.state != NodeState::Ready
+    }
+
+    /// See [`state::ClusterState::eligible_nodes`]. Whether they have enough resources is up to the scheduler.
+    pub(crate) async fn eligible_nodes(&mut self, members: &[Member]) -> Option<Vec<state::Node>> {
+        let placed = || {
+            members
+                .iter()
+                .map(|member| &member.node)
+                .filter(|node| !node.name.is_empty())
+        };
+        let domains: BTreeSet<&String> = placed().map(|node| node.zone.as_ref().unwrap_or(&node.name)).collect();
+        let may_have_to_leave = placed().any(|node| node.scheduling != Scheduling::Allowed);
+        if domains.len() == placed().count() && !may_have_to_leave {
+            return None;
+        }
+        // A drain waits only briefly for room.
+        let nodes = self
+            .all_nodes(if may_have_to_leave {
+                NODE_INTERVAL
+            } else {
+                LIST_INTERVAL
+            })
+            .await?;
+        let nodes = || nodes.iter().map(Arc::as_ref);
+        let is_occupied = |node: &&Node| placed().any(|own| Some(&own.name) == node.metadata.name.as_ref());
+        let occupied: Vec<&Node> = nodes().filter(is_occupied).collect();
+        let (template, at) = (self.render.pod_template().spec.unwrap_or_default(), self.now());
+        let eligible = nodes().filter(|node| scheduling::is_eligible(node, &template, &occupied));
+        let described = eligible.map(|node| {
+            let mut described = describe(&node.name_any(), Some(node), &template, at);
+            // A taint such as that for disk pressure keeps new pods away too.
+            if !scheduling::admits(node, &template) {
+                described.scheduling = Scheduling::Cordoned;
+            }
+            described
+        });
+        Some(described.collect())
+    }
+
+    /// All nodes, from the watch cache if there is one. `None` if they cannot be listed.
+    pub(crate) async fn all_nodes(&mut self, max_age: Duration) -> Option<Vec<Arc<Node>>> {
+        if self.watched.nodes.is_synced() {
+            self.nodes.listed = None;
+            return Some(self.watched.nodes.all());
+        }
+        if let Some((nodes, at)) = &self.nodes.listed
+            && clock::since(*at) < max_age
+        {
+            return nodes.clone();
+        }
+        let listed = self.reader.all::<Node>().list(&ListParams::default()).await;
+        let listed = listed
+            .inspect_err(|error| tracing::debug!(%error, "cannot list nodes"))
+            .ok();
+        let nodes = listed.map(|nodes| nodes.into_iter().map(trim_node).map(Arc::new).collect());
+        self.nodes.listed = Some((nodes.clone(), clock::now()));
+        nodes
+    }
+
+    fn uses_cached_nodes(&self) -> bool {
+        self.source.is_cached() && self.watched.nodes.is_synced()
+    }
+
+    /// Whether the API server reports the states that the last observation took from the watch cache.
+    pub(crate) async fn confirm_nodes(&mut self) -> bool {
+        let at = self.now();
+        for (name, cached) in std::mem::take(&mut self.nodes.unconfirmed) {
+            if self.observe_node(&name, at).await != cached {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// What is known of the node with this name. One that cannot be read counts as ready.
+    pub(crate) async fn observe_node(&mut self, name: &str, at: Timestamp) -> state::Node {
+        if name.is_empty() {
+            return state::Node::default();
+        }
+        let template = self.render.pod_template().spec.unwrap_or_default();
+        let describe = |node: Option<&Node>| describe(name, node, &template, at);
+        if self.uses_cached_nodes() {
+            let node = describe(self.cached_node(name).as_deref());
+            self.nodes.unconfirmed.insert(name.to_owned(), node.clone());
+            self.nodes
+                .error
+                .take_if(|error| matches!(error, ReadError::Node { .. }));
+            return node;
+        }
+        if let Some((node, seen)) = self.nodes.nodes.get(name)
+            && clock::since(*seen) < NODE_INTERVAL
+            && (!self.watched.nodes.is_synced() || describe(self.cached_node(name).as_deref()) == *node)
+        {
+            return node.clone();
+        }
+        let node = match self.node(name).await {
+            Ok(found) => {
+                self.nodes.error = None;
+                describe(found.as_ref())
+            }
+            Err(error) => {
+                self.nodes.error = Some(ReadError::Node {
+                    name: name.to_owned(),
+                    source: error.into(),
+                });
+                state::Node {
+                    name: name.to_owned(),
+                    ..state::Node::default()
+                }
+            }
+        };
+        self.nodes.nodes.insert(name.to_owned(), (node.clone(), clock::now()));
+        node
+    }
+
+    /// The node with this name or, as volumes name them, with this host name.
+    pub(crate) async fn node(&self, name: &str) -> Result<Option<Node>, kube::Error> {
+        let nodes = self.reader.all::<Node>();
+        if let Some(node) = nodes.get_opt(name).await? {
+            return Ok(Some(node));
+        }
+        let by_host = ListParams::default().labels(&format!("{HOSTNAME}={name}"));
+        Ok(nodes.list(&by_host).await?.into_iter().next())
+    }
+
+    /// As [`KubernetesObserver::node`], from the watch cache.
+    fn cached_node(&self, name: &str) -> Option<Arc<Node>> {
+        let nodes = &self.watched.nodes;
+        let has_host_name = |node: &Node| node.labels().get(HOSTNAME).is_some_and(|host| host == name);
+        (nodes.get(&Key::new("", name))).or_else(|| nodes.filter(None, has_host_name).into_iter().next())
+    }
+}
+
+/// The labels that a node must have to use the volume, where one value is possible.
+fn required_labels(volume: &PersistentVolume) -> BTreeMap<String, String> {
+    let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
+    let Some(required) = affinity.and_then(|affinity| affinity.required.as_ref()) else {
+        return BTreeMap::new();
+    };
+    // A node has to match one of the terms: only what all of them require is required.
+    let terms = required.node_selector_terms.iter().map(|term| {
+        let all = term.match_fields.iter().chain(&term.match_expressions).flatten();
+        let only = |one: &NodeSelectorRequirement| match one.values.as_deref() {
+            Some([value]) if one.operator == "In" => Some((one.key.clone(), value.clone())),
+            _ => None,
+        };
+        all.filter_map(only).collect::<BTreeSet<_>>()
+    });
+    let common = terms.reduce(|a, b| a.intersection(&b).cloned().collect());
+    common.unwrap_or_default().into_iter().collect()
+}
+
+/// Whether a label identifies nodes, as those of many drivers for local volumes do. A label of zones does not, even if each has one node.
+fn names_nodes(key: &str, labelled: &[PartialObjectMeta<Node>]) -> bool {
+    let is_name = |node: &PartialObjectMeta<Node>| {
+        let value = node.labels().get(key);
+        value == Some(&node.name_any()) || value == node.labels().get(HOSTNAME)
+    };
+    !labelled.is_empty() && labelled.iter().all(is_name)
+}
+
+fn describe(name: &str, node: Option<&Node>, template: &PodSpec, at: Timestamp) -> state::Node {
+    let ready_since = node.and_then(|node| ready_condition(node)?.last_transition_time.as_ref());
+    state::Node {
+        name: name.to_owned(),
+        zone: node
+            .and_then(|node| node.labels().get(ZONE))
+            .filter(|zone| !zone.is_empty())
+            .cloned(),
+        state: node.map_or(NodeState::Deleted, |node| state_of(node, at)),
+        ready_since: ready_since.map(timestamp).unwrap_or_default(),
+        scheduling: node.map_or(Scheduling::Allowed, |node| scheduling::of_node(node, template)),
+    }
+}
+
+fn ready_condition(node: &Node) -> Option<&NodeCondition> {
+    let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|condition| condition.type_ == "Ready")
+}
+
+pub(crate) fn is_ready(node: &Node, at: Timestamp) -> bool {
+    state_of(node, at) == NodeState::Ready
+}
+
+fn state_of(node: &Node, at: Timestamp) -> NodeState {
+    let taints = node
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.taints.clone())
+        .unwrap_or_default();
+    if taints.iter().any(|taint| taint.key == OUT_OF_SERVICE) {
+        return NodeState::OutOfService;
+    }
+    match ready_condition(node) {
+        Some(ready) if ready.status == "True" => NodeState::Ready,
+        Some(ready) => NodeState::NotReady(ready.last_transition_time.as_ref().map_or(at, timestamp)),
+        None => NodeState::NotReady(creation_time(node)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_what_binds_a_volume_to_a_node() {
+        let labels = |terms: &str| {
+            let text = format!("spec: {{nodeAffinity: {{required: {{nodeSelectorTerms: {terms}}}}}}}");
+            let volume: PersistentVolume = serde_yaml::from_str(&text).unwrap();
+            let labels = required_labels(&volume).into_iter();
+            labels.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>()
+        };
+        let n1 = "{key: kubernetes.io/hostname, operator: In, values: [n1]}";
+        assert_eq!(
+            labels(&format!("[{{matchExpressions: [{n1}]}}]")),
+            ["kubernetes.io/hostname=n1"]
+        );
+        assert!(labels(&format!("[{{matchExpressions: [{n1}]}}, {{matchExpressions: []}}]")).is_empty());
+        assert!(labels("[{matchExpressions: [{key: a, operator: In, values: [b, c]}]}]").is_empty());
+        assert!(required_labels(&PersistentVolume::default()).is_empty());
+    }
+
+    #[test]
+    fn zones_are_not_nodes() {
+        let nodes: Vec<PartialObjectMeta<Node>> = ["n1", "n2"]
+            .map(|name| {
+                let text =
+                    format!("metadata: {{name: {name}, labels: {{topology.topolvm.io/node: {name}, zone: z-{name}}}}}");
+                serde_yaml::from_str(&text).unwrap()
+            })
+            .into();
+        assert!(names_nodes("topology.topolvm.io/node", &nodes));
+        assert!(!names_nodes("zone", &nodes));
+        assert!(!names_nodes("zone", &[]));
+    }
+}

@@ -1,0 +1,281 @@
+//! Collects evidence that the next pod of a member can be created and scheduled, before its current one is stopped.
+//!
+//! Invariant: an error is never such evidence. The member keeps running, and the failure says why.
+
+use super::{quota, references, scheduling};
+use crate::api::parts;
+use crate::operator::reconciler::runtime::Observer;
+use crate::operator::runtime::kubernetes::api_client::apply;
+use crate::operator::runtime::kubernetes::manifests::containers;
+use crate::operator::runtime::kubernetes::manifests::resources::{self, with_defaults};
+use crate::operator::runtime::kubernetes::members::pod_security;
+use crate::operator::runtime::kubernetes::observation::{nodes, pods};
+use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use k8s_openapi::api::core::v1::{
+    LimitRange, Node, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, ResourceRequirements,
+};
+use kube::ResourceExt;
+use kube::api::{ListParams, PostParams};
+use mutant::Bug;
+
+/// Of the nodes that match a pod, only this many are searched for room.
+const NODES_MAX: usize = 50;
+
+/// The next pod of a member, with what admission is known to add, such as the node selector of a RuntimeClass.
+pub(crate) struct Admitted {
+    /// Those of the member's container.
+    pub resources: ResourceRequirements,
+    pub pod: PodSpec,
+    /// A new RuntimeClass whose additions are missing, because a full quota has ended the dry run.
+    pub unknown_class: Option<String>,
+}
+
+/// The prefix is short, so that the cause fits into the column `PROBLEM`.
+pub(crate) fn keeps_running(because: impl std::fmt::Display) -> Failure {
+    Failure::Other(format!("not restarted: {because}"))
+}
+
+impl KubernetesRuntime {
+    /// What the API server would make of `next` in place of `live`. Fails unless it would admit that pod.
+    pub(crate) async fn admit_successor(&self, live: &Pod, next: &Pod) -> Result<Admitted, Failure> {
+        let mut probe = next.clone();
+        probe.metadata.name = Some(format!("{}-probe", next.name_any()));
+        let dry = PostParams {
+            dry_run: true,
+            ..apply::post()
+        };
+        let rendered = with_defaults(resources::of_pod(next).unwrap_or_default());
+        let mut unknown_class = None;
+        let (resources, pod) = match pod_security::create(&self.client, &dry, &probe).await {
+            Ok(admitted) => (resources::of_pod(&admitted).map_or(rendered, with_defaults), admitted),
+            Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => (rendered, probe),
+            // It may only lack room for both pods at once.
+            Err(error) if quota::is_exceeded(&error) => {
+                let expected = self.with_limit_ranges(rendered.clone()).await?;
+                self.check_quotas(live, &expected_pod(live, next, &expected), error)
+                    .await?;
+                let class = |pod: &Pod| pod.spec.as_ref()?.runtime_class_name.clone();
+                if class(next) != class(live) {
+                    unknown_class = class(next);
+                }
+                (rendered, probe)
+            }
+            Err(error) => {
+                let error = Failure::Api(error);
+                return Err(keeps_running(format!("its new pod cannot be created: {error}")));
+            }
+        };
+        let pod = pod.spec.unwrap_or_default();
+        Ok(Admitted {
+            resources,
+            pod,
+            unknown_class,
+        })
+    }
+
+    /// Adds the defaults of the namespace. They may be newer than the pod that runs.
+    async fn with_limit_ranges(&self, rendered: ResourceRequirements) -> Result<ResourceRequirements, Failure> {
+        match self.api::<LimitRange>().list(&ListParams::default()).await {
+            Ok(ranges) => Ok(apply_defaults(rendered, &ranges.items)),
+            Err(error) => Err(keeps_running(format!(
+                "a ResourceQuota is full, and the LimitRanges cannot be read: {}",
+                Failure::Api(error)
+            ))),
+        }
+    }
+
+    /// Fails if a variable of the next pod has no source.
+    pub(crate) async fn check_variables(&self, live: &Pod, next: &Pod) -> Result<(), Failure> {
+        let (namespace, pod) = (
+            live.namespace().unwrap_or_default(),
+            next.spec.clone().unwrap_or_default(),
+        );
+        match references::missing_variable(&self.observer.reader, &namespace, &pod).await? {
+            Some(problem) => Err(keeps_running(format!("its new pod could not start: {problem}"))),
+            None => Ok(()),
+        }
+    }
+
+    async fn check_quotas(&self, live: &Pod, next: &Pod, rejection: kube::Error) -> Result<(), Failure> {
+        let quotas = self.api::<ResourceQuota>().list(&ListParams::default()).await;
+        let quotas = quotas.map_err(|error| {
+            keeps_running(format!(
+                "a ResourceQuota is full, and it cannot be read: {}",
+                Failure::Api(error)
+            ))
+        })?;
+        if quotas.items.is_empty() {
+            return Err(keeps_running(format!(
+                "its new pod cannot be created: {}",
+                Failure::Api(rejection)
+            )));
+        }
+        let requested = quota::requested(&rejection);
+        match quotas
+            .iter()
+            .find_map(|one| quota::obstacle(one, live, next, &requested))
+        {
+            Some(obstacle) => Err(keeps_running(format!(
+                "{obstacle}: raise the quota, or lower spec.resources"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The only node on which the volume of a member can be used, if it is bound to one.
+    pub(crate) async fn only_node(&mut self, member: &str) -> Result<Option<String>, Failure> {
+        let claim = self.api::<PersistentVolumeClaim>().get(member).await?;
+        Ok(self.observer.binding(&claim).await.host)
+    }
+
+    /// Fails unless a node could run the next pod of a member. Beside other members, one that is free to move may wait for a node:
+    /// an autoscaler adds one only for a pending pod.
+    pub(crate) async fn check_nodes(&mut self, member: &str, live: &Pod, next: &Admitted) -> Result<(), Failure> {
+        let only = self.only_node(member).await?;
+        let mut candidates: Vec<Node> = match &only {
+            Some(name) => self.observer.node(name).await?.into_iter().collect(),
+            None if self.observer.render.desired.replicas > 1 => return Ok(()),
+            None => {
+                self.observer
+                    .reader
+                    .all::<Node>()
+                    .list(&ListParams::default())
+                    .await?
+                    .items
+            }
+        };
+        if let Some(class) = &next.unknown_class {
+            return Err(keeps_running(format!(
+                "a ResourceQuota is full, so the nodes of RuntimeClass {class} cannot be checked: make room for one more member"
+            )));
+        }
+        let template = parts::PodSpec {
+            affinity: next.pod.affinity.clone(),
+            node_selector: next.pod.node_selector.clone().unwrap_or_default(),
+            tolerations: next.pod.tolerations.clone().unwrap_or_default(),
+            ..self.observer.render.pod_template().spec.unwrap_or_default()
+        };
+        let now = self.observer.now();
+        candidates.retain(|node| nodes::is_ready(node, now));
+        let has_ready_node = !candidates.is_empty();
+        candidates.retain(|node| scheduling::admits(node, &template));
+        let has_matching_node = !candidates.is_empty();
+        candidates.retain(|node| scheduling::is_large_enough(node, &next.resources));
+        candidates.sort_by_key(|node| node.name_any() != pods::node_name(live));
+        for node in candidates.iter().take(NODES_MAX) {
+            if self.has_room(node, live, &next.pod).await? {
+                return Ok(());
+            }
+        }
+        let Some(node) = only else {
+            let cause = if has_matching_node {
+                "no node has room for spec.resources"
+            } else {
+                "no node matches spec.podTemplate and takes new pods"
+            };
+            return Err(keeps_running(format!(
+                "{cause}: correct that, or delete pod {member} to restart it anyway"
+            )));
+        };
+        let cause = if has_matching_node {
+            format!("no room for spec.resources on node {node}")
+        } else if has_ready_node {
+            format!("a cordon, a taint or spec.podTemplate excludes node {node}")
+        } else {
+            format!("node {node} is not ready")
+        };
+        Err(keeps_running(format!(
+            "{cause}, and its volume is bound there: correct that, or run kubectl quorate replace"
+        )))
+    }
+
+    /// Whether `next` fits beside the other pods of a node. An operator that is limited to some namespaces cannot see them.
+    async fn has_room(&self, node: &Node, live: &Pod, next: &PodSpec) -> Result<bool, Failure> {
+        let name = node.name_any();
+        if name == pods::node_name(live)
+            && live
+                .spec
+                .as_ref()
+                .is_some_and(|live| !scheduling::needs_more(next, live))
+        {
+            return Ok(true);
+        }
+        let on_node = ListParams::default().fields(&format!("spec.nodeName={name}"));
+        let mut others = match self.observer.reader.all::<Pod>().list(&on_node).await {
+            Ok(listed) => listed.items,
+            Err(kube::Error::Api(status)) if status.code == 403 => return Ok(true),
+            Err(error) => return Err(error.into()),
+        };
+        others.retain(|pod| pod.uid() != live.uid() && pods::node_name(pod) == name);
+        Ok(scheduling::fits_beside(node, next, &others))
+    }
+}
+
+/// Fills in what a container omits, as the admission plugin LimitRanger does.
+fn apply_defaults(mut resources: ResourceRequirements, ranges: &[LimitRange]) -> ResourceRequirements {
+    let items = ranges
+        .iter()
+        .flat_map(|range| &range.spec)
+        .flat_map(|spec| &spec.limits);
+    for item in items.filter(|item| item.type_ == "Container") {
+        for (amounts, defaults) in [
+            (&mut resources.limits, &item.default),
+            (&mut resources.requests, &item.default_request),
+        ] {
+            for (name, amount) in defaults.iter().flatten() {
+                amounts
+                    .get_or_insert_default()
+                    .entry(name.clone())
+                    .or_insert_with(|| amount.clone());
+            }
+        }
+    }
+    resources
+}
+
+/// What admission is expected to make of `next`: what it has added to `live`, and the new resources.
+fn expected_pod(live: &Pod, next: &Pod, rendered: &ResourceRequirements) -> Pod {
+    let mut pod = live.clone();
+    let spec = pod.spec.get_or_insert_default();
+    if let Some(class) = next.spec.as_ref().and_then(|spec| spec.priority_class_name.clone()) {
+        spec.priority_class_name = Some(class);
+    }
+    for container in spec
+        .containers
+        .iter_mut()
+        .filter(|container| container.name == containers::MEMBER)
+    {
+        let resources = container.resources.get_or_insert_default();
+        resources
+            .requests
+            .get_or_insert_default()
+            .extend(rendered.requests.clone().unwrap_or_default());
+        resources
+            .limits
+            .get_or_insert_default()
+            .extend(rendered.limits.clone().unwrap_or_default());
+    }
+    pod
+}
+
+#[test]
+fn removed_limit_gets_the_default_of_the_namespace() {
+    let pod = |resources: &str| -> Pod {
+        serde_yaml::from_str(&format!(
+            "spec: {{containers: [{{name: {}, resources: {resources}}}]}}",
+            containers::MEMBER
+        ))
+        .unwrap()
+    };
+    let (live, next) = (
+        pod("{requests: {memory: 64Mi}, limits: {memory: 256Mi}}"),
+        pod("{requests: {memory: 64Mi}}"),
+    );
+    let range = "spec: {limits: [{type: Container, default: {memory: 1Gi}, defaultRequest: {memory: 8Mi}}]}";
+    let resources = apply_defaults(
+        resources::of_pod(&next).unwrap(),
+        &[serde_yaml::from_str(range).unwrap()],
+    );
+    let expected = pod("{requests: {memory: 64Mi}, limits: {memory: 1Gi}}");
+    assert_eq!(expected_pod(&live, &next, &resources), expected);
+}
