@@ -91,7 +91,7 @@ impl Error {
     }
 
     /// Why the store has failed, if it has.
-    pub fn cause(&self) -> Option<storage::store::Cause> {
+    pub fn cause(&self) -> Option<storage::store::ErrorCause> {
         match self {
             Error::Store(error) => error.cause(),
             _ => None,
@@ -134,7 +134,7 @@ impl Error {
     pub fn is_lasting(&self) -> bool {
         let is_refusal = matches!(
             self.cause(),
-            Some(storage::store::Cause::Forbidden | storage::store::Cause::Untrusted)
+            Some(storage::store::ErrorCause::Forbidden | storage::store::ErrorCause::Untrusted)
         );
         is_refusal || !self.retryable() || self.defect().is_some()
     }

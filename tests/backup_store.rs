@@ -10,7 +10,7 @@ use quorate::backup::identity::CloudIdentity;
 use quorate::backup::location::{StoreContext, StoreLocation};
 use quorate::backup::pod::MountedSecrets;
 use quorate::backup::s3::{Location, static_credentials};
-use quorate::backup::store::{Cause, Destination, Error, Store};
+use quorate::backup::store::{Destination, Error, ErrorCause, Store};
 use quorate::cli::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use test_support::ReservedPort;
 
@@ -53,7 +53,7 @@ async fn a_self_signed_ca_certificate_identifies_a_store() {
         endpoint: Some(format!("https://{}", port.address())),
         ..server.location("backups")
     };
-    assert_eq!(list(other_name).await.unwrap_err().cause(), Some(Cause::Untrusted));
+    assert_eq!(list(other_name).await.unwrap_err().cause(), Some(ErrorCause::Untrusted));
 }
 
 #[tokio::test]

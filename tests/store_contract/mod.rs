@@ -13,7 +13,7 @@ use proxy::{Proxy, Quirk};
 use quorate::api::EtcdBackup;
 use quorate::backup::location::StoreLocation;
 use quorate::backup::run;
-use quorate::backup::store::{Cause, Error, STALL_TIMEOUT, Store};
+use quorate::backup::store::{Error, ErrorCause, STALL_TIMEOUT, Store};
 use serde_json::json;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
@@ -51,7 +51,7 @@ async fn read(store: &Store, key: &str) -> Result<Option<Vec<u8>>, Error> {
 }
 
 #[track_caller]
-fn assert_cause<T>(result: Result<T, Error>, expected: Cause) {
+fn assert_cause<T>(result: Result<T, Error>, expected: ErrorCause) {
     let Err(error) = result else {
         panic!("it succeeded instead of failing with {expected:?}")
     };
@@ -120,22 +120,22 @@ async fn absent_forbidden_and_incomplete_are_told_apart(location: &StoreLocation
     assert_eq!(probe(location).await, None);
 
     proxy.set(Quirk::NoListing);
-    assert_cause(read(store, absent).await, Cause::Undisclosed);
-    assert_cause(store.list("quirks/").await, Cause::Forbidden);
+    assert_cause(read(store, absent).await, ErrorCause::Undisclosed);
+    assert_cause(store.list("quirks/").await, ErrorCause::Forbidden);
     assert_eq!(probe(location).await.unwrap(), "ListingFailed");
 
     proxy.set(Quirk::NoReading);
-    assert_cause(read(store, present).await, Cause::Forbidden);
+    assert_cause(read(store, present).await, ErrorCause::Forbidden);
     assert_eq!(probe(location).await.unwrap(), "ReadFailed");
 
     proxy.set(Quirk::DeletionOfMissingFails);
     store.delete(absent).await.unwrap();
 
     proxy.set(Quirk::TruncatedListing);
-    assert_cause(store.list("quirks/").await, Cause::Incomplete);
+    assert_cause(store.list("quirks/").await, ErrorCause::Incomplete);
 
     proxy.set(Quirk::CutListing);
-    assert_cause(store.list("quirks/").await, Cause::Incomplete);
+    assert_cause(store.list("quirks/").await, ErrorCause::Incomplete);
 
     proxy.set(Quirk::PageInsteadOfListing);
     store.list("quirks/").await.unwrap_err();
@@ -147,7 +147,7 @@ async fn absent_forbidden_and_incomplete_are_told_apart(location: &StoreLocation
     assert!(read(store, present).await.unwrap_err().retryable());
 
     proxy.set(Quirk::Unavailable);
-    assert_cause(read(store, absent).await, Cause::Unavailable);
+    assert_cause(read(store, absent).await, ErrorCause::Unavailable);
     assert!(probe(location).await.unwrap().starts_with("unknown"));
     proxy.set(Quirk::None);
 }
@@ -160,8 +160,8 @@ async fn contract(backend: &Backend) {
     absent_forbidden_and_incomplete_are_told_apart(&location, &proxy).await;
     if backend.is_strict {
         let missing = open(backend.destination(&proxy, "missing")).store;
-        assert_cause(read(&missing, "a").await, Cause::Misconfigured);
-        assert_cause(missing.list("").await, Cause::Misconfigured);
+        assert_cause(read(&missing, "a").await, ErrorCause::Misconfigured);
+        assert_cause(missing.list("").await, ErrorCause::Misconfigured);
     }
 }
 
@@ -179,10 +179,10 @@ async fn only_stalled_transfers_fail(backend: &Backend) {
     put(&direct.0, "links/present", &slow).await.unwrap();
     let stalled = async {
         tokio::join!(
-            async { assert_cause(put(&deaf.0, "links/stalled", &slow).await, Cause::Stalled) },
-            async { assert_cause(read(&deaf.0, "links/present").await, Cause::Stalled) },
-            async { assert_cause(read(&mute.0, "links/present").await, Cause::Stalled) },
-            async { assert_cause(mute.0.list("links/").await, Cause::Stalled) },
+            async { assert_cause(put(&deaf.0, "links/stalled", &slow).await, ErrorCause::Stalled) },
+            async { assert_cause(read(&deaf.0, "links/present").await, ErrorCause::Stalled) },
+            async { assert_cause(read(&mute.0, "links/present").await, ErrorCause::Stalled) },
+            async { assert_cause(mute.0.list("links/").await, ErrorCause::Stalled) },
         );
     };
     let (uploaded, downloaded, stalled) = tokio::join!(
@@ -238,7 +238,7 @@ async fn slow_and_stalled_transfers_with_every_protocol() {
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
         let result = read(&open(json!({"directory": {"path": root.path()}})).store, "a.db").await;
         std::fs::write(pipe, "").unwrap();
-        assert_cause(result, Cause::Stalled);
+        assert_cause(result, ErrorCause::Stalled);
     };
     tokio::join!(join_all(backends.iter().map(only_stalled_transfers_fail)), hung_volume);
 }

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use super::etcd_cluster as spec;
 use planner::journal::{
-    BootstrapDecision, Defragmentation, Downgrade, Failure, Journal, KnownMember, LastLeader, LearnerProgress,
-    Progress, RecoveryDecision, RecoverySource, Setbacks, StoreCheck,
+    BootstrapDecision, Defragmentation, Downgrade, Journal, KnownMember, LastLeader, LearnerProgress, Progress,
+    RecoveryDecision, RecoverySource, Setbacks, StepFailure, StoreCheck,
 };
 use planner::spec::{MinorVersion, Program};
 use planner::verification::Verification;
@@ -570,7 +570,7 @@ impl From<&JournalRecord> for Journal {
             failures: t
                 .failures
                 .iter()
-                .map(|f| Failure {
+                .map(|f| StepFailure {
                     step: f.step.clone(),
                     count: u32::try_from(f.count).unwrap_or(0),
                     at: moment(f.at),
@@ -713,7 +713,7 @@ mod tests {
     use super::*;
     use planner::ClusterSpec;
     use planner::spec::Engine;
-    use planner::update::{Cause, Pending, Previous, Probation, Requested, Updates, Verdict};
+    use planner::update::{Pending, Previous, Probation, Requested, UpdateCause, Updates, Verdict};
     use planner::verification::{Difference, DifferentKeys, LastComparison};
 
     #[test]
@@ -802,7 +802,7 @@ mod tests {
                 requested: Requested {
                     template: "c".into(),
                     release: "r".into(),
-                    cause: Cause::Release,
+                    cause: UpdateCause::Release,
                 },
                 pending: Pending::Admitted {
                     since: at,
@@ -866,7 +866,7 @@ mod tests {
                 current: Some(planner::replacement::MemberReplacement {
                     old: "a".into(),
                     new: Some("d".into()),
-                    cause: planner::reason::Cause::SharesZone("z".into()),
+                    cause: planner::reason::ReplacementCause::SharesZone("z".into()),
                     attempts: 2,
                     stage: planner::replacement::Stage::Failed("no room".into()),
                     deadline: Timestamp(13),
@@ -878,7 +878,7 @@ mod tests {
                 lag: 4000,
                 at,
             }],
-            failures: vec![Failure {
+            failures: vec![StepFailure {
                 step: "StopMember a".into(),
                 count: 2,
                 at,

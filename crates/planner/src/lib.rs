@@ -51,8 +51,8 @@ pub use report::{cause, credentials, estimate, forecast, reason, status};
 
 use crate::prelude::*;
 pub use ids::{ClusterId, LineageLabel, MemberId};
-use journal::Failure;
 pub use journal::Journal;
+use journal::StepFailure;
 pub use reason::Reason;
 pub use resources::Ensure;
 pub use settings::MemberSettings;
@@ -62,8 +62,12 @@ pub use status::Status;
 pub use step::{MemberRef, Step};
 
 use alloc::sync::Arc;
+use changes::program;
 use core::fmt;
 use core::time::Duration;
+use data::{recovery, restorable};
+use input::view;
+use members::{bootstrap, retention};
 
 /// Milliseconds since the Unix epoch, by the runtime's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
@@ -321,7 +325,7 @@ fn back_off(next: Next, journal: &Journal, now: Timestamp) -> Next {
 }
 
 /// The last failure of this step and the remaining delay; `None` if the step may be tried.
-fn failure_backoff<'a>(step: &Step, journal: &'a Journal, now: Timestamp) -> Option<(&'a Failure, Duration)> {
+fn failure_backoff<'a>(step: &Step, journal: &'a Journal, now: Timestamp) -> Option<(&'a StepFailure, Duration)> {
     let failure = journal.failure(step)?;
     let pause = Duration::from_millis(500 << failure.count.min(6));
     let left = pause

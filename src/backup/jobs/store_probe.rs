@@ -10,7 +10,7 @@ use crate::backup::catalog::PROBE_SUFFIX;
 use crate::backup::recovery::fetch;
 use crate::backup::recovery::listing::{Incomplete, Listing};
 use crate::backup::storage::location::StoreLocation;
-use crate::backup::storage::store::{self, CLEANUP_TIMEOUT, Cause, Store};
+use crate::backup::storage::store::{self, CLEANUP_TIMEOUT, ErrorCause, Store};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const CONTENT: &[u8] = b"Quorate tests its access to this store with this object
 
 /// The step of a restore that would fail.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum ProbeFailure {
     #[error("the store cannot be written: {0}")]
     Write(Error),
     #[error("a restore could not find the backups: {0}")]
@@ -29,14 +29,16 @@ pub(crate) enum Failure {
     Incomplete(Incomplete),
 }
 
-impl Failure {
+impl ProbeFailure {
     /// The reason of a condition. `None` after an outage, which proves nothing.
     pub fn reason(&self) -> Option<ConditionReason> {
         let (reason, error) = match self {
-            Failure::Write(error) => (ConditionReason::WriteFailed, error),
-            Failure::List(error) => (ConditionReason::ListingFailed, error),
-            Failure::Read(error) => (ConditionReason::ReadFailed, error),
-            Failure::Incomplete(incomplete) => return incomplete.is_lasting.then_some(ConditionReason::ReadFailed),
+            ProbeFailure::Write(error) => (ConditionReason::WriteFailed, error),
+            ProbeFailure::List(error) => (ConditionReason::ListingFailed, error),
+            ProbeFailure::Read(error) => (ConditionReason::ReadFailed, error),
+            ProbeFailure::Incomplete(incomplete) => {
+                return incomplete.is_lasting.then_some(ConditionReason::ReadFailed);
+            }
         };
         error.is_lasting().then_some(reason)
     }
@@ -49,12 +51,12 @@ pub(crate) async fn probe(
     cluster: &str,
     policy: &str,
     spool: &Path,
-) -> Result<Option<&'static str>, Failure> {
+) -> Result<Option<&'static str>, ProbeFailure> {
     let (store, key) = (
         &location.store,
         format!("{}{cluster}/{policy}{PROBE_SUFFIX}", location.below()),
     );
-    write(store, &key, spool).await.map_err(Failure::Write)?;
+    write(store, &key, spool).await.map_err(ProbeFailure::Write)?;
     let result = match (find_and_read(location, &key).await, store) {
         (Ok(()), Store::S3(bucket)) => Ok(Some(
             Box::pin(bucket.protection(&key))
@@ -80,7 +82,7 @@ async fn write(store: &Store, key: &str, spool: &Path) -> Result<(), Error> {
     }
 }
 
-async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failure> {
+async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), ProbeFailure> {
     let store = &location.store;
     find(store, crate::backup::catalog::home(key), key).await?;
     let sha256 = {
@@ -89,14 +91,17 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
         hashing.finish().sha256
     };
     unless_archived(fetch::read(store, key, Some(&sha256), None).await)?;
-    let listing = Listing::read(location, Some(key)).await.map_err(Failure::Read)?;
+    let listing = Listing::read(location, Some(key)).await.map_err(ProbeFailure::Read)?;
     // Snapshots may have another KMS key or storage class than small objects. The daily check reads them completely.
     let manifests = listing.contents.manifests.iter();
     let listed = manifests.filter(|(snapshot, _)| listing.contents.keys.contains(*snapshot));
     if let Some((newest, _)) = listed.max_by_key(|(_, manifest)| manifest.taken_at) {
-        let opened = store.get(newest).await.map_err(|error| Failure::Read(error.into()))?;
+        let opened = store
+            .get(newest)
+            .await
+            .map_err(|error| ProbeFailure::Read(error.into()))?;
         if opened.is_none() {
-            return Err(Failure::Read(Error::Missing { uri: store.uri(newest) }));
+            return Err(ProbeFailure::Read(Error::Missing { uri: store.uri(newest) }));
         }
     }
     // A merge may have replaced the segment since the listing, so only a refusal counts.
@@ -105,24 +110,24 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), Failur
         unless_archived(store.get(segment).await.map(drop).map_err(Error::from))?;
     }
     match listing.incomplete {
-        Some(incomplete) => Err(Failure::Incomplete(incomplete)),
+        Some(incomplete) => Err(ProbeFailure::Incomplete(incomplete)),
         None => Ok(()),
     }
 }
 
 /// A left-over object may be old enough for an archive class, which says nothing about the current backups.
-fn unless_archived(result: Result<(), Error>) -> Result<(), Failure> {
+fn unless_archived(result: Result<(), Error>) -> Result<(), ProbeFailure> {
     match result {
         Err(Error::Store(store::Error::Inaccessible { .. })) => Ok(()),
-        result => result.map_err(Failure::Read),
+        result => result.map_err(ProbeFailure::Read),
     }
 }
 
 /// Fails unless the listing of `prefix` has an object that is known to exist.
-pub(crate) async fn find(store: &Store, prefix: &str, key: &str) -> Result<(), Failure> {
+pub(crate) async fn find(store: &Store, prefix: &str, key: &str) -> Result<(), ProbeFailure> {
     let mut is_listed = false;
     let result = store.list_each(prefix, &mut |listed| is_listed |= listed == key).await;
-    result.map_err(|error| Failure::List(error.into()))?;
+    result.map_err(|error| ProbeFailure::List(error.into()))?;
     if is_listed {
         return Ok(());
     }
@@ -135,12 +140,12 @@ pub(crate) async fn find(store: &Store, prefix: &str, key: &str) -> Result<(), F
         "check that the endpoint names only the server, and that no proxy caches or filters listings",
     ));
     let error = store::Error::Remote {
-        cause: Cause::Incomplete,
+        cause: ErrorCause::Incomplete,
         field,
         doing: "listing",
         uri: store.uri(prefix),
         reason: format!("it lacks {key}, which was written"),
         remedy,
     };
-    Err(Failure::List(error.into()))
+    Err(ProbeFailure::List(error.into()))
 }

@@ -70,7 +70,7 @@ pub(crate) async fn expected_manifest(
         (Err(Error::Missing { .. }), _)
         | (Err(Error::Manifest { .. } | Error::Store(store::Error::Inaccessible { .. })), Some(_)) => Ok(None),
         // The artifact can be verified without it. If the credentials are at fault, the request for the artifact shows that.
-        (Err(error), _) if error.cause() == Some(store::Cause::Undisclosed) => {
+        (Err(error), _) if error.cause() == Some(store::ErrorCause::Undisclosed) => {
             tracing::warn!(%error, "continuing without the manifest, which is missing or may not be read");
             Ok(None)
         }

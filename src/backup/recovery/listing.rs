@@ -7,7 +7,7 @@ use crate::backup::Error;
 use crate::backup::artifact::manifest::SUFFIX;
 use crate::backup::catalog::{self, Contents, Thinning, Unreadable};
 use crate::backup::storage::location::StoreLocation;
-use crate::backup::storage::store::{self, Cause, Store};
+use crate::backup::storage::store::{self, ErrorCause, Store};
 use crate::planner::Timestamp;
 use futures_util::StreamExt;
 
@@ -124,7 +124,7 @@ impl Listing {
                 Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
                 Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
                 Err(error) => {
-                    let is_stalled = error.cause() == Some(Cause::Stalled);
+                    let is_stalled = error.cause() == Some(ErrorCause::Stalled);
                     if is_stalled || error.defect().is_none() && (error.retryable() || error.cause().is_some()) {
                         self.incomplete = Some(Incomplete {
                             why: format!("the manifest of {artifact}: {error}"),

@@ -149,7 +149,7 @@ fn resolve(store: &KnownStore, inventory: &Inventory, question: &Question) -> Re
             "{unread}, so its latest state is unknown: try again, or set a target"
         ))),
         (Choice::Backup(plan), None) => Ok(*plan),
-        (Choice::Survivor, None) => Err(refused(&resolver::Cause::NoUsableBackup)),
+        (Choice::Survivor, None) => Err(refused(&resolver::RefusalCause::NoUsableBackup)),
     }
 }
 

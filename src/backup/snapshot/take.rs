@@ -24,7 +24,7 @@ use crate::backup::artifact::pack::{self, Received};
 use crate::backup::recovery::fetch::{self, compare, read_manifest};
 use crate::backup::storage::location::StoreLocation;
 use crate::backup::storage::store;
-use crate::backup::storage::store::{CLEANUP_TIMEOUT, Cause};
+use crate::backup::storage::store::{CLEANUP_TIMEOUT, ErrorCause};
 use crate::backup::{Compression, Error, Etcdutl, Manifest, Verification};
 use crate::etcd_client::{HashKv, Member};
 use archive::database::Summary;
@@ -74,7 +74,7 @@ impl BackupJob {
                 Ok(_) | Err(Error::Manifest { .. }) => {}
                 Err(Error::Missing { .. }) => free.push(key),
                 // Credentials that may only write depend on unique keys and conditional writes.
-                Err(error) if error.cause() == Some(Cause::Undisclosed) => free.push(key),
+                Err(error) if error.cause() == Some(ErrorCause::Undisclosed) => free.push(key),
                 Err(error) => return Err(error),
             }
         }
@@ -82,7 +82,7 @@ impl BackupJob {
         if let Some(key) = &self.location.key {
             match store.get(key).await {
                 Ok(None) => {}
-                Err(error) if error.cause() == Some(Cause::Undisclosed) => {}
+                Err(error) if error.cause() == Some(ErrorCause::Undisclosed) => {}
                 Ok(Some(_)) => free.clear(),
                 Err(error) => return Err(error.into()),
             }

@@ -25,7 +25,7 @@ use md5::{Digest, Md5};
 use tokio::io::AsyncRead;
 
 use super::store::{
-    Cause, Error, Found, IncompleteListing, PART, Reader, STALL_TIMEOUT, abort_upload, in_time, read_part,
+    Error, ErrorCause, Found, IncompleteListing, PART, Reader, STALL_TIMEOUT, abort_upload, in_time, read_part,
 };
 use super::transport::Transport;
 use super::transport::sdk::NoRetryAfterStall;
@@ -334,7 +334,7 @@ impl Bucket {
                 (_, Some(next)) if token.as_ref() != Some(&next) => token = Some(next),
                 _ => {
                     return Err(Error::Remote {
-                        cause: Cause::Incomplete,
+                        cause: ErrorCause::Incomplete,
                         field: ENDPOINT_FIELD,
                         doing: errors::LISTING,
                         uri: self.uri(prefix),

@@ -5,7 +5,7 @@
 //!   place.
 //! - An object is not replaced, if the store supports conditional writes.
 //! - Memory usage does not depend on the size of the object.
-//! - Errors name the field of the manifest that can fix them, and have a [`Cause`].
+//! - Errors name the field of the manifest that can fix them, and have an [`ErrorCause`].
 //! - An object counts as absent only if the store says so, and a listing is whole or an error.
 //! - A transfer ends only at its caller's deadline, or after [`STALL_TIMEOUT`] without progress.
 
@@ -19,6 +19,9 @@ use tokio::fs;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::{cloud, directory, s3, transport};
+
+/// Its name in earlier releases.
+pub use self::ErrorCause as Cause;
 
 /// Size of a part of an upload. All services allow at least 10,000 parts, so an object can have 156 GiB.
 pub(crate) const PART: usize = 16 << 20;
@@ -55,7 +58,7 @@ pub enum Error {
     },
     #[error("{field}: {remedy}. Error {doing} {uri}: {reason}")]
     Remote {
-        cause: Cause,
+        cause: ErrorCause,
         /// The setting that the user should check.
         field: &'static str,
         doing: &'static str,
@@ -89,7 +92,7 @@ pub enum Error {
 
 /// Why an operation on a store has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cause {
+pub enum ErrorCause {
     /// There are no credentials, or the store does not accept them.
     Unauthenticated,
     /// The credentials are valid, but lack a permission.
@@ -191,17 +194,19 @@ impl Error {
             | Error::Secret { .. } => true,
             Error::Remote { cause, .. } => matches!(
                 cause,
-                Cause::Untrusted | Cause::Unreachable | Cause::Stalled | Cause::Unavailable
+                ErrorCause::Untrusted | ErrorCause::Unreachable | ErrorCause::Stalled | ErrorCause::Unavailable
             ),
         }
     }
 
     /// Why an operation on the store has failed. `None` if the error is about a setting or the state of an object.
-    pub fn cause(&self) -> Option<Cause> {
+    pub fn cause(&self) -> Option<ErrorCause> {
         match self {
             Error::Remote { cause, .. } => Some(*cause),
-            Error::File { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => Some(Cause::Forbidden),
-            Error::File { source, .. } => Some(transport::cause_of(source).unwrap_or(Cause::Unavailable)),
+            Error::File { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+                Some(ErrorCause::Forbidden)
+            }
+            Error::File { source, .. } => Some(transport::cause_of(source).unwrap_or(ErrorCause::Unavailable)),
             _ => None,
         }
     }
@@ -249,7 +254,7 @@ impl Store {
             Store::Directory(root) => return directory::read(root, key).await,
         };
         let mut denial = match opened {
-            Err(error) if error.cause() == Some(Cause::Forbidden) => error,
+            Err(error) if error.cause() == Some(ErrorCause::Forbidden) => error,
             opened => return opened,
         };
         // S3 denies a request for a missing key unless the whole bucket may be listed. Ceph RGW does so even if its prefix may.
@@ -259,7 +264,7 @@ impl Store {
             Err(error) if error.retryable() => return Err(error),
             Err(_) => {
                 if let Error::Remote { cause, .. } = &mut denial {
-                    *cause = Cause::Undisclosed;
+                    *cause = ErrorCause::Undisclosed;
                 }
             }
         }
@@ -282,7 +287,7 @@ impl Store {
             Store::Cloud(container) => container.field(),
             Store::Directory(root) => return directory::failed("reading", &root.join(key), source),
         };
-        let cause = transport::cause_of(&source).unwrap_or(Cause::Unreachable);
+        let cause = transport::cause_of(&source).unwrap_or(ErrorCause::Unreachable);
         Error::Remote {
             cause,
             field,

@@ -13,7 +13,7 @@ mod connect;
 pub(crate) mod sdk;
 mod trust;
 
-use super::store::{Cause, Error, STALL_TIMEOUT, causes};
+use super::store::{Error, ErrorCause, STALL_TIMEOUT, causes};
 use crate::system::proxy::Proxies;
 use bytes::Bytes;
 use connect::Connector;
@@ -48,8 +48,8 @@ impl std::fmt::Debug for Transport {
 /// A request that got no response.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct Failure {
-    pub cause: Cause,
+pub(crate) struct TransportFailure {
+    pub cause: ErrorCause,
     text: String,
 }
 
@@ -80,7 +80,7 @@ impl Transport {
         Ok(Transport { client, proxies })
     }
 
-    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, Failure> {
+    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, TransportFailure> {
         // With https, the proxy gets its credentials in the request for the tunnel.
         if request.uri().scheme_str() == Some("http")
             && let Some(proxy) = self.proxies.select(request.uri())
@@ -88,8 +88,8 @@ impl Transport {
         {
             request.headers_mut().insert(header::PROXY_AUTHORIZATION, credentials);
         }
-        self.client.request(request).await.map_err(|error| Failure {
-            cause: cause_of(&error).unwrap_or(Cause::Unreachable),
+        self.client.request(request).await.map_err(|error| TransportFailure {
+            cause: cause_of(&error).unwrap_or(ErrorCause::Unreachable),
             // The outermost error only names a layer of the client.
             text: tls::describe(std::error::Error::source(&error).unwrap_or(&error)),
         })
@@ -97,12 +97,12 @@ impl Transport {
 }
 
 /// What the transport has contributed to an error of a library above it.
-pub(crate) fn cause_of(error: &(dyn std::error::Error + 'static)) -> Option<Cause> {
+pub(crate) fn cause_of(error: &(dyn std::error::Error + 'static)) -> Option<ErrorCause> {
     causes(error).find_map(|error| {
         let is_untrusted = matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)));
-        let known = error.downcast_ref::<Failure>().map(|failure| failure.cause);
+        let known = error.downcast_ref::<TransportFailure>().map(|failure| failure.cause);
         known
-            .or(error.is::<super::store::Stalled>().then_some(Cause::Stalled))
-            .or(is_untrusted.then_some(Cause::Untrusted))
+            .or(error.is::<super::store::Stalled>().then_some(ErrorCause::Stalled))
+            .or(is_untrusted.then_some(ErrorCause::Untrusted))
     })
 }

@@ -208,7 +208,7 @@ struct Watch<K, V, F> {
 impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
     async fn run(mut self, api: Api<Decoded<K>>, config: watcher::Config) {
         let config = config.timeout(WATCH_SECONDS).page_size(100);
-        let mut failure: Option<Failure> = None;
+        let mut failure: Option<WatchFailure> = None;
         let task = format!("watch of {}", self.name);
         // A relist comes in any case, and either succeeds or fails.
         let handle = self.watchdog.watch(task, RELIST_INTERVAL + RELIST_JITTER + RETRY_MAX);
@@ -247,7 +247,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
         }
     }
 
-    fn record_failure(&mut self, error: &watcher::Error, previous: Option<&Failure>) -> Failure {
+    fn record_failure(&mut self, error: &watcher::Error, previous: Option<&WatchFailure>) -> WatchFailure {
         let message = error.to_string();
         self.metrics.watch_failed(&self.kind);
         self.health.failed(&message);
@@ -261,7 +261,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
         } else {
             tracing::warn!(kind = self.kind, %error, "watch failed, restarting");
         }
-        Failure {
+        WatchFailure {
             message,
             needs_list: matches!(error, watcher::Error::InitialListFailed(_)) || status_code(error) == Some(410),
             retries: previous.map_or(0, |previous| previous.retries.saturating_add(1)),
@@ -309,14 +309,14 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
 }
 
 /// The last of consecutive failures of a watch.
-struct Failure {
+struct WatchFailure {
     message: String,
     /// A list has failed, or the resource version has expired.
     needs_list: bool,
     retries: u32,
 }
 
-impl Failure {
+impl WatchFailure {
     fn is_ended_by<K>(&self, event: &Event<K>) -> bool {
         match event {
             // `Init` precedes every attempt to list, and a later page may still fail.

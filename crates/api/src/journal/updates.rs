@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::resolver::{as_json, or_default};
 use super::{millis, moment};
 use planner::MemberSettings;
-use planner::update::{Candidate, Cause, Pending, Previous, Probation, Requested, Updates, Verdict};
+use planner::update::{Candidate, Pending, Previous, Probation, Requested, UpdateCause, Updates, Verdict};
 
 /// The state of a cluster's updates. Earlier releases read only the hashes, so those are written too.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -79,7 +79,7 @@ impl From<Updates> for UpdatesRecord {
             }),
             requested: updates.requested.template,
             release: updates.requested.release,
-            is_inherited: updates.requested.cause == Cause::Release,
+            is_inherited: updates.requested.cause == UpdateCause::Release,
             pending_since: pending_since.map(millis),
             admitted,
             probation: updates.probation.map(|probation| ProbationRecord {
@@ -112,9 +112,9 @@ impl From<UpdatesRecord> for Updates {
                 template: record.requested,
                 release: record.release,
                 cause: if record.is_inherited {
-                    Cause::Release
+                    UpdateCause::Release
                 } else {
-                    Cause::Edit
+                    UpdateCause::Edit
                 },
             },
             pending: match (record.pending_since.map(moment), record.admitted) {

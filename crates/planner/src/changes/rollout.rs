@@ -23,7 +23,7 @@ use crate::input::journal::Journal;
 use crate::input::state::{Data, ListedMember, Member, Process, Scheduling};
 use crate::input::view::ClusterView;
 use crate::members::membership;
-use crate::report::reason::{Cause, Reason};
+use crate::report::reason::{Reason, ReplacementCause};
 use crate::{Next, failure_backoff, safety};
 
 /// A running member is down only if it has not been healthy for this long.
@@ -128,12 +128,14 @@ fn expand(view: &ClusterView<'_>, journal: &Journal, held_back: bool) -> Option<
 
 /// The next voter to get a larger volume or another storage class by replacement: unhealthy ones first, the leader last. Unlike stopping a member until its
 /// detached volume has grown, this never leaves the cluster without a spare voter for long.
-pub(crate) fn voter_with_outdated_volume<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, Cause)> {
+pub(crate) fn voter_with_outdated_volume<'a>(
+    view: &'a ClusterView<'_>,
+) -> Option<(&'a ListedMember, ReplacementCause)> {
     let storage = &view.spec.storage;
     let cause = |member: &Member| {
         let is_too_small = !storage.expands_in_place && is_small(view, member);
-        let other_class = (!storage.accepts(&member.volume.classes)).then_some(Cause::OtherStorageClass);
-        other_class.or(is_too_small.then_some(Cause::VolumeTooSmall))
+        let other_class = (!storage.accepts(&member.volume.classes)).then_some(ReplacementCause::OtherStorageClass);
+        other_class.or(is_too_small.then_some(ReplacementCause::VolumeTooSmall))
     };
     let (listed, member) = view
         .voters()

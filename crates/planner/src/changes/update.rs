@@ -34,8 +34,11 @@ use crate::{Next, Timestamp};
 pub use candidate::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
 pub(crate) use candidate::{awaits_its_node, does_not_start, serves};
 pub use probation::{Probation, Verdict};
-pub use state::{Cause, Pending, Previous, Requested, Updates};
+pub use state::{Pending, Previous, Requested, UpdateCause, Updates};
 pub use trial::{Trial, Tried};
+
+/// Its name in earlier releases.
+pub use self::UpdateCause as Cause;
 
 /// A member that has been unhealthy for this long is not just restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
@@ -236,7 +239,7 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
         desired.clone()
     };
     note_request(view, updates, &edited.template);
-    let is_inherited = updates.requested.cause == Cause::Release;
+    let is_inherited = updates.requested.cause == UpdateCause::Release;
     if edited.template != updates.started().template && !is_inherited && !updates.reverts_to(&desired.template) {
         return Change {
             settings: edited,
@@ -322,9 +325,9 @@ fn note_request(view: &ClusterView<'_>, updates: &mut Updates, requested: &str) 
     if updates.requested.template != requested {
         let is_new_release = release.is_some_and(|release| *release != updates.requested.release);
         updates.requested.cause = if is_new_release && updates.started().restart_token == view.spec.restart_token {
-            Cause::Release
+            UpdateCause::Release
         } else {
-            Cause::Edit
+            UpdateCause::Edit
         };
         updates.requested.template = requested.to_owned();
     }

@@ -27,7 +27,7 @@ pub use inventory::{
     BackupRef, Branch, DamagedManifest, Defect, Doubt, Identity, Inventory, Link, Note, Part, Question, Request, Route,
     Scope, Snapshot, Subject, Summary,
 };
-pub use outcome::{Cause, Caveat, Choice, Refusal, Resolution, RestorePlan, Unread};
+pub use outcome::{Caveat, Choice, Refusal, RefusalCause, Resolution, RestorePlan, Unread};
 pub use store::{KnownStore, StoredBackup};
 
 use super::continuous::{self, Target, Window};
@@ -35,6 +35,9 @@ use crate::prelude::*;
 use crate::{LineageLabel, Timestamp};
 use core::cmp::Reverse;
 use graph::{Graph, Node, Share};
+
+/// Its name in earlier releases.
+pub use self::RefusalCause as Cause;
 
 /// How far a recovered or restored key space starts above the highest revision that was seen of it. Clients may have seen later
 /// revisions from members that are lost, or after the backup was taken. Revisions have 63 bits, so the margin costs nothing, and
@@ -131,7 +134,7 @@ impl Offer<'_> {
 }
 
 /// Refuses a time for which clocks have recorded different states.
-fn check_clocks(offers: &[Offer<'_>], target: Target) -> Result<(), Cause> {
+fn check_clocks(offers: &[Offer<'_>], target: Target) -> Result<(), RefusalCause> {
     let ranges = || offers.iter().filter_map(|offer| offer.route.around);
     if ranges().map(|(earliest, _)| earliest).max() <= ranges().map(|(_, latest)| latest).min() {
         return Ok(());
@@ -139,7 +142,7 @@ fn check_clocks(offers: &[Offer<'_>], target: Target) -> Result<(), Cause> {
     let mut revisions: Vec<i64> = offers.iter().map(|offer| offer.route.revision).collect();
     revisions.sort_unstable();
     revisions.dedup();
-    Err(Cause::AmbiguousTime { target, revisions })
+    Err(RefusalCause::AmbiguousTime { target, revisions })
 }
 
 struct Resolver<'a> {
@@ -186,7 +189,7 @@ impl<'a> Resolver<'a> {
             .any(|(source, _)| self.sources[*source].store.is_origin)
     }
 
-    fn anchor(&self) -> Result<Option<&Node<'a>>, Cause> {
+    fn anchor(&self) -> Result<Option<&Node<'a>>, RefusalCause> {
         let id = match self.subject {
             Subject::Known(identity) => identity.cluster_id,
             Subject::New { anchor: Some(id) } => *id,
@@ -210,14 +213,14 @@ impl<'a> Resolver<'a> {
         }
         let Some(first) = children.iter().copied().min_by_key(|node| node.rank()) else {
             let choices = self.describe(self.graph.tips(|node| self.is_in_origin(node)));
-            return Err(Cause::UnknownClusterId { id, choices });
+            return Err(RefusalCause::UnknownClusterId { id, choices });
         };
         let is_copy = |node: &&Node<'a>| self.graph.head(node).id != self.graph.head(first).id;
         let tips = self
             .graph
             .tips(|node| self.is_in_origin(node) && self.graph.are_related(first, node));
         if children.iter().any(is_copy) && tips.len() > 1 {
-            return Err(Cause::Forked {
+            return Err(RefusalCause::Forked {
                 sides: self.describe(tips),
             });
         }
@@ -225,7 +228,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// The current branch of the subject.
-    fn head(&self) -> Result<&Node<'a>, Cause> {
+    fn head(&self) -> Result<&Node<'a>, RefusalCause> {
         let tips = match (self.subject, self.anchor()?) {
             (Subject::Known(_), Some(current)) => return Ok(current),
             (_, Some(anchor)) => self.graph.successors(anchor, |node| self.is_in_origin(node)),
@@ -234,10 +237,10 @@ impl<'a> Resolver<'a> {
         match tips[..] {
             [] => Err(self.nothing()),
             [only] => Ok(only),
-            [first, ..] if tips.iter().all(|tip| self.graph.are_related(first, tip)) => Err(Cause::Forked {
+            [first, ..] if tips.iter().all(|tip| self.graph.are_related(first, tip)) => Err(RefusalCause::Forked {
                 sides: self.describe(tips),
             }),
-            _ => Err(Cause::SeveralClusters {
+            _ => Err(RefusalCause::SeveralClusters {
                 count: tips.len(),
                 choices: self.describe(tips),
             }),
@@ -245,15 +248,15 @@ impl<'a> Resolver<'a> {
     }
 
     /// Why there is no candidate at all.
-    fn nothing(&self) -> Cause {
+    fn nothing(&self) -> RefusalCause {
         let has_objects = |source: &&Source<'_>| source.inventory().is_some_and(|inventory| inventory.has_objects);
         let filled: Vec<&Source<'_>> = self.sources.iter().filter(has_objects).collect();
         if !self.unread(None).is_empty() || filled.iter().any(|source| source.store.is_origin) {
-            Cause::NoUsableBackup
+            RefusalCause::NoUsableBackup
         } else if filled.is_empty() {
-            Cause::Empty
+            RefusalCause::Empty
         } else {
-            Cause::OnlyInOwnStores
+            RefusalCause::OnlyInOwnStores
         }
     }
 
@@ -329,7 +332,7 @@ impl<'a> Resolver<'a> {
         remarks
     }
 
-    fn refuse(&self, cause: Cause) -> Refusal {
+    fn refuse(&self, cause: RefusalCause) -> Refusal {
         Refusal {
             cause,
             remarks: self.remarks(),
@@ -338,7 +341,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// The best route to a time or a revision in what belongs to the cluster of `head`.
-    fn owned_offer(&self, head: &Node<'a>, target: Target) -> Result<Option<Offer<'_>>, Cause> {
+    fn owned_offer(&self, head: &Node<'a>, target: Target) -> Result<Option<Offer<'_>>, RefusalCause> {
         let (mut best, mut all) = (None, Vec::new());
         for share in self.graph.shares(head) {
             let Some(node) = self.graph.node(share.id) else {
@@ -378,7 +381,7 @@ impl<'a> Resolver<'a> {
         found.next().is_none().then_some(first)
     }
 
-    fn exact(&self, target: Target) -> Result<Resolution, Cause> {
+    fn exact(&self, target: Target) -> Result<Resolution, RefusalCause> {
         // The anchor's own data is unambiguous even if its successors have forked.
         let anchor = self.anchor()?.map(|anchor| self.graph.head(anchor));
         if let Some(anchor) = anchor
@@ -402,7 +405,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Refuses a plan that assumes an idle cluster, if that has reached a higher revision at an unknown time.
-    fn check_idle(&self, resolution: Resolution, target: Target, revision: i64) -> Result<Resolution, Cause> {
+    fn check_idle(&self, resolution: Resolution, target: Target, revision: i64) -> Result<Resolution, RefusalCause> {
         let (Choice::Backup(plan), Subject::Known(identity)) = (&resolution.choice, self.subject) else {
             return Ok(resolution);
         };
@@ -415,23 +418,23 @@ impl<'a> Resolver<'a> {
              {revision} at unknown times. Wait for the recorder, or restore a revision",
             plan.route.revision
         );
-        Err(Cause::OutsideWindows { target, explanation })
+        Err(RefusalCause::OutsideWindows { target, explanation })
     }
 
-    fn outside_windows(&self, shares: &[Share], target: Target) -> Cause {
+    fn outside_windows(&self, shares: &[Share], target: Target) -> RefusalCause {
         let mut windows: Vec<Window> = Vec::new();
         for share in shares {
             let entries = self.graph.node(share.id).into_iter().flat_map(|node| &node.entries);
             let nearest = entries.flat_map(|(_, branch)| &branch.nearest);
             windows.extend(nearest.filter_map(|window| window.clipped(share)));
         }
-        Cause::OutsideWindows {
+        RefusalCause::OutsideWindows {
             target,
             explanation: continuous::refusal(&windows, target),
         }
     }
 
-    fn named(&self, backup: &BackupRef, replay: Option<Target>) -> Result<Resolution, Cause> {
+    fn named(&self, backup: &BackupRef, replay: Option<Target>) -> Result<Resolution, RefusalCause> {
         let is_new = matches!(self.subject, Subject::New { .. });
         let mut offers: Vec<Offer<'_>> = self.graph.nodes().flat_map(|node| self.offers(node)).collect();
         // A name alone does not say whose backup it is.
@@ -465,7 +468,7 @@ impl<'a> Resolver<'a> {
                     offer.node.id
                 )
             };
-            return Err(Cause::SeveralBackups {
+            return Err(RefusalCause::SeveralBackups {
                 name: backup.to_string(),
                 choices: offers.iter().take(CHOICES_MAX).map(describe).collect(),
             });
@@ -492,7 +495,7 @@ impl<'a> Resolver<'a> {
                 reached,
                 causes,
             };
-            return Err(Cause::Incomplete { caveat, reached });
+            return Err(RefusalCause::Incomplete { caveat, reached });
         }
         let head = match self.graph.successors(offer.node, |node| self.is_in_origin(node))[..] {
             [only] => only,
@@ -502,7 +505,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// Resolves a backup for which no branch has a route. It may be a file without a manifest.
-    fn unlisted(&self, backup: &BackupRef, replay: Option<Target>) -> Result<Resolution, Cause> {
+    fn unlisted(&self, backup: &BackupRef, replay: Option<Target>) -> Result<Resolution, RefusalCause> {
         let mut files = self
             .sources
             .iter()
@@ -511,12 +514,14 @@ impl<'a> Resolver<'a> {
             let branches = self.inventories().flat_map(|inventory| &inventory.branches);
             let windows: Vec<Window> = branches.flat_map(|branch| branch.nearest.clone()).collect();
             return Err(match replay {
-                Some(target) if !windows.is_empty() => Cause::OutsideWindows {
+                Some(target) if !windows.is_empty() => RefusalCause::OutsideWindows {
                     target,
                     explanation: continuous::refusal(&windows, target),
                 },
-                _ if matches!(backup, BackupRef::Key(_)) && self.nothing() != Cause::NoUsableBackup => self.nothing(),
-                _ => Cause::NoSuchBackup {
+                _ if matches!(backup, BackupRef::Key(_)) && self.nothing() != RefusalCause::NoUsableBackup => {
+                    self.nothing()
+                }
+                _ => RefusalCause::NoSuchBackup {
                     name: backup.to_string(),
                 },
             });
@@ -526,7 +531,7 @@ impl<'a> Resolver<'a> {
                 "{target} cannot be restored: {} has no manifest, so it has no archive",
                 file.key
             );
-            return Err(Cause::OutsideWindows { target, explanation });
+            return Err(RefusalCause::OutsideWindows { target, explanation });
         }
         let cluster_id = file.fingerprint.as_ref().and_then(|fingerprint| fingerprint.cluster_id);
         let route = Route::to_snapshot(file.clone());

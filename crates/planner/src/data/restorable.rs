@@ -4,7 +4,8 @@
 //! Invariant: once a store has been read, only its content counts, and not what the status of its backups claims.
 
 use super::resolver::{
-    self, Cause, Caveat, Choice, Inventory, KnownStore, Link, Reading, Request, RestorePlan, Source, Subject, Unread,
+    self, Caveat, Choice, Inventory, KnownStore, Link, Reading, RefusalCause, Request, RestorePlan, Source, Subject,
+    Unread,
 };
 use super::survey::{Inquiry, Outcome, Purpose, Schedule};
 use crate::actions::resources::short_hash;
@@ -244,7 +245,7 @@ fn fork(sources: &[Source<'_>]) -> Option<String> {
         .err()?
         .cause
     {
-        Cause::Forked { sides } | Cause::SeveralClusters { choices: sides, .. } => Some(format!(
+        RefusalCause::Forked { sides } | RefusalCause::SeveralClusters { choices: sides, .. } => Some(format!(
             "another cluster, such as a restore drill, has written to the same directory, so a rebuild would wait for \
              bootstrap.restore.clusterID: {}",
             sides.join("; ")

@@ -17,6 +17,9 @@ use crate::prelude::*;
 use crate::report::reason::Reason;
 use crate::{ClusterId, MemberId, Next, Timestamp};
 
+/// Its name in earlier releases.
+pub use self::StepFailure as Failure;
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Journal {
     pub bootstrap: Option<BootstrapDecision>,
@@ -73,7 +76,7 @@ pub struct Journal {
     pub replacements: crate::members::replacement::Replacements,
     pub revocation: Option<Revocation>,
     /// Failed steps; cleared when a step succeeds.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<StepFailure>,
     /// The current step or wait and its start.
     pub next_since: Option<(String, Timestamp)>,
     /// `None` while the cluster matches its spec, or is blocked while no member starts.
@@ -319,7 +322,7 @@ pub struct LearnerProgress {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Failure {
+pub struct StepFailure {
     /// [`Step::key`].
     pub step: String,
     /// Consecutive failures.
@@ -330,7 +333,7 @@ pub struct Failure {
     pub shortage: Option<Shortage>,
 }
 
-impl Failure {
+impl StepFailure {
     /// What the step works on, if it is of this kind.
     fn subject(&self, kind: StepKind) -> Option<&str> {
         self.step.strip_prefix(kind.name())?.strip_prefix(' ')
@@ -431,7 +434,7 @@ impl Journal {
         let key = step.key();
         let before = self.failure_count(step);
         self.failures.retain(|f| f.step != key);
-        self.failures.push(Failure {
+        self.failures.push(StepFailure {
             step: key,
             count: before.saturating_add(1),
             at: now,
@@ -469,7 +472,7 @@ impl Journal {
     }
 
     /// The last failure of a step, if nothing has succeeded since.
-    pub(crate) fn failure(&self, step: &Step) -> Option<&Failure> {
+    pub(crate) fn failure(&self, step: &Step) -> Option<&StepFailure> {
         self.failures.iter().find(|failure| failure.step == step.key())
     }
 
@@ -503,7 +506,7 @@ impl Journal {
         self.failure_on(StepKind::CreateMember, member).is_some()
     }
 
-    fn failure_on(&self, kind: StepKind, member: &str) -> Option<&Failure> {
+    fn failure_on(&self, kind: StepKind, member: &str) -> Option<&StepFailure> {
         self.failures
             .iter()
             .find(|failure| failure.subject(kind) == Some(member))
@@ -515,7 +518,7 @@ impl Journal {
     }
 
     /// The last failure to start this member, if nothing has succeeded since.
-    pub(crate) fn start_failure(&self, member: &str) -> Option<&Failure> {
+    pub(crate) fn start_failure(&self, member: &str) -> Option<&StepFailure> {
         let start = self.failure_on(StepKind::StartMember, member);
         start.or_else(|| self.failure_on(StepKind::RestartMember, member))
     }

@@ -36,7 +36,7 @@ use crate::input::journal::Journal;
 use crate::input::spec::Engine;
 use crate::input::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
 use crate::input::view::ClusterView;
-use crate::report::reason::{Cause, Reason, rounded};
+use crate::report::reason::{Reason, ReplacementCause, rounded};
 use crate::{Next, safety};
 pub(crate) use causes::cause;
 use causes::unreachable_for;
@@ -75,18 +75,18 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
 
 /// The voters that have to be replaced. A move may be given up, so it does not count. Unhealthy voters come first, because
 /// the quorum may need the others; then damaged ones, then requests. Of equal ones, the leader comes last.
-pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a ListedMember, Cause)> {
-    let mut to_replace: Vec<(&ListedMember, Cause)> = view
+pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a ListedMember, ReplacementCause)> {
+    let mut to_replace: Vec<(&ListedMember, ReplacementCause)> = view
         .voters()
         .filter_map(|l| cause(view, l).map(|c| (l, c)))
-        .filter(|(_, cause)| view.spec.repair.automatic || *cause == Cause::Requested)
+        .filter(|(_, cause)| view.spec.repair.automatic || *cause == ReplacementCause::Requested)
         .collect();
     to_replace.sort_by_key(|(listed, cause)| {
         let is_healthy = view.member_for(listed).is_some_and(Member::healthy);
         (
             is_healthy,
             !view.verification.is_damaged(listed.id),
-            *cause != Cause::Requested,
+            *cause != ReplacementCause::Requested,
             view.leader == Some(listed.id),
         )
     });
@@ -128,7 +128,7 @@ fn remove_hung_etcd_voter(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> O
 /// The voters to replace and those that remain.
 struct VoterSet<'a> {
     /// With the cause, in the order in which they leave.
-    to_replace: Vec<(&'a ListedMember, Cause)>,
+    to_replace: Vec<(&'a ListedMember, ReplacementCause)>,
     remaining: usize,
     desired: usize,
     /// An adoption may add no member, and remove no voter.
@@ -246,7 +246,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
     // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better node.
     let is_worth_waiting = waits && !placement::is_held_back_by_volume(view, member);
     if let Some(cause) =
-        cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, Cause::Unreachable(_))))
+        cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, ReplacementCause::Unreachable(_))))
     {
         return remove(&cause.to_string());
     }
@@ -269,10 +269,10 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
         return remove("it does not start, and its settings are outdated");
     }
     if waits && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Cordoned {
-        return remove(&Cause::NodeCordoned(member.node.name.clone()).to_string());
+        return remove(&ReplacementCause::NodeCordoned(member.node.name.clone()).to_string());
     }
     if !view.spec.storage.accepts(&member.volume.classes) {
-        return remove(&Cause::OtherStorageClass.to_string());
+        return remove(&ReplacementCause::OtherStorageClass.to_string());
     }
     if !voter_set.needs_member() {
         return remove("it is no longer needed");
@@ -331,7 +331,7 @@ fn stays_until_promotion(
     view: &ClusterView<'_>,
     voter_set: &VoterSet<'_>,
     voter: &ListedMember,
-    cause: &Cause,
+    cause: &ReplacementCause,
 ) -> bool {
     let is_intact = view.member_for(voter).is_some_and(Member::healthy) && !view.verification.is_damaged(voter.id);
     !cause.is_repair() && is_intact && view.voters().count() == voter_set.desired
@@ -364,7 +364,7 @@ pub(crate) fn wait_for(reason: Reason) -> Next {
     Next::Wait { reason, requeue_after }
 }
 
-fn replace(view: &ClusterView<'_>, to_replace: &ListedMember, cause: &Cause) -> Reason {
+fn replace(view: &ClusterView<'_>, to_replace: &ListedMember, cause: &ReplacementCause) -> Reason {
     Reason::Replace {
         member: view.name_of(to_replace.id),
         cause: cause.clone(),

@@ -13,7 +13,7 @@ use crate::input::journal::Journal;
 use crate::input::spec::DeletionPolicy;
 use crate::input::state::{Data, Member, NodeState, Process};
 use crate::input::view::ClusterView;
-use crate::report::reason::{Cause, Reason};
+use crate::report::reason::{Reason, ReplacementCause};
 use crate::{Next, failure_backoff};
 
 /// A paused cluster is left alone, unless it is being deleted.
@@ -131,7 +131,7 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     {
         let reason = Reason::Replace {
             member: member.name.clone(),
-            cause: Cause::DataLost,
+            cause: ReplacementCause::DataLost,
         };
         return Some(Next::Take {
             step: Step::StopMember {

@@ -25,7 +25,7 @@ use crate::actions::step::Placement;
 use crate::changes::fleet::MoveStatus;
 use crate::input::state::{Member, Process};
 use crate::input::view::ClusterView;
-use crate::report::reason::{Cause, Reason};
+use crate::report::reason::{Reason, ReplacementCause};
 use crate::{Next, Timestamp};
 use moves::Move;
 pub(crate) use moves::{Delay, may_move_voters, must_leave_node};
@@ -57,7 +57,7 @@ pub struct MemberReplacement {
     pub old: String,
     /// The member of the last attempt, once it has a volume.
     pub new: Option<String>,
-    pub cause: Cause,
+    pub cause: ReplacementCause,
     /// The number of attempts that have started.
     pub attempts: u32,
     pub stage: Stage,
@@ -204,7 +204,7 @@ impl MemberReplacement {
     fn arrival(&self, view: &ClusterView<'_>) -> Option<Arrival> {
         let has_left = view.member(&self.old).is_none_or(|old| view.listed_for(old).is_none());
         let zone = self.new_member(view)?.node.zone.clone()?;
-        (has_left && matches!(self.cause, Cause::SharesZone(_))).then_some(Arrival { zone, at: view.now })
+        (has_left && matches!(self.cause, ReplacementCause::SharesZone(_))).then_some(Arrival { zone, at: view.now })
     }
 }
 
@@ -263,7 +263,7 @@ pub(crate) fn report_failed_drain(view: &ClusterView<'_>) -> Option<Next> {
     let record = view.replacements.current.as_ref()?;
     let has_failed = matches!(
         (&record.cause, &record.stage),
-        (Cause::NodeCordoned(_), Stage::Failed(_))
+        (ReplacementCause::NodeCordoned(_), Stage::Failed(_))
     );
     has_failed.then(|| Next::Blocked {
         reason: Reason::MoveFailed(outlook(view)),

@@ -3,7 +3,7 @@
 //! Invariant: `Available` is `True` only if a quorum confirmed a read in this observation and clients can reach a
 //! member.
 
-use super::reason::{Cause, Reason, UseVolumes};
+use super::reason::{Reason, ReplacementCause, UseVolumes};
 use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::{credentials, progress};
@@ -87,7 +87,7 @@ pub(crate) fn conditions(
     let is_deferred = view.update.is_deferred && !is_rolling;
     let changes_class = matches!(
         rollout::voter_with_outdated_volume(view),
-        Some((_, Cause::OtherStorageClass))
+        Some((_, ReplacementCause::OtherStorageClass))
     );
     let ready = is_ready(view)
         && (!changes_class || view.spec.paused || view.spec.replicas == 0)

@@ -12,6 +12,9 @@ use crate::input::spec::MinorVersion;
 use crate::input::state::{AlarmKind, LeftVolumes, Rejected};
 use crate::{ClusterId, MemberId};
 
+/// Its name in earlier releases.
+pub use self::ReplacementCause as Cause;
+
 /// How to continue with the data of volumes that this cluster does not use.
 pub(crate) struct UseVolumes<'a>(pub &'a LeftVolumes);
 
@@ -107,14 +110,14 @@ pub enum Reason {
     },
     Replace {
         member: String,
-        cause: Cause,
+        cause: ReplacementCause,
     },
     /// A member cannot leave its cordoned node. The text has the cause and the time of the next attempt.
     MoveFailed(String),
     /// The member should be replaced, but `repair.mode` is `Manual`.
     RepairIsManual {
         member: String,
-        cause: Cause,
+        cause: ReplacementCause,
     },
     /// The member is unreachable, for less than `repair.after`.
     MemberUnreachable {
@@ -424,7 +427,7 @@ pub enum Reason {
 
 /// Why a member is replaced. The journal stores the names of the variants.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub enum Cause {
+pub enum ReplacementCause {
     DataLost,
     Corrupt(String),
     /// A comparison has decided against its data.
@@ -466,24 +469,24 @@ enum Need {
     Spread,
 }
 
-impl Cause {
+impl ReplacementCause {
     fn need(&self) -> Need {
         match self {
-            Cause::DataLost
-            | Cause::Corrupt(_)
-            | Cause::Outvoted
-            | Cause::NodeGone
-            | Cause::Unreachable(_)
-            | Cause::NoVolume => Need::Repair,
-            Cause::VolumeGone
-            | Cause::NodeNotReady(_)
-            | Cause::Requested
-            | Cause::NodeExcluded(_)
-            | Cause::ZoneExcluded(_)
-            | Cause::VolumeTooSmall
-            | Cause::OtherStorageClass => Need::Relocation,
-            Cause::NodeCordoned(_) => Need::Drain,
-            Cause::SharesNode(_) | Cause::SharesZone(_) => Need::Spread,
+            ReplacementCause::DataLost
+            | ReplacementCause::Corrupt(_)
+            | ReplacementCause::Outvoted
+            | ReplacementCause::NodeGone
+            | ReplacementCause::Unreachable(_)
+            | ReplacementCause::NoVolume => Need::Repair,
+            ReplacementCause::VolumeGone
+            | ReplacementCause::NodeNotReady(_)
+            | ReplacementCause::Requested
+            | ReplacementCause::NodeExcluded(_)
+            | ReplacementCause::ZoneExcluded(_)
+            | ReplacementCause::VolumeTooSmall
+            | ReplacementCause::OtherStorageClass => Need::Relocation,
+            ReplacementCause::NodeCordoned(_) => Need::Drain,
+            ReplacementCause::SharesNode(_) | ReplacementCause::SharesZone(_) => Need::Spread,
         }
     }
 
@@ -502,38 +505,38 @@ impl Cause {
     }
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for ReplacementCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Cause::DataLost => f.write_str("its data directory is lost"),
-            Cause::Corrupt(reason) => f.write_str(damage(reason)),
-            Cause::Outvoted => f.write_str("its data differs from that of the intact members"),
-            Cause::VolumeGone => f.write_str("its volume was deleted"),
-            Cause::NodeGone => f.write_str("the node that its volume is bound to is gone"),
-            Cause::Unreachable(since) => write!(f, "unreachable for {} s", since.as_secs()),
-            Cause::NodeNotReady(node) => write!(f, "its node {node} is not ready"),
-            Cause::NoVolume => f.write_str("it is in the member list but has no volume"),
-            Cause::VolumeTooSmall => f.write_str("its volume is smaller than spec.storage.size"),
-            Cause::OtherStorageClass => {
+            ReplacementCause::DataLost => f.write_str("its data directory is lost"),
+            ReplacementCause::Corrupt(reason) => f.write_str(damage(reason)),
+            ReplacementCause::Outvoted => f.write_str("its data differs from that of the intact members"),
+            ReplacementCause::VolumeGone => f.write_str("its volume was deleted"),
+            ReplacementCause::NodeGone => f.write_str("the node that its volume is bound to is gone"),
+            ReplacementCause::Unreachable(since) => write!(f, "unreachable for {} s", since.as_secs()),
+            ReplacementCause::NodeNotReady(node) => write!(f, "its node {node} is not ready"),
+            ReplacementCause::NoVolume => f.write_str("it is in the member list but has no volume"),
+            ReplacementCause::VolumeTooSmall => f.write_str("its volume is smaller than spec.storage.size"),
+            ReplacementCause::OtherStorageClass => {
                 f.write_str("its volume does not have the class in spec.storage.storageClassName")
             }
-            Cause::Requested => f.write_str("replacement requested"),
-            Cause::NodeCordoned(node) => write!(f, "its volume is bound to node {node}, which is cordoned"),
-            Cause::NodeExcluded(node) => {
+            ReplacementCause::Requested => f.write_str("replacement requested"),
+            ReplacementCause::NodeCordoned(node) => write!(f, "its volume is bound to node {node}, which is cordoned"),
+            ReplacementCause::NodeExcluded(node) => {
                 write!(
                     f,
                     "its volume is bound to node {node}, which is tainted or not matched by spec.podTemplate"
                 )
             }
-            Cause::ZoneExcluded(zone) => write!(
+            ReplacementCause::ZoneExcluded(zone) => write!(
                 f,
                 "its volume is bound to zone {zone}, where no node matches spec.podTemplate"
             ),
-            Cause::SharesZone(zone) => write!(
+            ReplacementCause::SharesZone(zone) => write!(
                 f,
                 "it shares zone {zone} with another member, and another zone has fewer"
             ),
-            Cause::SharesNode(node) => write!(
+            ReplacementCause::SharesNode(node) => write!(
                 f,
                 "it shares node {node} with another member, and another node has room"
             ),

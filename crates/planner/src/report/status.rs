@@ -14,7 +14,7 @@ use values::{ClusterPhase, ConditionReason, ConditionStatus, ConditionType, Memb
 
 use super::cause;
 use super::conditions::conditions;
-use super::reason::{Cause, Reason};
+use super::reason::{Reason, ReplacementCause};
 use crate::data::maintenance::quota;
 use crate::input::state::{AlarmKind, Data, HealthStatus, Member, Process};
 use crate::input::view::ClusterView;
@@ -269,7 +269,7 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
             let listed = view.listed_for(m);
             let id = listed.map(|l| l.id).or(m.id());
             let (health, message) = if m.healthy() && id.is_some_and(|id| view.verification.is_damaged(id)) {
-                (HealthStatus::Unhealthy, Cause::Outvoted.to_string())
+                (HealthStatus::Unhealthy, ReplacementCause::Outvoted.to_string())
             } else {
                 (m.health.status, message(view, m))
             };

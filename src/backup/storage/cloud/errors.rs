@@ -1,7 +1,7 @@
 //! Finds the cause of a failed request to Google or Azure, the field that most likely must be corrected, and the remedy.
 
 use super::{Container, Service};
-use crate::backup::storage::store::{self, Cause, Error, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY};
+use crate::backup::storage::store::{self, Error, ErrorCause, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY};
 use crate::backup::storage::{transport, xml};
 
 /// A missing bucket has the same status as a missing object.
@@ -28,10 +28,10 @@ impl Container {
             Service::Azure => "destination.azure.caSecretRef",
         };
         let (cause, field, remedy) = match transport::cause_of(error) {
-            Some(Cause::Untrusted) => (Cause::Untrusted, ca_field, TRUST_REMEDY),
+            Some(ErrorCause::Untrusted) => (ErrorCause::Untrusted, ca_field, TRUST_REMEDY),
             Some(cause) => (cause, self.field(), NETWORK_REMEDY),
             None if store::root_cause(error).is::<IncompleteListing>() => {
-                (Cause::Incomplete, self.field(), IncompleteListing::REMEDY)
+                (ErrorCause::Incomplete, self.field(), IncompleteListing::REMEDY)
             }
             None => self.refusal(error, &reason),
         };
@@ -45,7 +45,7 @@ impl Container {
         }
     }
 
-    fn refusal(&self, error: &object_store::Error, reason: &str) -> (Cause, &'static str, &'static str) {
+    fn refusal(&self, error: &object_store::Error, reason: &str) -> (ErrorCause, &'static str, &'static str) {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
         // Errors of listings and deletions have the status only in their text.
         let in_text = |status: &u16| reason.contains(&format!("status code: {status}"));
@@ -60,37 +60,41 @@ impl Container {
         let credentials = self.credentials_origin;
         match (status, self.service) {
             (Some(401), _) => (
-                Cause::Unauthenticated,
+                ErrorCause::Unauthenticated,
                 credentials,
                 "check the credentials, or the workload identity if there are none",
             ),
             (Some(403), Service::Google) => (
-                Cause::Forbidden,
+                ErrorCause::Forbidden,
                 credentials,
                 "the identity is valid but lacks permissions: it needs the role Storage Object User on the bucket",
             ),
             (Some(403), Service::Azure) if reason.contains("AuthorizationPermissionMismatch") => (
-                Cause::Forbidden,
+                ErrorCause::Forbidden,
                 credentials,
                 "the identity is valid but lacks permissions: it needs the role Storage Blob Data Contributor on the container",
             ),
             // Azure answers a wrong key or signature with 403 too.
             (Some(403), Service::Azure) => (
-                Cause::Unauthenticated,
+                ErrorCause::Unauthenticated,
                 credentials,
                 "check the credentials, the expiry of a signature, and the firewall of the storage account",
             ),
             (Some(404), Service::Google) => (
-                Cause::Misconfigured,
+                ErrorCause::Misconfigured,
                 "destination.gcs.bucket",
                 "create the bucket, because Quorate does not create it",
             ),
             (Some(404), Service::Azure) => (
-                Cause::Misconfigured,
+                ErrorCause::Misconfigured,
                 "destination.azure.container",
                 "create the container, because Quorate does not create it",
             ),
-            _ => (Cause::Unavailable, self.field(), "check that the service is reachable"),
+            _ => (
+                ErrorCause::Unavailable,
+                self.field(),
+                "check that the service is reachable",
+            ),
         }
     }
 }

@@ -9,7 +9,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 
-use crate::backup::storage::store::{Cause, IncompleteListing};
+use crate::backup::storage::store::{ErrorCause, IncompleteListing};
 use crate::backup::storage::transport::Transport;
 use crate::backup::storage::xml;
 
@@ -27,7 +27,7 @@ impl HttpService for Transport {
         let response = self.send(request.map(|body| body.map_err(Into::into).boxed())).await;
         let response = response.map_err(|failure| match failure.cause {
             // The library retries errors of this kind.
-            Cause::Unreachable => HttpError::new(HttpErrorKind::Connect, failure),
+            ErrorCause::Unreachable => HttpError::new(HttpErrorKind::Connect, failure),
             _ => HttpError::new(HttpErrorKind::Unknown, failure),
         })?;
         let (head, body) = response.into_parts();

@@ -5,7 +5,7 @@ use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 
 use super::{Bucket, CA_FIELD, ENDPOINT_FIELD};
 use crate::backup::storage::store::{
-    Cause, Error, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY, causes, root_cause,
+    Error, ErrorCause, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY, causes, root_cause,
 };
 use crate::backup::storage::transport;
 
@@ -14,7 +14,7 @@ pub(super) const LISTING: &str = "listing";
 pub(super) const PATH_REMEDY: &str = "remove the bucket or any other path from the endpoint. Earlier backups are below that path, \
                                       so put it in front of the prefix to keep them";
 
-type Diagnosis = (Cause, &'static str, &'static str);
+type Diagnosis = (ErrorCause, &'static str, &'static str);
 
 impl Bucket {
     pub(super) fn error<E>(&self, doing: &'static str, key: &str, error: SdkError<E>) -> Error
@@ -30,14 +30,14 @@ impl Bucket {
         let (cause, field, remedy) = match (credentials, transport::cause_of(&error), status) {
             (Some(error), ..) => self.without_credentials(error),
             _ if causes(&error).any(|cause| cause.is::<IncompleteListing>()) => {
-                (Cause::Incomplete, ENDPOINT_FIELD, IncompleteListing::REMEDY)
+                (ErrorCause::Incomplete, ENDPOINT_FIELD, IncompleteListing::REMEDY)
             }
-            (_, Some(Cause::Untrusted), _) => (Cause::Untrusted, CA_FIELD, TRUST_REMEDY),
+            (_, Some(ErrorCause::Untrusted), _) => (ErrorCause::Untrusted, CA_FIELD, TRUST_REMEDY),
             (_, Some(cause), _) => (cause, ENDPOINT_FIELD, NETWORK_REMEDY),
             (_, _, Some(status)) => self.refusal(doing, status, code),
             // No request could be made from the settings.
             (_, _, None) => (
-                Cause::Misconfigured,
+                ErrorCause::Misconfigured,
                 "destination.s3",
                 "check the endpoint, the region, the bucket and the credentials for typing errors",
             ),
@@ -66,9 +66,9 @@ impl Bucket {
             CredentialsError::InvalidConfiguration(_) | CredentialsError::CredentialsNotLoaded(_)
         );
         let cause = if is_permanent {
-            Cause::Unauthenticated
+            ErrorCause::Unauthenticated
         } else {
-            Cause::Unavailable
+            ErrorCause::Unavailable
         };
         match (self.credentials_origin, is_permanent) {
             (field @ super::CREDENTIALS_FIELD, true) => (
@@ -84,16 +84,16 @@ impl Bucket {
     }
 
     fn refusal(&self, doing: &str, status: u16, code: &str) -> Diagnosis {
-        let setting = |field, remedy| (Cause::Misconfigured, field, remedy);
+        let setting = |field, remedy| (ErrorCause::Misconfigured, field, remedy);
         match (code, status) {
             ("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "ExpiredToken" | "NotSignedUp", _)
             | (_, 401) => (
-                Cause::Unauthenticated,
+                ErrorCause::Unauthenticated,
                 self.credentials_origin,
                 "check the access key, the secret key and the region",
             ),
             ("AccessDenied", _) => (
-                Cause::Forbidden,
+                ErrorCause::Forbidden,
                 self.credentials_origin,
                 match doing {
                     LISTING => "the key is valid but lacks a permission: it needs ListBucket, at least for the prefix",
@@ -104,7 +104,7 @@ impl Bucket {
                 },
             ),
             ("RequestTimeTooSkewed", _) => (
-                Cause::Unavailable,
+                ErrorCause::Unavailable,
                 "destination.s3",
                 "synchronize the clocks of this machine and the store",
             ),
@@ -144,7 +144,7 @@ impl Bucket {
                 "the server takes a listing for the request of an object: remove the bucket from the endpoint, and set \
                  forcePathStyle unless the server supports buckets in host names",
             ),
-            _ => (Cause::Unavailable, "destination.s3", "check the store"),
+            _ => (ErrorCause::Unavailable, "destination.s3", "check the store"),
         }
     }
 }

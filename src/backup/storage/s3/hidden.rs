@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::Bucket;
 use crate::backup::catalog::Thinning;
-use crate::backup::storage::store::{Cause, Error, Reader};
+use crate::backup::storage::store::{Error, ErrorCause, Reader};
 
 const FORBIDDEN: &str = "was deleted, and its last version may not be read: allow GetObjectVersion";
 
@@ -95,7 +95,7 @@ impl Bucket {
                 Ok(None)
             }
             Err(error) => Err(match self.error("reading a version of", key, error) {
-                error if error.cause() == Some(Cause::Forbidden) => Error::Inaccessible {
+                error if error.cause() == Some(ErrorCause::Forbidden) => Error::Inaccessible {
                     uri: self.uri(key),
                     why: FORBIDDEN,
                 },

@@ -3,7 +3,7 @@
 //! Invariant: a listing that ends early never reaches the SDK, which would take it for a whole page.
 
 use super::{Transport, cause_of};
-use crate::backup::storage::store::{Cause, IncompleteListing};
+use crate::backup::storage::store::{ErrorCause, IncompleteListing};
 use crate::backup::storage::xml;
 use aws_smithy_runtime_api::client::http::{
     HttpConnector, HttpConnectorFuture, SharedHttpClient, SharedHttpConnector, http_client_fn,
@@ -33,7 +33,7 @@ impl HttpConnector for Transport {
             let response = transport.send(request.map(BodyExt::boxed)).await;
             let response = response.map_err(|failure| match failure.cause {
                 // The SDK retries errors of this kind.
-                Cause::Unreachable => ConnectorError::io(failure.into()),
+                ErrorCause::Unreachable => ConnectorError::io(failure.into()),
                 _ => ConnectorError::other(failure.into(), None),
             })?;
             let (head, body) = response.into_parts();
@@ -62,7 +62,7 @@ pub struct NoRetryAfterStall;
 impl ClassifyRetry for NoRetryAfterStall {
     fn classify_retry(&self, context: &InterceptorContext) -> RetryAction {
         match context.output_or_error() {
-            Some(Err(error)) if cause_of(error) == Some(Cause::Stalled) => RetryAction::RetryForbidden,
+            Some(Err(error)) if cause_of(error) == Some(ErrorCause::Stalled) => RetryAction::RetryForbidden,
             _ => RetryAction::NoActionIndicated,
         }
     }

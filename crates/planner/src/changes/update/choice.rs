@@ -8,7 +8,7 @@ use super::{Scope, Updates, serves, voters};
 use crate::input::settings::MemberSettings;
 use crate::input::state::{Member, Scheduling};
 use crate::input::view::ClusterView;
-use crate::report::reason::Cause;
+use crate::report::reason::ReplacementCause;
 
 impl Updates {
     /// The settings of jobs, and of members that need nothing else.
@@ -50,7 +50,10 @@ impl Updates {
         let is_for_edit = view.replacements.current.as_ref().is_some_and(|record| {
             matches!(
                 record.cause,
-                Cause::VolumeTooSmall | Cause::OtherStorageClass | Cause::NodeExcluded(_) | Cause::ZoneExcluded(_)
+                ReplacementCause::VolumeTooSmall
+                    | ReplacementCause::OtherStorageClass
+                    | ReplacementCause::NodeExcluded(_)
+                    | ReplacementCause::ZoneExcluded(_)
             )
         });
         let joins_with_it = is_learner && (is_for_edit || candidate.scope >= Scope::NewMembers);

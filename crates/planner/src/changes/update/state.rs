@@ -51,12 +51,12 @@ pub struct Previous {
 pub struct Requested {
     pub template: String,
     pub release: String,
-    pub cause: Cause,
+    pub cause: UpdateCause,
 }
 
 /// What last changed the requested settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Cause {
+pub enum UpdateCause {
     #[default]
     Edit,
     Release,
@@ -169,7 +169,7 @@ impl Updates {
         self.candidate = (*template != self.working.template).then_some(candidate);
         self.started_at = view.now;
         self.requested.template.clone_from(template);
-        self.requested.cause = Cause::Edit;
+        self.requested.cause = UpdateCause::Edit;
         self.pending = Pending::Nothing;
     }
 

@@ -9,7 +9,7 @@ use super::{QuorumLoss, stores};
 use crate::Next;
 use crate::actions::step::{RestoreData, Step};
 use crate::data::backup::Fingerprint;
-use crate::data::resolver::{Cause, Choice, Refusal, Request, Resolution, RestorePlan, Survivor};
+use crate::data::resolver::{Choice, Refusal, RefusalCause, Request, Resolution, RestorePlan, Survivor};
 use crate::data::survey::{self, Answer};
 use crate::input::journal::{Journal, RecoverySource};
 use crate::input::spec::RecoveryPreference;
@@ -129,7 +129,7 @@ fn without_data(
             why: unusable.join(". "),
         };
     }
-    if matches!(refusal.cause, Cause::Empty | Cause::NoUsableBackup) {
+    if matches!(refusal.cause, RefusalCause::Empty | RefusalCause::NoUsableBackup) {
         unusable.splice(..0, refusal.remarks);
     } else {
         unusable.insert(0, format!("In its stores, {refusal}"));

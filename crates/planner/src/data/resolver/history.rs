@@ -1,6 +1,6 @@
 //! Chooses the stored objects from which the history of a cluster is read. The inventories must list their parts.
 
-use super::{Cause, Choice, Note, Part, Refusal, Request, Resolver, Route, Source, Subject, Survivor, Unread};
+use super::{Choice, Note, Part, Refusal, RefusalCause, Request, Resolver, Route, Source, Subject, Survivor, Unread};
 use crate::data::continuous::{Target, Window};
 use crate::prelude::*;
 use crate::{ClusterId, Timestamp};
@@ -51,7 +51,7 @@ pub fn state(
                 unread,
             });
         }
-        Ok(Choice::Survivor) => resolver.refuse(Cause::NoUsableBackup),
+        Ok(Choice::Survivor) => resolver.refuse(RefusalCause::NoUsableBackup),
         Err(refusal) => refusal,
     };
     let owned = owned_parts(&resolver).map_err(|cause| resolver.refuse(cause))?;
@@ -85,12 +85,12 @@ fn drop_discarded(resolver: &Resolver<'_>, owned: &mut Vec<Owned<'_>>, time: Tim
     });
 }
 
-fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &Cause) -> Option<Read> {
+fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> Option<Read> {
     let found = match (target, cause) {
-        (Target::Latest, Cause::Incomplete { reached, .. }) => {
+        (Target::Latest, RefusalCause::Incomplete { reached, .. }) => {
             owned.into_iter().rfind(|found| found.read.route.revision == *reached)?
         }
-        (Target::Latest, _) | (_, Cause::AmbiguousTime { .. }) => return None,
+        (Target::Latest, _) | (_, RefusalCause::AmbiguousTime { .. }) => return None,
         (Target::Revision(revision), _) => {
             let has_history =
                 |found: &Owned<'_>| (found.part.first_revision..=found.read.route.revision).contains(&revision);
@@ -207,7 +207,7 @@ pub fn changes(
         }
     }
     if reads.is_empty() {
-        return Err(resolver.refuse(Cause::NoUsableBackup));
+        return Err(resolver.refuse(RefusalCause::NoUsableBackup));
     }
     Ok(History {
         reads,
@@ -216,7 +216,7 @@ pub fn changes(
 }
 
 /// The parts of each branch that belongs to the subject, oldest first.
-fn owned_parts<'a>(resolver: &Resolver<'a>) -> Result<Vec<Vec<Owned<'a>>>, Cause> {
+fn owned_parts<'a>(resolver: &Resolver<'a>) -> Result<Vec<Vec<Owned<'a>>>, RefusalCause> {
     let mut branches = Vec::new();
     for share in resolver.graph.shares(resolver.head()?) {
         let mut parts = Vec::new();

@@ -1,7 +1,7 @@
 //! Finds the latest state of a cluster among its survivor and all stores.
 
 use super::graph::{Ancestor, Cut, Node};
-use super::{Cause, Caveat, Choice, Doubt, Offer, Resolution, Resolver, Subject, Survivor};
+use super::{Caveat, Choice, Doubt, Offer, RefusalCause, Resolution, Resolver, Subject, Survivor};
 use crate::prelude::*;
 use core::time::Duration;
 
@@ -9,7 +9,7 @@ use core::time::Duration;
 const STORE_CLOCK_RESOLUTION: Duration = Duration::from_secs(1);
 
 impl<'a> Resolver<'a> {
-    pub(super) fn latest(&self, survivor: Option<Survivor>) -> Result<Resolution, Cause> {
+    pub(super) fn latest(&self, survivor: Option<Survivor>) -> Result<Resolution, RefusalCause> {
         let head = self.head()?;
         let line = self.graph.line(head);
         let found = line.iter().enumerate().find_map(|(depth, ancestor)| {
@@ -47,7 +47,7 @@ impl<'a> Resolver<'a> {
         if let Subject::New { .. } = self.subject {
             if let Some(caveat) = caveats.iter().find(|caveat| caveat.is_serious()) {
                 let caveat = caveat.clone();
-                return Err(Cause::Incomplete { caveat, reached });
+                return Err(RefusalCause::Incomplete { caveat, reached });
             }
             // Among the incarnations in the origin, the choice is already made. But a cluster id may be left in a manifest from a move,
             // whose result has outlived the cluster with that id.
@@ -61,15 +61,15 @@ impl<'a> Resolver<'a> {
         Ok(self.conclude(self.plan(offer), caveats, self.unread(Some(reached))))
     }
 
-    fn no_backup(&self, head: &Node<'a>) -> Cause {
+    fn no_backup(&self, head: &Node<'a>) -> RefusalCause {
         let shares = self.graph.shares(head);
         let others = self
             .graph
             .tips(|node| shares.iter().all(|share| share.id != node.id) && self.offers(node).next().is_some());
         if others.is_empty() {
-            return Cause::NoUsableBackup;
+            return RefusalCause::NoUsableBackup;
         }
-        Cause::OnlyOtherClusters {
+        RefusalCause::OnlyOtherClusters {
             choices: self.describe(others),
         }
     }

@@ -214,14 +214,14 @@ impl fmt::Display for Caveat {
 /// Why nothing is restored. The messages name the choices, or the target that can be reached instead.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
-    pub cause: Cause,
+    pub cause: RefusalCause,
     /// Why objects were not used.
     pub remarks: Vec<String>,
     pub unread: Vec<Unread>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Cause {
+pub enum RefusalCause {
     /// Every store was read, and none holds any object of the cluster.
     Empty,
     NoUsableBackup,
@@ -266,60 +266,60 @@ pub enum Cause {
     },
 }
 
-impl fmt::Display for Cause {
+impl fmt::Display for RefusalCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Cause::Empty => f.write_str("no matching verified backup was found"),
-            Cause::NoUsableBackup => f.write_str("there is no usable verified backup"),
-            Cause::OnlyOtherClusters { choices } => write!(
+            RefusalCause::Empty => f.write_str("no matching verified backup was found"),
+            RefusalCause::NoUsableBackup => f.write_str("there is no usable verified backup"),
+            RefusalCause::OnlyOtherClusters { choices } => write!(
                 f,
                 "there is no usable verified backup of this cluster. Those of other clusters with its name are restored only if you \
                  name one: {}",
                 choices.join("; ")
             ),
-            Cause::OnlyInOwnStores => f.write_str(
+            RefusalCause::OnlyInOwnStores => f.write_str(
                 "the source has no backup, but the cluster's own stores hold data: name its own policy in restore.backupRef, or \
                  delete that data",
             ),
-            Cause::UnknownClusterId { id, choices } => {
+            RefusalCause::UnknownClusterId { id, choices } => {
                 write!(f, "no matching verified backup was found for cluster id {id}")?;
                 choices.iter().try_for_each(|choice| write!(f, "; there is {choice}"))
             }
-            Cause::SeveralClusters { count, choices } => write!(
+            RefusalCause::SeveralClusters { count, choices } => write!(
                 f,
                 "there are backups of several clusters ({count}). Choose one with restore.clusterID or --cluster-id, or name its \
                  key or path: {}",
                 choices.join("; ")
             ),
-            Cause::Forked { sides } => write!(
+            RefusalCause::Forked { sides } => write!(
                 f,
                 "the lineage has forked, because several clusters have continued it. Choose one with restore.clusterID or \
                  --cluster-id: {}",
                 sides.join("; ")
             ),
-            Cause::NoSuchBackup { name } => write!(f, "no usable backup {name} of this cluster was found"),
-            Cause::SeveralBackups { name, choices } => write!(
+            RefusalCause::NoSuchBackup { name } => write!(f, "no usable backup {name} of this cluster was found"),
+            RefusalCause::SeveralBackups { name, choices } => write!(
                 f,
                 "several backups have the name {name}. Choose one with restore.clusterID, or name its key or path: {}",
                 choices.join("; ")
             ),
-            Cause::Incomplete { caveat: caveat @ Caveat::WentBack { .. }, reached } => write!(
+            RefusalCause::Incomplete { caveat: caveat @ Caveat::WentBack { .. }, reached } => write!(
                 f,
                 "{caveat}: set a time as the target, name a backup, or set the target to revision {reached}"
             ),
-            Cause::Incomplete { caveat: caveat @ Caveat::Disproved { from, .. }, reached } => write!(
+            RefusalCause::Incomplete { caveat: caveat @ Caveat::Disproved { from, .. }, reached } => write!(
                 f,
                 "{caveat}. Set the target to revision {from}, or to revision {reached} to accept the data of the snapshot"
             ),
-            Cause::Incomplete { caveat, reached } => {
+            RefusalCause::Incomplete { caveat, reached } => {
                 write!(f, "{caveat}. To accept that loss, set the target to revision {reached}")
             }
-            Cause::AmbiguousTime { target, revisions } => write!(
+            RefusalCause::AmbiguousTime { target, revisions } => write!(
                 f,
                 "{target} was recorded more than once, because a recorder's clock was wrong. Set the target to revision {}",
                 Vec::from_iter(revisions.iter().map(ToString::to_string)).join(" or ")
             ),
-            Cause::OutsideWindows { explanation, .. } => f.write_str(explanation),
+            RefusalCause::OutsideWindows { explanation, .. } => f.write_str(explanation),
         }
     }
 }
@@ -329,7 +329,7 @@ impl fmt::Display for Refusal {
         let cause = self.cause.to_string();
         // An unread store may be the whole explanation.
         let mut sentences: Vec<String> = self.unread.iter().map(ToString::to_string).collect();
-        if sentences.is_empty() || self.cause != Cause::NoUsableBackup {
+        if sentences.is_empty() || self.cause != RefusalCause::NoUsableBackup {
             sentences.insert(0, cause.clone());
         }
         let remarks = self.remarks.iter().map(|remark| abridge(remark, CAUSE_BYTES_MAX));

@@ -184,8 +184,8 @@ fn unreadable_store_is_not_empty() {
             resolve(&new(None), sources, None, &Request::LATEST).unwrap_err().cause
         })
     };
-    assert_eq!(cause(&[Some(&[]), Some(&[])]), Cause::Empty);
-    assert_eq!(cause(&[Some(&[]), None]), Cause::NoUsableBackup);
+    assert_eq!(cause(&[Some(&[]), Some(&[])]), RefusalCause::Empty);
+    assert_eq!(cause(&[Some(&[]), None]), RefusalCause::NoUsableBackup);
     let store = [branch(0xa, "x", None, 5, (1, 2))];
     check(
         &new(None),

@@ -10,7 +10,7 @@ use crate::actions::resources::short_hash;
 use crate::actions::step::{CreateMode, RestoreData};
 use crate::data::continuous::Target;
 use crate::data::recovery::stores;
-use crate::data::resolver::{BackupRef, Cause, Caveat, Choice, Request, Resolution, RestorePlan, Subject};
+use crate::data::resolver::{BackupRef, Caveat, Choice, RefusalCause, Request, Resolution, RestorePlan, Subject};
 use crate::data::survey::{self, Answer, Inquiry, Outcome, Purpose};
 use crate::input::journal::{BootstrapRestore, Journal};
 use crate::input::spec::{BackupSource, Bootstrap, RestoreSource};
@@ -150,7 +150,9 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         );
     let resolution = match inquiry.resolve(view, journal, None) {
         Answer::Waiting(pending) => return Err(Box::new(survey::wait(pending))),
-        Answer::Refused(refusal) if refusal.cause == Cause::Empty && may_be_empty => return Ok(RestoreData::Empty),
+        Answer::Refused(refusal) if refusal.cause == RefusalCause::Empty && may_be_empty => {
+            return Ok(RestoreData::Empty);
+        }
         Answer::Refused(refusal) if missing.is_empty() => return Err(unresolved(refusal.to_string())),
         Answer::Refused(refusal) => {
             return Err(unresolved(format!("{missing}. In the cluster's own stores, {refusal}")));
@@ -158,7 +160,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         Answer::Resolved(resolution) => resolution,
     };
     let Choice::Backup(plan) = &resolution.choice else {
-        return Err(unresolved(Cause::NoUsableBackup.to_string()));
+        return Err(unresolved(RefusalCause::NoUsableBackup.to_string()));
     };
     match approval(view, journal, &resolution, plan) {
         Some(reason) => Err(Box::new(Next::Blocked { reason })),

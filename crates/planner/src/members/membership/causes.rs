@@ -7,37 +7,37 @@ use crate::changes::{rollout, update};
 use crate::data::commits;
 use crate::input::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
 use crate::input::view::ClusterView;
-use crate::report::reason::Cause;
+use crate::report::reason::ReplacementCause;
 
 /// Why a listed member must be replaced.
-pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cause> {
+pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<ReplacementCause> {
     if view.is_external(listed) {
         return None;
     }
     let Some(member) = view.member_for(listed) else {
-        return Some(Cause::NoVolume);
+        return Some(ReplacementCause::NoVolume);
     };
     if view.spec.replace_member.as_deref() == Some(&member.name) {
-        return Some(Cause::Requested);
+        return Some(ReplacementCause::Requested);
     }
     if member.volume.is_marked_for_deletion() {
-        return Some(Cause::VolumeGone);
+        return Some(ReplacementCause::VolumeGone);
     }
     if member.volume.is_bound_to_node() && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
-        return Some(Cause::NodeGone);
+        return Some(ReplacementCause::NodeGone);
     }
     let patience_over = member.health_for(view.now) >= view.spec.repair.corrupt;
     match &member.data {
-        Data::Lost if patience_over => return Some(Cause::DataLost),
+        Data::Lost if patience_over => return Some(ReplacementCause::DataLost),
         Data::Corrupt { reason } if patience_over && may_replace_corrupt(view) => {
-            return Some(Cause::Corrupt(reason.clone()));
+            return Some(ReplacementCause::Corrupt(reason.clone()));
         }
         // Foreign data is never touched without a request.
         Data::Foreign { .. } | Data::Lost | Data::Corrupt { .. } => return None,
         Data::Unknown | Data::Fresh | Data::Present => {}
     }
     if view.verification.is_damaged(listed.id) && (listed.learner || view.spec.maintenance.corrupt_replace) {
-        return Some(Cause::Outvoted);
+        return Some(ReplacementCause::Outvoted);
     }
     // The operator's comparison takes precedence over that of the members.
     if view.verification.difference.is_none()
@@ -46,7 +46,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
             .any(|a| a.member == listed.id && a.kind == AlarmKind::Corrupt)
         && may_replace_corrupt(view)
     {
-        return Some(Cause::Corrupt("alarm CORRUPT".into()));
+        return Some(ReplacementCause::Corrupt("alarm CORRUPT".into()));
     }
     if let Some(cause) = excluded_volume(view, member)
         && needs_new_pod(view, member)
@@ -58,7 +58,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
         && member.healthy()
         && view.now.since(since) >= view.spec.repair.after
     {
-        return Some(Cause::NodeNotReady(member.node.name.clone()));
+        return Some(ReplacementCause::NodeNotReady(member.node.name.clone()));
     }
     // It continues with its data once there is space. A new volume of the same size would be as full.
     if member.disk_full && member.report.is_some() && !listed.learner {
@@ -68,7 +68,8 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Cau
     if matches!(member.process, Process::Running { .. }) && commits::have_just_resumed(view) {
         return None;
     }
-    (unreachable >= view.spec.repair.after && !is_on_trial(view, member)).then_some(Cause::Unreachable(unreachable))
+    (unreachable >= view.spec.repair.after && !is_on_trial(view, member))
+        .then_some(ReplacementCause::Unreachable(unreachable))
 }
 
 /// How long the member has been down, not counting the time before its last start. `None` if it is healthy.
@@ -124,15 +125,18 @@ fn joins_before_the_edit(view: &ClusterView<'_>, member: &Member) -> bool {
 }
 
 /// Why no pod with the current spec could use the member's volume.
-fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<Cause> {
+fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<ReplacementCause> {
     let node = Some(&member.node)
         .filter(|node| node.scheduling == Scheduling::Excluded && view.update.has_requested_placement)?;
     match member.volume.topology {
-        Topology::Node => Some(Cause::NodeExcluded(node.name.clone())),
+        Topology::Node => Some(ReplacementCause::NodeExcluded(node.name.clone())),
         Topology::Zone => {
             let mut eligible = view.state.eligible_nodes.as_ref()?.iter();
             let can_follow = eligible.any(|other| other.zone == node.zone && other.is_usable());
-            node.zone.clone().filter(|_| !can_follow).map(Cause::ZoneExcluded)
+            node.zone
+                .clone()
+                .filter(|_| !can_follow)
+                .map(ReplacementCause::ZoneExcluded)
         }
         Topology::Anywhere | Topology::Unknown => None,
     }

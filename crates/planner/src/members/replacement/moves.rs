@@ -20,7 +20,7 @@ use crate::input::state::{Member, Node, Scheduling};
 use crate::input::view::ClusterView;
 use crate::members::placement::{Gain, Layout, usable_nodes};
 use crate::members::{bootstrap, migration};
-use crate::report::reason::Cause;
+use crate::report::reason::ReplacementCause;
 use crate::{Timestamp, safety};
 
 const PAUSE_MIN: Duration = Duration::from_secs(300);
@@ -66,7 +66,7 @@ pub(crate) fn may_move_voters(view: &ClusterView<'_>) -> bool {
 }
 
 /// The voter to move: one on a cordoned node, else the one with the most neighbours. The leader comes last.
-pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) -> Option<(String, Cause)> {
+pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) -> Option<(String, ReplacementCause)> {
     if !may_move_voters(view) {
         return None;
     }
@@ -83,7 +83,10 @@ pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) ->
     };
     let cordoned = layout.voters.iter().filter(|member| must_leave_node(view, member));
     if let Some(member) = cordoned.max_by_key(|member| rank(member)) {
-        return Some((member.name.clone(), Cause::NodeCordoned(member.node.name.clone())));
+        return Some((
+            member.name.clone(),
+            ReplacementCause::NodeCordoned(member.node.name.clone()),
+        ));
     }
     // An attempt continues until it has succeeded or failed.
     if let Some(known) = known.filter(|known| known.cause.is_optional() && known.stage == Stage::Joining)
@@ -97,8 +100,8 @@ pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) ->
         .filter_map(|member| Some((layout.best_gain(view, member)?, member)));
     let (gain, member) = gains.max_by_key(|(gain, member)| (*gain, rank(member)))?;
     let cause = match gain {
-        Gain::Zone => Cause::SharesZone(member.node.zone.clone()?),
-        Gain::Node => Cause::SharesNode(member.node.name.clone()),
+        Gain::Zone => ReplacementCause::SharesZone(member.node.zone.clone()?),
+        Gain::Node => ReplacementCause::SharesNode(member.node.name.clone()),
     };
     Some((member.name.clone(), cause))
 }

@@ -1,7 +1,7 @@
 //! Compares the old values with the present ones, and decides which of them are written.
 
 use super::choice::Choice;
-use super::plan::{Failure, LISTED_MAX, Object, Plan};
+use super::plan::{KeyFailure, LISTED_MAX, Object, Plan};
 use crate::cli::commands::keys::live::{Live, Progress, READ_KEYS};
 use crate::cli::commands::keys::retry::retry;
 use anyhow::ensure;
@@ -66,7 +66,7 @@ pub(super) async fn compare(
                 );
                 plan.warnings.push(format!("{key}: {reason}"));
                 let reason = reason.to_owned();
-                plan.failures.push(Failure { key, reason });
+                plan.failures.push(KeyFailure { key, reason });
             }
         }
         progress.show(format_args!(

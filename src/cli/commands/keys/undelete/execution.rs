@@ -2,7 +2,7 @@
 //!
 //! Invariant: every key ends up as restored or as a failure. A key that a member rejects does not stop the others.
 
-use super::plan::{Failure, Plan};
+use super::plan::{KeyFailure, Plan};
 use crate::cli::commands::keys::live::{Progress, READ_KEYS};
 use crate::cli::commands::keys::retry::{is_temporary, retry};
 use crate::etcd_client::Error;
@@ -69,7 +69,7 @@ pub(super) async fn run(
         };
         let key = display::key(&write.key);
         plan.conflicts.extend((reason == CONFLICT).then(|| key.clone()));
-        plan.failures.push(Failure { key, reason });
+        plan.failures.push(KeyFailure { key, reason });
     }
     result
 }

@@ -40,7 +40,7 @@ pub(super) struct Plan {
     /// Keys that another client changed after the plan was made. They were left alone.
     pub conflicts: Vec<String>,
     /// All keys that are not restored although they should be.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<KeyFailure>,
 }
 
 #[derive(Debug, Serialize)]
@@ -63,7 +63,7 @@ pub(super) struct Group {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Failure {
+pub(super) struct KeyFailure {
     pub key: String,
     pub reason: String,
 }
