@@ -18,7 +18,7 @@ pub mod jobs;
 pub mod manifests;
 mod members;
 mod observation;
-mod preflight;
+pub(crate) mod preflight;
 pub mod publish;
 mod settings;
 

@@ -21,7 +21,6 @@ pub use progress::{JobFailure, Progress, is_outdated, progress};
 
 use super::Failure;
 use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::jobs::account;
 use crate::operator::runtime::kubernetes::manifests::containers;
 use crate::operator::runtime::kubernetes::manifests::names::MEMBER;
 use crate::operator::runtime::kubernetes::members::pod_security;

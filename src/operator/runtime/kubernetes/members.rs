@@ -20,7 +20,6 @@ use crate::operator::runtime::kubernetes::manifests::names::{
 };
 use crate::operator::runtime::kubernetes::manifests::resources;
 use crate::operator::runtime::kubernetes::manifests::{containers, placement};
-use crate::operator::runtime::kubernetes::members::pod_security;
 use crate::operator::runtime::kubernetes::observation::pods;
 use crate::operator::runtime::kubernetes::preflight::{quota, scheduling, successor};
 use crate::operator::runtime::kubernetes::publish::record::VolumeRecord;
