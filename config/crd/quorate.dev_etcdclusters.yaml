@@ -655,6 +655,9 @@ spec:
                     password:
                       description: Lets the client log in with a password, which its Secret gets as `username` and `password`. Use `{}` for a generated one.
                       properties:
+                        required:
+                          description: '`true`: the client''s certificate has no common name, so it opens connections but names no user. A new password then revokes this client, and the JSON API accepts it. By default, the certificate alone gives access.'
+                          type: boolean
                         secretRef:
                           description: If the password in this Secret changes, the operator changes it in etcd. If omitted, a password is generated; deleting the client's Secret generates a new one.
                           properties:
@@ -701,7 +704,7 @@ spec:
                       description: The Secret with its credentials.
                       properties:
                         copied:
-                          description: The client copies the Secret once and does not follow its updates, as kubeadm does. The operator then reports when the oldest copy expires, and a CA rotation waits until the copies are replaced. Defaults to true with format `ClusterAPI`, else to false.
+                          description: The client copies the Secret once and does not follow its updates, as kubeadm does. The operator then reports when the oldest copy expires. Defaults to true with format `ClusterAPI`, else to false.
                           type: boolean
                         format:
                           default: Plain
@@ -3108,7 +3111,7 @@ spec:
                 - nextAction
                 type: object
               problem:
-                description: The most urgent problem that a condition reports, shortened to one line. For people.
+                description: The most urgent problem that a condition reports, in one line. For people.
                 type: string
               quotaPercent:
                 description: Share of the quota in use, in percent.

@@ -120,6 +120,9 @@ pub struct JournalRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub revocation: Option<planner::revocation::Revocation>,
+    #[serde(default, rename = "clientCAChange", skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub client_ca_change: Option<planner::credentials::CaChange>,
     /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_started: Option<i64>,
@@ -446,6 +449,7 @@ impl From<&Journal> for JournalRecord {
             drain_without_room: None,
             replacements: j.replacements.clone(),
             revocation: j.revocation.clone(),
+            client_ca_change: j.client_ca_change,
             failed_with_good_settings: Vec::new(),
             headway: j
                 .learner_progress
@@ -558,6 +562,7 @@ impl From<&JournalRecord> for Journal {
                 .collect(),
             replacements: t.replacements.clone(),
             revocation: t.revocation.clone(),
+            client_ca_change: t.client_ca_change,
             learner_progress: t
                 .headway
                 .iter()
@@ -857,6 +862,10 @@ mod tests {
                 why: "damaged".into(),
                 at: Timestamp(3),
             }],
+            client_ca_change: Some(planner::credentials::CaChange {
+                published: planner::Timestamp(1),
+                deadline: planner::Timestamp(2),
+            }),
             revocation: Some(planner::revocation::Revocation {
                 token: "t".into(),
                 stage: planner::revocation::Stage::EndingConnections,

@@ -204,6 +204,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     restorable::note_recorded(&view, &mut journal);
     selection.note(&view, &mut journal);
     revocation::advance(&view, &mut journal);
+    credentials::note_ca_change(&view, &mut journal);
     let next = stages::decide(&view, &selection, &mut journal);
     migration::note(&view, &mut journal, &next);
     // Before the back-off, so that a failing step counts as the same step throughout.

@@ -120,7 +120,7 @@ pub(crate) fn conditions(
         credentials::certificates_valid(view),
         started,
     ];
-    drafts.extend(credentials::clients_must_reload(view));
+    drafts.extend(credentials::clients_must_reload(view, journal));
     drafts.extend(credentials::authentication_enabled(view));
     drafts.extend(revocation::condition(view, journal));
     let assessment = restorable::assess(view, journal);

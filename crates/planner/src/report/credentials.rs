@@ -4,9 +4,9 @@ use core::time::Duration;
 
 use super::conditions::Draft;
 use super::status::values::{ConditionReason, ConditionType};
-use crate::Timestamp;
 use crate::input::access::SecretFormat;
 use crate::input::view::ClusterView;
+use crate::{Journal, Timestamp};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const EXPIRY_WARNING_MAX: Duration = DAY.saturating_mul(30);
@@ -33,7 +33,7 @@ pub enum RevokedCas {
 }
 
 /// A routine rotation of the client CA.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct CaChange {
     /// Secrets contain the new CA since this time.
     pub published: Timestamp,
@@ -77,9 +77,16 @@ fn expiry_warning(view: &ClusterView<'_>) -> Duration {
     margins.fold(EXPIRY_WARNING_MAX, Duration::min)
 }
 
+pub(crate) fn note_ca_change(view: &ClusterView<'_>, journal: &mut Journal) {
+    let observed = &view.state.credentials;
+    if observed.client_ca_change.is_some() || observed.revoked_cas.is_some() {
+        journal.client_ca_change = observed.client_ca_change;
+    }
+}
+
 /// Only during a routine rotation of the client CA.
-pub(crate) fn clients_must_reload(view: &ClusterView<'_>) -> Option<Draft> {
-    let CaChange { published, deadline } = view.state.credentials.client_ca_change?;
+pub(crate) fn clients_must_reload(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
+    let CaChange { published, deadline } = journal.client_ca_change?;
     let reason = if deadline.since(view.now) <= RELOAD_WARNING {
         ConditionReason::ChangeIsNear
     } else {
