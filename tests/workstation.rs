@@ -185,7 +185,9 @@ async fn the_plugin_accepts_the_kubeconfigs_of_kubectl() {
     roots
         .add(CertificateDer::from_pem_slice(client.as_bytes()).unwrap())
         .unwrap();
-    let config = rustls::ServerConfig::builder()
+    let config = rustls::ServerConfig::builder_with_provider(tls::provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_client_cert_verifier(Arc::new(tls::Verifier::new(roots, tls::AllowedNames::default())))
         .with_single_cert(
             vec![self_signed.der().clone()],

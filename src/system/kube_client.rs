@@ -83,7 +83,7 @@ fn through_proxy(config: &Config, tls: ClientConfig, tcp: HttpConnector, url: &U
     // The matcher decodes the credentials.
     let proxy = Matcher::builder()
         .all(url.to_string())
-        .build()
+        .build_lossy()
         .intercept(&config.cluster_url);
     let context = format!("connecting through proxy {shown}");
     let named = move |error: BoxError| anyhow::Error::from_boxed(error).context(context);

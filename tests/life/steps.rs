@@ -5,7 +5,7 @@ use super::operator::User;
 use super::restores::Manifests;
 use super::store::Deletion;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const STEPS: usize = 24;
 

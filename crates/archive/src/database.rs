@@ -239,7 +239,10 @@ impl SnapshotWriter {
 fn append_hash(path: &Path) -> Result<(), Error> {
     let mut file = std::fs::File::options().read(true).write(true).open(path)?;
     let mut hash = Sha256::new();
-    std::io::copy(&mut std::io::BufReader::with_capacity(1 << 20, &file), &mut hash)?;
+    let mut buffer = vec![0; 1 << 20];
+    while let len @ 1.. = std::io::Read::read(&mut file, &mut buffer)? {
+        hash.update(&buffer[..len]);
+    }
     file.write_all(&hash.finalize())?;
     Ok(file.sync_all()?)
 }

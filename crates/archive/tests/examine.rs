@@ -6,7 +6,7 @@ use disk::RealDisk;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use state_machine::backend::{self, Backend};
 use state_machine::mvcc::{Revision, Store};
 use std::collections::BTreeSet;

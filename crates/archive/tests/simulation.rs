@@ -10,7 +10,7 @@ use planner::ClusterId;
 use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::{Event, KeyValue};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 
 const CLUSTER: ClusterId = ClusterId(7);

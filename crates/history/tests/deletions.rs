@@ -8,7 +8,7 @@ use history::schedule::{self, Step, Write};
 use history::{Excerpt, Filter, Part, display, kubernetes};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use std::collections::BTreeMap;
 

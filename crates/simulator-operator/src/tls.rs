@@ -153,6 +153,7 @@ fn acceptor(
     port: &PortTls,
     now: SystemTime,
 ) -> Result<tokio_rustls::TlsAcceptor, Box<dyn std::error::Error + Send + Sync>> {
+    #[expect(deprecated, reason = "ring is our only cryptography provider")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     for ca in CertificateDer::pem_slice_iter(port.ca_bundle.as_bytes()) {

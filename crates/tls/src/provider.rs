@@ -11,10 +11,18 @@ use rustls::{Error, SignatureScheme};
 use crate::ecdsa::{P256_SHA512, P384_SHA512, P521_SHA256, P521_SHA384, P521_SHA512};
 use crate::p521;
 
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but is our only cryptography provider"
+)]
+fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 type Algorithms = Vec<&'static dyn SignatureVerificationAlgorithm>;
 
 static ALL: LazyLock<Algorithms> = LazyLock::new(|| {
-    let ring = ring::default_provider().signature_verification_algorithms.all;
+    let ring = ring_provider().signature_verification_algorithms.all;
     let additional: [&dyn SignatureVerificationAlgorithm; 5] =
         [&P521_SHA256, &P521_SHA384, &P521_SHA512, &P256_SHA512, &P384_SHA512];
     ring.iter().copied().chain(additional).collect()
@@ -22,7 +30,7 @@ static ALL: LazyLock<Algorithms> = LazyLock::new(|| {
 
 /// The algorithms of each scheme. TLS 1.3 uses the first; in TLS 1.2 a scheme does not determine the curve.
 static BY_SCHEME: LazyLock<Vec<(SignatureScheme, Algorithms)>> = LazyLock::new(|| {
-    let ring = ring::default_provider().signature_verification_algorithms.mapping;
+    let ring = ring_provider().signature_verification_algorithms.mapping;
     let ring = ring.iter().map(|(scheme, algorithms)| {
         let additional: Option<&dyn SignatureVerificationAlgorithm> = match *scheme {
             SignatureScheme::ECDSA_NISTP256_SHA256 => Some(&P521_SHA256),
@@ -48,7 +56,7 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: algorithms(),
         key_provider: &Keys,
-        ..ring::default_provider()
+        ..ring_provider()
     }
 }
 

@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use k8s_openapi::jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use std::time::{Duration, Instant, SystemTime};
 

@@ -80,7 +80,7 @@ mod tests {
             snapshot[..length].chunks(size).for_each(|piece| hashing.update(piece));
             let expected = Checksum {
                 bytes: length as u64,
-                sha256: format!("{:x}", Sha256::digest(&snapshot[..length])),
+                sha256: hex::encode(Sha256::digest(&snapshot[..length])),
                 has_trailer: length == snapshot.len(),
             };
             assert_eq!(hashing.finish(), expected, "pieces of {size}");

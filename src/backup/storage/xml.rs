@@ -8,8 +8,8 @@ pub(crate) fn element(document: &str, name: &str) -> Option<String> {
     let mut reader = Reader::from_str(document);
     loop {
         match reader.read_event().ok()? {
-            Event::Start(start) if start.local_name().as_ref() == name.as_bytes() => {
-                let text = reader.read_text(start.name()).ok()?.decode().ok()?;
+            Event::Start(start) if start.local_name().as_ref() == name => {
+                let text = reader.read_text(start.name()).ok()?;
                 return Some(quick_xml::escape::unescape(text.trim()).ok()?.into_owned());
             }
             Event::Eof => return None,

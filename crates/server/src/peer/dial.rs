@@ -38,7 +38,7 @@ impl Proxies {
             .http(variable("HTTP_PROXY"))
             .https(variable("HTTPS_PROXY"))
             .no(excluded);
-        Proxies(Arc::new(matcher.build()))
+        Proxies(Arc::new(matcher.build_lossy()))
     }
 
     fn find(&self, url: &Url) -> Option<Intercept> {

@@ -100,6 +100,7 @@ impl Client {
         roots
             .add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap())
             .unwrap();
+        #[expect(deprecated, reason = "ring is our only cryptography provider")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -5,7 +5,7 @@ use std::fmt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use test_support::wait_for;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub const PAGE: usize = 4096;

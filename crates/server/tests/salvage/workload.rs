@@ -12,7 +12,7 @@ use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{self as pb, request_op};
 use proto::mvccpb::KeyValue;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use test_support::ReservedPort;
 use tonic::transport::Channel;
 

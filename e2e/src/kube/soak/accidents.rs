@@ -5,7 +5,7 @@ use crate::kube::kubernetes::Kubernetes;
 use crate::kube::node_loss::{node_command, start_node};
 use crate::kube::operator;
 use anyhow::Context;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::json;
 use std::fmt;

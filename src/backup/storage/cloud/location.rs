@@ -77,6 +77,8 @@ impl CloudContext<'_> {
         let ca = written.ca_secret_ref.as_ref();
         let transport = self.transport(Service::Google, written.endpoint.as_deref(), written.allow_http, ca)?;
         let mut builder = GoogleCloudStorageBuilder::new()
+            // A batch request uses the JSON API, which has other errors, and which not every endpoint offers.
+            .with_disable_bulk_delete(true)
             .with_bucket_name(&written.bucket)
             .with_retry(retry())
             .with_http_connector(transport);

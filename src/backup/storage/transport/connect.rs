@@ -131,7 +131,7 @@ fn is_secure(url: &Uri) -> bool {
 /// The header value for the credentials in a proxy's URL.
 pub(super) fn proxy_credentials(proxy: &Uri) -> Option<HeaderValue> {
     // The matcher decodes them.
-    let matcher = Matcher::builder().all(proxy.to_string()).build();
+    let matcher = Matcher::builder().all(proxy.to_string()).build_lossy();
     matcher
         .intercept(&Uri::from_static("http://store"))?
         .basic_auth()
