@@ -322,3 +322,30 @@ async fn only_member_falls_back_from_a_flag_that_the_server_rejects() {
     cluster.wait_for(&["explain", "db"], "up to date").await;
     cluster.wait_for_keys(&["before", "during"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_from_the_volume_of_a_crashed_member_includes_its_log() {
+    let mut old = LocalCluster::start(&manifest("extraArgs: {backend-batch-interval: 1h}"));
+    old.put("first").await;
+    old.wait_for(&["explain", "db"], "up to date").await;
+    old.put("last").await;
+    // A copy of the running member's files is what a crash leaves.
+    let (crashed, members) = (tempfile::tempdir().unwrap(), old.cluster().join("members"));
+    let member = std::fs::read_dir(members).unwrap().next().unwrap().unwrap().path();
+    quorate::system::files::copy_tree(&member.join("data/member"), &crashed.path().join("member")).unwrap();
+    old.stop();
+    let restore = |file: &Path| {
+        let source = format!("source: {{directory: {{path: '{}'}}}}", file.display());
+        LocalCluster::start(&manifest(&format!(
+            "bootstrap: {{restore: {{{source}, skipHashCheck: true}}}}"
+        )))
+    };
+    let (database, copy) = (crashed.path().join("member/snap/db"), crashed.path().join("copy.db"));
+    restore(&database).wait_for_keys(&["first", "last"]).await;
+
+    std::fs::copy(&database, &copy).unwrap();
+    let new = restore(&copy);
+    let status = async || std::fs::read_to_string(new.cluster().join("status.yaml")).ok();
+    let warns = async || status().await.filter(|status| status.contains("has no log beside it"));
+    eventually("the status says that writes may be missing", warns).await;
+}

@@ -137,6 +137,11 @@ fn run(call: &Invocation) -> Result<(), Exit> {
             format.hash_kv(&database::hash_kv(&path(call, 0), call.int("rev"), timeout)?)?;
         }
         ["migrate"] => migrate(call, timeout)?,
+        ["replay"] => {
+            let original = Some(PathBuf::from(call.text("original"))).filter(|path| !path.as_os_str().is_empty());
+            let result = snapshot::replay_log(&path(call, 0), original.as_deref())?;
+            write_out(serde_json::to_string(&result)? + "\n");
+        }
         ["salvage"] => salvage(call)?,
         ["snapshot", "status"] => {
             if call.arguments.len() != 1 {
@@ -182,6 +187,13 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
         skip_hash_check: call.bool("skip-hash-check"),
         bump_revision,
     })?;
+    if restored.catch_up.replayed > 0 {
+        let entries = [("entries", restored.catch_up.replayed.into())];
+        log::info(concat!("etcdutl.rs:", line!()), "replayed the log", &entries);
+    }
+    for sentence in &restored.catch_up.uncertain {
+        log::warn(concat!("etcdutl.rs:", line!()), sentence, &[]);
+    }
     let cluster_id = format!("{:x}", restored.cluster_id);
     for member in &restored.members {
         log::info(

@@ -11,6 +11,7 @@
 //! - Memory grows with the number of records and log entries, not with the size of their values.
 
 mod alignment;
+mod catch_up;
 mod mixture;
 mod output;
 mod progress;
@@ -28,6 +29,7 @@ use disk::RealDisk;
 use prost::Message;
 
 use crate::snapshot::Metadata;
+pub use catch_up::{CatchUp, catch_up};
 use output::Workspace;
 use progress::Progress;
 use records::Verifier;
@@ -135,7 +137,7 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
     };
     let is_foreign = roots
         .first()
-        .is_some_and(|root| root.is_current && !root.matches_log(&context));
+        .is_some_and(|root| root.is_current && !root.matches_log(&log, context.member_id));
     if identity.cluster_id != 0 && !is_foreign {
         report.cluster_id = format!("{:x}", identity.cluster_id);
     }

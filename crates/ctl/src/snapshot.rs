@@ -12,5 +12,5 @@ pub(crate) use restore::Metadata;
 
 pub use file::FileError;
 pub use identity::FlagError;
-pub use restore::{RestoreConfig, RestoreError, RestoreSummary, restore, restore_verified};
+pub use restore::{RestoreConfig, RestoreError, RestoreSummary, replay_log, restore, restore_verified};
 pub use status::{Status, status};

@@ -6,13 +6,13 @@
 //!    is checked by `etcdutl snapshot restore` with the hash at its end.
 
 use super::{fetch, survey};
-use crate::backup::Error;
 use crate::backup::continuous::replay::Replay;
 use crate::backup::storage::location::StoreLocation;
+use crate::backup::{Error, Store};
 use crate::planner::backup::Provenance;
 use crate::planner::cause::abridge;
 use crate::planner::resolver::{self, Choice, Defect, Inventory, KnownStore, Question, Reading, RestorePlan, Source};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A description must fit into a termination message and an annotation.
 const TEXT_BYTES_MAX: usize = 1200;
@@ -27,6 +27,8 @@ pub struct Fetched {
     pub is_empty: bool,
     /// The revision of the last record, if the file has been verified completely.
     pub verified_revision: Option<i64>,
+    /// The file that was copied, if the store is a directory. A member's log may be beside it.
+    pub original: Option<PathBuf>,
 }
 
 impl Fetched {
@@ -39,6 +41,14 @@ impl Fetched {
         Fetched {
             provenance,
             ..Fetched::default()
+        }
+    }
+
+    /// Appends sentences to the description, which the status and an event show.
+    pub fn add_remarks(&mut self, sentences: &[String]) {
+        if !sentences.is_empty() {
+            let source = format!("{}. {}", self.provenance.source, sentences.join(" "));
+            self.provenance.source = abridge(&source, TEXT_BYTES_MAX);
         }
     }
 }
@@ -103,6 +113,10 @@ pub async fn execute(
         highest_revision: Some(plan.highest_revision),
         is_empty: false,
         verified_revision,
+        original: match &location.store {
+            Store::Directory(root) => Some(root.join(&route.snapshot.key)),
+            Store::S3(_) | Store::Cloud(_) => None,
+        },
     }))
 }
 

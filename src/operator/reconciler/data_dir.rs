@@ -98,6 +98,12 @@ pub struct Identity {
     pub cluster_id: ClusterId,
 }
 
+/// The result of `etcdutl replay`.
+#[derive(Deserialize)]
+struct Replayed {
+    uncertain: Vec<String>,
+}
+
 #[derive(Deserialize)]
 struct SnapshotStatus {
     revision: i64,
@@ -196,6 +202,8 @@ impl DataDir {
             files::remove(&after)?;
             let applied = self.commit_log(member, ports).await?;
             let database = data.join("member").join("snap").join("db");
+            // On a slow disk, the member may have stopped before its last database commit.
+            self.replay_log(&database, Some(&database)).await?;
             let floor = RevisionFloor {
                 above: Some(above_revision),
                 bump: None,
@@ -229,7 +237,7 @@ impl DataDir {
         &self,
         member: &NewMember,
         snapshot: &Path,
-        fetched: Fetched,
+        mut fetched: Fetched,
         floor: RevisionFloor,
         skip_hash_check: bool,
     ) -> Result<Option<Provenance>, Error> {
@@ -245,6 +253,10 @@ impl DataDir {
             _ if skip_hash_check => Trust::SkipHashCheck,
             _ => Trust::Unverified,
         };
+        if skip_hash_check && fetched.verified_revision.is_none() {
+            let uncertain = self.replay_log(snapshot, fetched.original.as_deref()).await?;
+            fetched.add_remarks(&uncertain);
+        }
         let revision = self.create_data(snapshot, trust, &after, member, floor).await?;
         let provenance = (!fetched.is_empty).then(|| Provenance {
             revision: fetched.provenance.revision.max(revision),
@@ -255,6 +267,13 @@ impl DataDir {
         files::rename(&after, &self.data())?;
         files::remove(snapshot)?;
         Ok(provenance)
+    }
+
+    /// Adds the entries of the log beside `original` to a database file. Returns what may still be missing.
+    async fn replay_log(&self, database: &Path, original: Option<&Path>) -> Result<Vec<String>, Error> {
+        let mut arguments = vec!["replay".to_owned(), text(database)];
+        arguments.extend(original.map(|original| format!("--original={}", original.display())));
+        Ok(json::<Replayed>(&self.programs.inspector, &arguments).await?.uncertain)
     }
 
     /// Writes what can be read from the damaged data of `member` into a snapshot file. Other data than was planned is a defect.

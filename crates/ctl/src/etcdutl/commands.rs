@@ -98,6 +98,16 @@ The items in the lists are hash, revision, total keys, total size.
             },
             // etcd does not have this command.
             Command {
+                flags: &[Flag::text("original", "", "the database in its data directory")],
+                arguments: Arguments::Exactly(1),
+                hidden: true,
+                ..Command::new(
+                    "replay <copy>",
+                    "Adds the committed entries of a member's log to a copy of its database",
+                )
+            },
+            // etcd does not have this command.
+            Command {
                 flags: &[Flag::bool("identity", "print the member and cluster ids instead")],
                 arguments: Arguments::Exactly(1),
                 hidden: true,

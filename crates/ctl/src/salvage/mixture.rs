@@ -46,7 +46,7 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
     writer.close()?;
 
     let mut machine = open_machine(&path)?;
-    if let Some(root) = auth_root.filter(|root| root.matches_log(context)) {
+    if let Some(root) = auth_root.filter(|root| root.matches_log(context.log, context.member_id)) {
         let mut reader = context.log.reader();
         let committed = (root.index + 1..).take_while(|index| context.log.is_committed(*index));
         for entry in committed.map_while(|index| reader.get(index)) {

@@ -19,7 +19,7 @@ use state_machine::{ApplyError, OpenError, StateMachine, Uptime};
 use super::output::{DatabaseWriter, close_machine, open_machine};
 use super::records::Change;
 use super::roots::{Root, Step};
-use super::{Context, Error, Report, alignment};
+use super::{Context, Error, Log, Progress, Report, alignment};
 
 /// A database with a state that the member had.
 pub(super) struct Exact {
@@ -32,14 +32,24 @@ pub(super) struct Exact {
 /// Replays a log that starts with the first entry of the cluster. `None` if it does not, or if the result contradicts `current`.
 pub(super) fn from_first_entry(context: &Context, current: Option<&Root>) -> Result<Option<Exact>, Error> {
     let log = context.log;
-    if log.may_be_restored || !log.is_committed(1) || current.is_some_and(|root| !root.matches_log(context)) {
+    if log.may_be_restored
+        || !log.is_committed(1)
+        || current.is_some_and(|root| !root.matches_log(context.log, context.member_id))
+    {
         return Ok(None);
     }
     let path = context.workspace.new_file();
     let mut machine = open_machine(&path)?;
     let mut report = Report::default();
     if let Some(root) = current {
-        replay(context, &mut machine, root.index, &mut Report::default())?;
+        replay(
+            context.log,
+            context.member_id,
+            context.progress,
+            &mut machine,
+            root.index,
+            &mut Report::default(),
+        )?;
         let revision = machine.store().current_revision();
         if machine.applied().index == root.index && revision_of(context, root).is_some_and(|own| own != revision) {
             drop(machine);
@@ -47,7 +57,14 @@ pub(super) fn from_first_entry(context: &Context, current: Option<&Root>) -> Res
             return Ok(None);
         }
     }
-    replay(context, &mut machine, u64::MAX, &mut report)?;
+    replay(
+        context.log,
+        context.member_id,
+        context.progress,
+        &mut machine,
+        u64::MAX,
+        &mut report,
+    )?;
     finish(machine, path, 0, report).map(Some)
 }
 
@@ -109,7 +126,7 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
         Err(Error::Open(error)) if matches!(*error, OpenError::Members(_) | OpenError::Record { .. }) => None,
         machine => Some(machine?),
     };
-    let matches_log = root.matches_log(context);
+    let matches_log = root.matches_log(context.log, context.member_id);
     let is_proven = |machine: &StateMachine<RealDisk>| {
         let has_leases = leased.values().all(|lease| machine.leases().contains(*lease));
         root.is_current || (matches_log && has_leases && alignment::is_aligned(context, root, &newest, machine))
@@ -121,7 +138,14 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
     let mut report = Report::default();
     report.sources.push(root.describe());
     if matches_log {
-        replay(context, &mut machine, u64::MAX, &mut report)?;
+        replay(
+            context.log,
+            context.member_id,
+            context.progress,
+            &mut machine,
+            u64::MAX,
+            &mut report,
+        )?;
     } else {
         let text = "The log belongs to another member or history than the database, and was not replayed.";
         report.uncertain.push(text.into());
@@ -140,27 +164,23 @@ fn finish(machine: StateMachine<RealDisk>, path: PathBuf, base: u64, mut report:
 }
 
 /// Applies the committed entries up to index `last`.
-fn replay(
-    context: &Context,
+pub(super) fn replay(
+    log: &Log,
+    member_id: u64,
+    progress: &Progress,
     machine: &mut StateMachine<RealDisk>,
     last: u64,
     report: &mut Report,
 ) -> Result<(), Error> {
-    let mut reader = context.log.reader();
+    let mut reader = log.reader();
     for index in machine.applied().index + 1..=last {
         let mut voters = machine.membership().members().filter(|member| !member.is_learner);
-        let is_only_voter = voters.next().is_some_and(|voter| voter.id == context.member_id) && voters.next().is_none();
+        let is_only_voter = voters.next().is_some_and(|voter| voter.id == member_id) && voters.next().is_none();
         drop(voters);
-        let Some(entry) = reader
-            .get(index)
-            .filter(|_| is_only_voter || context.log.is_committed(index))
-        else {
+        let Some(entry) = reader.get(index).filter(|_| is_only_voter || log.is_committed(index)) else {
             break;
         };
-        context.progress.show(format_args!(
-            "replaying the log: entry {index} of {}",
-            context.log.last_index()
-        ));
+        progress.show(format_args!("replaying the log: entry {index} of {}", log.last_index()));
         if let Some(problem) = apply(machine, &entry)? {
             report.uncertain.push(problem);
             break;

@@ -46,8 +46,8 @@ impl Source {
             .collect()
     }
 
-    /// Opens and scans a file. Its lock keeps a member from starting meanwhile.
-    pub fn open(path: &Path, progress: &Progress) -> Result<Source, Error> {
+    /// Opens a file, to read only what its meta pages refer to. Its lock keeps a member from starting meanwhile.
+    pub fn open_unscanned(path: &Path) -> Result<Source, Error> {
         let file = RealDisk.open(path, Open::Read).map_err(io_error("open", path))?;
         if file
             .try_lock(LockKind::Flock)
@@ -55,8 +55,17 @@ impl Source {
         {
             return Err(Error::Locked { path: path.to_owned() });
         }
-        let file = DamagedFile::new(file).map_err(io_error("read", path))?;
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(Source {
+            name: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+            file: DamagedFile::new(file).map_err(io_error("read", path))?,
+            key_pages: Vec::new(),
+            root_pages: Vec::new(),
+        })
+    }
+
+    /// Opens and scans a file.
+    pub fn open(path: &Path, progress: &Progress) -> Result<Source, Error> {
+        let Source { name, file, .. } = Source::open_unscanned(path)?;
         let (mut key_pages, mut root_pages) = (Vec::new(), Vec::new());
         file.scan(|page, offset, key| {
             progress.show(format_args!("scanning {name}: {} MiB", offset >> 20));
@@ -214,17 +223,17 @@ impl<'a> Root<'a> {
     }
 
     /// False if the log provably belongs to another member or another history.
-    pub fn matches_log(&self, context: &Context) -> bool {
+    pub fn matches_log(&self, log: &Log, member_id: u64) -> bool {
         let may_list_member = |bucket| {
             let table = self.table(bucket);
             let is_unknown = !table.is_intact || (bucket == Bucket::Members && table.pairs.is_empty());
-            is_unknown || table.get(&member_key(context.member_id)).is_some()
+            is_unknown || table.get(&member_key(member_id)).is_some()
         };
-        let is_member = context.member_id == 0
+        let is_member = member_id == 0
             || [Bucket::Members, Bucket::MembersRemoved]
                 .into_iter()
                 .any(may_list_member);
-        is_member && self.has_term_of(context.log)
+        is_member && self.has_term_of(log)
     }
 
     /// Reads a bucket other than `key`. A bucket that does not exist is empty.

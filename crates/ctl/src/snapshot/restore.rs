@@ -4,6 +4,7 @@
 //! - Snapshots that fail validation are not restored. The result is renamed to `member/` once everything is durable, so
 //!   a member never starts from partial data.
 //! - Keys, leases, alarms, users and roles are preserved. The members are those of the new cluster and have new ids.
+//! - A database that is restored from its place in a data directory includes the committed entries of its log.
 //! - The log starts with committed entries that add the N members at indexes 1 to N in term 1. The consistent index of
 //!   the database is N.
 //! - A bumped revision leaves a gap that clients see as a compaction, so watchers cannot confuse the new history with
@@ -29,6 +30,7 @@ use wal::{Snapshotter, Wal};
 
 use super::file::{FileError, copy_verified, layout};
 use super::identity::{FlagError, Identity};
+use crate::salvage::{self, CatchUp};
 
 /// The directory in which a restore is prepared; it is then renamed to `member`. Leftovers of an interrupted restore
 /// are removed.
@@ -68,6 +70,8 @@ pub struct RestoreSummary {
     pub members: Vec<Member>,
     /// The latest revision.
     pub revision: i64,
+    /// What the log has added to a database file. Empty for a snapshot.
+    pub catch_up: CatchUp,
 }
 
 /// Why a snapshot was not restored.
@@ -93,6 +97,8 @@ pub enum RestoreError {
     },
     #[error(transparent)]
     Database(#[from] bolt::Error),
+    #[error("replay the log: {0}")]
+    Replay(#[from] salvage::Error),
     #[error(transparent)]
     Wal(#[from] wal::Error),
     #[error("{doing} {}: {source}", path.display())]
@@ -137,6 +143,17 @@ pub fn restore_verified(config: &RestoreConfig) -> Result<RestoreSummary, Restor
     restore_by(config, move_file)
 }
 
+/// Prepares a copy of a member's database for a restore by any tool: see [`salvage::catch_up`]. A snapshot stays as it is.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn replay_log(copy: &Path, original: Option<&Path>) -> Result<CatchUp, RestoreError> {
+    if layout(copy)?.has_hash {
+        return Ok(CatchUp::default());
+    }
+    Ok(salvage::catch_up(copy, original)?)
+}
+
 /// Makes the database in the snapshot a durable file with this path.
 type Transfer = fn(&RestoreConfig, &Path) -> Result<(), RestoreError>;
 
@@ -161,7 +178,7 @@ fn restore_by(config: &RestoreConfig, transfer: Transfer) -> Result<RestoreSumma
     let temporary_dir = config.data_dir.join(TEMPORARY_DIR);
     let result = build(config, transfer, &identity, &temporary_dir, wal_dir.as_deref());
     match result {
-        Ok(revision) => {
+        Ok((revision, catch_up)) => {
             RealDisk
                 .rename(&temporary_dir, &member_dir)
                 .map_err(io_error("rename", &temporary_dir))?;
@@ -175,6 +192,7 @@ fn restore_by(config: &RestoreConfig, transfer: Transfer) -> Result<RestoreSumma
                 cluster_id: identity.cluster_id,
                 members: identity.members.members().cloned().collect(),
                 revision,
+                catch_up,
             })
         }
         Err(error) => {
@@ -213,7 +231,7 @@ fn build(
     identity: &Identity,
     temporary_dir: &Path,
     wal_dir: Option<&Path>,
-) -> Result<i64, RestoreError> {
+) -> Result<(i64, CatchUp), RestoreError> {
     RealDisk
         .remove_dir_all(temporary_dir)
         .map_err(io_error("remove", temporary_dir))?;
@@ -222,7 +240,16 @@ fn build(
         .create_dir_all(&snap_dir)
         .map_err(io_error("create", &snap_dir))?;
     let db_path = snap_dir.join("db");
+    let is_snapshot = layout(&config.snapshot)?.has_hash;
     transfer(config, &db_path)?;
+    if config.skip_hash_check {
+        check_database(config, &db_path)?;
+    }
+    let catch_up = if is_snapshot {
+        CatchUp::default()
+    } else {
+        salvage::catch_up(&db_path, Some(&config.snapshot))?
+    };
     let revision = update_database(config, identity, &db_path)?;
     let wal_dir = wal_dir.map_or_else(|| temporary_dir.join("wal"), Path::to_owned);
     write_log(identity, &snap_dir, &wal_dir)?;
@@ -230,7 +257,7 @@ fn build(
     RealDisk
         .sync_dir(temporary_dir)
         .map_err(io_error("sync", temporary_dir))?;
-    Ok(revision)
+    Ok((revision, catch_up))
 }
 
 fn copy(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError> {
@@ -258,26 +285,31 @@ fn move_file(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError>
     file.sync_all().map_err(io_error("sync", db_path))
 }
 
+fn corrupt(config: &RestoreConfig, problem: impl std::fmt::Display) -> RestoreError {
+    RestoreError::Corrupt {
+        path: config.snapshot.clone(),
+        problem: problem.to_string(),
+    }
+}
+
+fn open_database(config: &RestoreConfig, db_path: &Path) -> Result<Db<RealDisk>, RestoreError> {
+    let options = Options {
+        growth_bytes: 0,
+        ..Options::default()
+    };
+    Db::open(RealDisk, db_path, options).map_err(|error| corrupt(config, error))
+}
+
+fn check_database(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError> {
+    match bolt::check(&open_database(config, db_path)?.read()?).first() {
+        Some(problem) => Err(corrupt(config, problem)),
+        None => Ok(()),
+    }
+}
+
 /// Replaces the members and the consistent index in the database. Returns the latest revision.
 fn update_database(config: &RestoreConfig, identity: &Identity, db_path: &Path) -> Result<i64, RestoreError> {
-    let corrupt = |problem: String| RestoreError::Corrupt {
-        path: config.snapshot.clone(),
-        problem,
-    };
-    let db = Db::open(
-        RealDisk,
-        db_path,
-        Options {
-            growth_bytes: 0,
-            ..Options::default()
-        },
-    )
-    .map_err(|error| corrupt(error.to_string()))?;
-    if config.skip_hash_check
-        && let Some(problem) = bolt::check(&db.read()?).first()
-    {
-        return Err(corrupt(problem.to_string()));
-    }
+    let db = open_database(config, db_path)?;
     let mut write = db.write()?;
     for bucket in [
         Bucket::Members,
@@ -298,7 +330,7 @@ fn update_database(config: &RestoreConfig, identity: &Identity, db_path: &Path) 
             member.to_json().as_bytes(),
         )?;
     }
-    let mut revision = latest_revision(&write)?.map_err(|error| corrupt(error.to_string()))?;
+    let mut revision = latest_revision(&write)?.map_err(|error| corrupt(config, error))?;
     if config.bump_revision > 0 {
         revision = bump(&mut write, revision, config.bump_revision)?;
     }

@@ -1,6 +1,7 @@
 //! `etcdutl salvage` on the directories of real members: particular cases here, and seeded damages in `seeded`.
 
 mod directory;
+mod restore;
 mod run;
 mod seeded;
 mod workload;
@@ -12,7 +13,7 @@ use crate::fixture::process::quorate;
 use directory::{Damage, Directory, PAGE};
 use proto::etcdserverpb::PutRequest;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use run::{Member, Salvaged, names, our_etcdutl, salvage};
 use test_support::Identity;
 use workload::{History, Workload};
