@@ -3,8 +3,8 @@
 //! Invariants:
 //! - An unfinished `CommitBuilder` returns its allocated pages when dropped. Live pages are never modified, because
 //!   only free pages and pages beyond the high-water mark are written.
-//! - Write order: data pages, sync, meta page, sync. An error before the first sync rolls back cleanly; any later error
-//!   poisons the database.
+//! - Write order: data pages, sync, meta page, sync. A pacer adds syncs between the data pages. A failed write of a data
+//!   page rolls back cleanly; a failed sync or write of the meta page poisons the database.
 //! - Every page is parsed before it is written, so that neither a bug here nor corrupt input can produce an invalid
 //!   page.
 //! - A page is encoded after the pages that it refers to, because it contains their digests.
@@ -45,6 +45,8 @@ pub(crate) struct CommitBuilder<'a, D: Disk> {
     digests: HashMap<u64, Digest>,
     /// Whether to allocate the lowest suitable pages, even if finding them is slow.
     pub lowest: bool,
+    /// The pacer requires a sync before the next write.
+    is_sync_due: bool,
     finished: bool,
 }
 
@@ -84,6 +86,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             images: Vec::new(),
             digests: HashMap::new(),
             lowest: false,
+            is_sync_due: false,
             finished: false,
         }
     }
@@ -166,10 +169,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         };
         let shared = self.shared;
         if !mutant::planted(Bug::WriteMetaBeforePageSync) {
-            shared
-                .file
-                .sync_data()
-                .map_err(|source| shared.poison("sync", source))?;
+            shared.sync("sync")?;
         }
         let slot = if mutant::planted(Bug::WriteBothMetasToOneSlot) {
             0
@@ -181,11 +181,9 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             .file
             .write_all_at(&page, shared.offset(slot))
             .map_err(|source| shared.poison("write the meta page of", source))?;
+        shared.pace(shared.offset(slot), page.len());
         if !mutant::planted(Bug::SkipMetaSync) {
-            shared
-                .file
-                .sync_data()
-                .map_err(|source| shared.poison("sync the meta page of", source))?;
+            shared.sync("sync the meta page of")?;
         }
         self.publish(meta);
         Ok(())
@@ -283,6 +281,9 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         let mut images = images.into_iter().peekable();
         let mut buffer = Vec::new();
         while let Some(first) = images.peek() {
+            if self.is_sync_due {
+                self.shared.sync("sync")?;
+            }
             let start = self.shared.offset(first.run.start);
             let mut nodes = Vec::new();
             while buffer.len() < MAX_WRITE_BYTES
@@ -321,6 +322,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
                 .file
                 .write_all_at(&data, start)
                 .map_err(|error| self.write_error("write", data.len() as u64, error))?;
+            self.is_sync_due = self.shared.pace(start, data.len());
             buffer = data.into();
             buffer.clear();
         }

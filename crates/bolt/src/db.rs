@@ -9,10 +9,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use disk::{Disk, File, LockKind, Open};
+use disk::{Disk, File, LockKind, Open, Pacer};
 use mutant::Bug;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -43,6 +43,8 @@ pub struct Options {
     pub on_damage: OnDamage,
     /// Open read-only: the file must exist and is never written.
     pub read_only: bool,
+    /// Splits the writes of a commit over several syncs.
+    pub pacer: Option<Arc<dyn Pacer>>,
 }
 
 impl Default for Options {
@@ -54,6 +56,7 @@ impl Default for Options {
             growth_bytes: 16 << 20,
             on_damage: OnDamage::Stop,
             read_only: false,
+            pacer: None,
         }
     }
 }
@@ -73,6 +76,7 @@ pub(crate) struct Shared<D: Disk> {
     pub page_size: usize,
     pub cache: Cache,
     pub file_len: AtomicU64,
+    syncs: AtomicU64,
     pub damage: OnceLock<Problem>,
     state: Mutex<State>,
     writer: Mutex<Writer>,
@@ -143,6 +147,7 @@ impl<D: Disk> Db<D> {
             path: path.into(),
             cache: Cache::new(options.cache_bytes),
             file_len: AtomicU64::new(len),
+            syncs: AtomicU64::new(0),
             damage: OnceLock::new(),
             state: Mutex::new(State {
                 meta,
@@ -196,6 +201,11 @@ impl<D: Disk> Db<D> {
     pub fn page_size(&self) -> usize {
         self.shared.page_size
     }
+
+    /// The number of syncs that commits have finished. It shows the progress of a long commit.
+    pub fn syncs(&self) -> u64 {
+        self.shared.syncs.load(Ordering::Relaxed)
+    }
 }
 
 impl<D: Disk> Shared<D> {
@@ -235,6 +245,22 @@ impl<D: Disk> Shared<D> {
 
     pub fn offset(&self, id: u64) -> u64 {
         id * self.page_size as u64
+    }
+
+    /// Records a write. Returns whether the pacer requires a sync before the next one.
+    pub fn pace(&self, offset: u64, len: usize) -> bool {
+        let pacer = self.options.pacer.as_ref();
+        pacer.is_some_and(|pacer| pacer.written(offset, len as u64))
+    }
+
+    /// Syncs the file, and poisons the database if that fails.
+    pub fn sync(&self, verb: &'static str) -> Result<(), Error> {
+        self.file.sync_data().map_err(|source| self.poison(verb, source))?;
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        if let Some(pacer) = &self.options.pacer {
+            pacer.synced();
+        }
+        Ok(())
     }
 
     /// Prevents all further writes after a disk failure.

@@ -3,15 +3,29 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use crate::support::{Model, Random, change, contents};
 use bolt::{Db, Error, Options};
-use disk::{Disk, MemoryDisk};
+use disk::{Disk, MemoryDisk, Pacer};
 
 const COMMITS: usize = 6;
 
+/// Requires a sync after the writes to some pages.
+#[derive(Debug)]
+struct SomePages;
+
+impl Pacer for SomePages {
+    fn written(&self, offset: u64, _len: u64) -> bool {
+        offset.is_multiple_of(3)
+    }
+
+    fn synced(&self) {}
+}
+
 fn options() -> Options {
     Options {
+        pacer: Some(Arc::new(SomePages)),
         growth_bytes: 256 << 10,
         page_size: 1024,
         ..Options::default()
@@ -102,6 +116,18 @@ fn recover(disk: &MemoryDisk, outcome: &Outcome, context: &str) {
         expected,
         "{context}, after another commit"
     );
+}
+
+#[test]
+fn pacer_splits_a_commit_over_several_syncs() {
+    let db = Db::open(disk(0), path(), options()).unwrap();
+    let mut tx = db.write().unwrap();
+    tx.create_bucket(b"large").unwrap();
+    for key in 0..2000u32 {
+        tx.put(b"large", &key.to_be_bytes(), &[1; 900]).unwrap();
+    }
+    tx.commit().unwrap();
+    assert!(db.syncs() > 4, "{}", db.syncs());
 }
 
 #[test]

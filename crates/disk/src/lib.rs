@@ -45,6 +45,15 @@ pub enum LockKind {
     OpenFileDescription,
 }
 
+/// Decides when a background writer syncs. A device serves its queue in order, so the log waits for everything that one
+/// sync of another file submits.
+pub trait Pacer: Debug + Send + Sync {
+    /// Records a write. Returns whether the file must be synced before the next one.
+    fn written(&self, offset: u64, len: u64) -> bool;
+    /// Records the end of a sync that has started right after the last write.
+    fn synced(&self);
+}
+
 /// The file system operations that a member needs. Cheap to clone.
 pub trait Disk: Clone + Debug + Send + Sync + 'static {
     type File: File;

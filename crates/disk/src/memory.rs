@@ -192,8 +192,8 @@ impl MemoryDisk {
         self.state().ignored_syncs
     }
 
-    /// Whether crashes may leave a sector half old and half new, which disks promise not to do. Unsynced writes can
-    /// then be indistinguishable from corruption.
+    /// Whether crashes and failed writes may leave a sector half old and half new, which disks promise not to do.
+    /// Unsynced writes can then be indistinguishable from corruption.
     pub fn set_tear_sectors(&self, tear: bool) {
         self.state().tear_sectors = tear;
     }
@@ -550,7 +550,7 @@ impl MemoryFile {
         if !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let mut change = change;
+        let (mut change, tears_sectors) = (change, state.tear_sectors);
         let call = match &change {
             Change::Write { .. } => "write",
             Change::SetLen(_) => "truncate",
@@ -560,7 +560,7 @@ impl MemoryFile {
             None => Ok(()),
             Some(Fault::PowerLoss) => Err(power_is_off()),
             Some(Fault::Error(kind)) => {
-                change.shorten(&mut |n| state.random.below(n));
+                change.shorten(&mut |n| state.random.below(n), tears_sectors);
                 Err(kind.into())
             }
         };
@@ -569,14 +569,16 @@ impl MemoryFile {
         let inode = inodes.get_mut(&self.inode).ok_or(io::ErrorKind::NotFound)?;
         if inode.live.growth(&change) > free {
             // Like the kernel, write the part that fits before returning the error.
-            change.shorten(&mut |n| random.below(n));
+            change.shorten(&mut |n| random.below(n), tears_sectors);
             result = Err(io::ErrorKind::StorageFull.into());
             if inode.live.growth(&change) > free {
                 return result;
             }
         }
         inode.live.apply(&change);
-        inode.journal.push(change);
+        if !inode.journal.last_mut().is_some_and(|last| last.absorb(&change)) {
+            inode.journal.push(change);
+        }
         result
     }
 }

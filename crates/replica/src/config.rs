@@ -57,7 +57,7 @@ pub struct Incarnation {
     pub adopted: bool,
 }
 
-/// The defaults are etcd's.
+/// The defaults are etcd's, except for the commit interval.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// `--data-dir`, with `member/wal` and `member/snap`.
@@ -87,7 +87,7 @@ pub struct Config {
     pub catch_up_entries: u64,
     /// Size at which the log starts a new segment. Set by tests only.
     pub segment_bytes: u64,
-    /// `--backend-batch-interval`: the time between two commits of applied entries to the database.
+    /// `--backend-batch-interval`: the longest time between two commits of applied entries to the database.
     pub commit_interval: Duration,
     /// Entries between two compactions of the log in memory (etcd 3.6 and later). Set by tests only.
     pub memory_interval: u64,
@@ -106,7 +106,7 @@ pub struct Config {
     pub compaction_batch: usize,
     /// `--compaction-sleep-interval`: the time between two batches of a compaction. They start on ticks, several at once if this is shorter.
     pub compaction_pause: Duration,
-    /// Pages rewritten by one step of a defragmentation, which delays commits, and syncs of the log on the same disk, for as long.
+    /// Pages rewritten by one step of a defragmentation, which delays commits for as long.
     pub defragment_pages: u64,
     pub observer: Option<Arc<dyn Observer>>,
     pub auto_compaction: Option<AutoCompaction>,
@@ -137,7 +137,7 @@ impl Default for Config {
             snapshot_count: 10_000,
             catch_up_entries: 5_000,
             segment_bytes: wal::SEGMENT_BYTES,
-            commit_interval: Duration::from_millis(100),
+            commit_interval: Duration::from_secs(5),
             memory_interval: 100,
             release_delay: Duration::from_secs(30),
             append_bytes: 1 << 20,

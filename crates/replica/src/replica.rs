@@ -10,6 +10,7 @@
 
 mod apply;
 mod background;
+mod commits;
 mod compaction;
 mod failover;
 mod handover;
@@ -35,6 +36,7 @@ use wal::Snapshotter;
 
 use self::apply::ApplyTask;
 use self::background::{BackgroundTasks, InternalProposal};
+use self::commits::CommitSchedule;
 use self::compaction::CompactionPace;
 use self::handover::Handover;
 use self::leadership::Evidence;
@@ -68,6 +70,7 @@ pub struct Replica<D: Disk> {
     state: StateMachine<D>,
     snapshotter: Snapshotter<D>,
     snapshots: Snapshots,
+    commits: CommitSchedule,
     background: BackgroundTasks,
     compactor: Option<Compactor>,
     compaction: CompactionPace,
@@ -157,7 +160,8 @@ impl<D: Disk> Replica<D> {
             ids: Arc::new(RequestIds::new(identity.member_id, config.unix_ms)),
             identity,
             incarnation,
-            snapshots: Snapshots::new(snapshot_index, applied, now),
+            snapshots: Snapshots::new(snapshot_index, applied),
+            commits: CommitSchedule::new(now),
             background: BackgroundTasks::default(),
             compactor: config.auto_compaction.map(|mode| Compactor::new(mode, now)),
             compaction: CompactionPace::default(),

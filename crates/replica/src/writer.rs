@@ -150,6 +150,9 @@ impl<D: Disk> LogWriter<D> {
             self.make_space(&result)?;
             result?;
             self.sync_due = false;
+        } else {
+            // Until the next database commit, only this commit index tells a restore which entries to replay.
+            self.wal.write_pending()?;
         }
         self.written = 0;
         Ok(PersistReport {

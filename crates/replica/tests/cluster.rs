@@ -267,7 +267,10 @@ fn member_answers_its_leader_while_loading_a_snapshot() {
 
 #[test]
 fn snapshots_are_consistent_on_slow_disks() {
-    let mut world = World::new(3, 13, short_log);
+    let mut world = World::new(3, 13, |config| {
+        short_log(config);
+        config.commit_interval = config.tick;
+    });
     let leader = world.elect();
     let behind = world.ids().into_iter().find(|&id| id != leader).unwrap();
     world.must_put(leader, "k0", "before");

@@ -3,6 +3,7 @@
 mod world;
 
 mod cluster;
+mod commits;
 mod disks;
 mod failover;
 mod leases;

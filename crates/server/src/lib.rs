@@ -15,6 +15,7 @@ pub mod logging;
 pub mod member;
 pub mod metadata;
 pub mod metrics;
+pub mod pacing;
 pub mod peer;
 mod percent;
 pub mod run;

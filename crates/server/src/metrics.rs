@@ -141,6 +141,7 @@ metrics! {
     audit_dropped: Counter "quorate_server_audit_lines_dropped_total" Counter::default(), "Lines that are missing from the audit log, because its output was too slow or failed.";
     limited_requests: CounterFamily "quorate_server_limited_requests_total" Family::new(&["limit"], Counter::default), "Requests that were rejected because their client exceeded a limit.";
     delayed_requests: CounterFamily "quorate_server_delayed_requests_total" Family::new(&["limit"], Counter::default), "Requests that were delayed because their client exceeded a limit.";
+    database_commit: Histogram "quorate_server_database_commit_duration_seconds" millis(), "The duration of whole database commits, which may share the disk with the log for seconds.";
     database_damaged: Gauge "quorate_server_database_damaged" Gauge::default(), "1 if a damaged page was found in the database. Only a member with --on-damage=report continues then.";
     database_verified: Gauge "quorate_server_database_verified_timestamp_seconds" Gauge::default(), "When a scrub last found all pages of the database intact. 0 before the first one of this process.";
     scrubbed_bytes: Counter "quorate_server_scrubbed_bytes_total" Counter::default(), "Bytes of the database that scrubs have compared with their checksums.";

@@ -37,6 +37,7 @@ use crate::handle::{
 };
 use crate::listener::Refusal;
 use crate::metrics::Metrics;
+use crate::pacing::DiskPacer;
 
 pub use self::observer::MetricsObserver;
 pub(crate) use self::threads::STACK_BYTES;
@@ -61,6 +62,8 @@ pub struct Settings {
     pub early_election: bool,
     pub metrics: Arc<Metrics>,
     pub thread_layout: ThreadLayout,
+    /// The pacer in the options of the replica's database.
+    pub pacer: Arc<DiskPacer>,
 }
 
 /// Why the run loop ended.
@@ -93,8 +96,7 @@ pub fn start(
     let database_jobs = Arc::new(AtomicUsize::new(0));
     let stopping = threads::Stopping::new(shared.status.waiting_for_space.clone());
     let log = threads::start_log_writer(writer, sender.clone(), settings.metrics.clone(), stopping.clone())?;
-    let metrics = settings.metrics.clone();
-    let database = threads::start_database_writer(sender.clone(), metrics, database_jobs.clone(), stopping.clone())?;
+    let database = threads::start_database_writer(sender.clone(), &settings, database_jobs.clone(), stopping.clone())?;
     let watches = threads::WatchThread::start(replica.state().store().watch_hub(), settings.clock)?;
     let (exit, exited) = oneshot::channel();
     let mut run_loop = RunLoop {
@@ -329,6 +331,9 @@ impl RunLoop {
             self.last_sweep = now;
             self.waiters.remove_closed(2 * self.shared.limits.request_timeout);
         }
+        self.settings
+            .pacer
+            .set_backlog(self.replica.state().backend().pending_bytes());
         self.publish_database_size();
         self.publish_damage();
         Ok(())
@@ -408,6 +413,8 @@ impl RunLoop {
     fn close(&mut self) -> Result<(), Fatal> {
         self.waiters.wake();
         self.waiters = Waiters::default();
+        // Nobody waits for the log any more.
+        self.settings.pacer.set_backlog(usize::MAX);
         // Ends the worker threads after their current jobs.
         self.log = mpsc::channel().0;
         self.database = mpsc::channel().0;

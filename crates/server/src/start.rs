@@ -40,6 +40,7 @@ use crate::config::{self, Config};
 use crate::listener::BindError;
 use crate::member::{ForwardedRenewals, LongReads, Member};
 use crate::metrics::Metrics;
+use crate::pacing::DiskPacer;
 use crate::peer::{Incarnations, PeerClient, Transport};
 use crate::run::{self, MetricsObserver};
 use crate::tls::{self, Endpoint, Tls};
@@ -108,6 +109,8 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         clock,
         config.warning_apply_duration.positive(),
     )));
+    let pacer = Arc::new(DiskPacer::generous());
+    replica_config.state.backend.file.pacer = Some(pacer.clone());
     // Before the replica is opened, which may change the log.
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
     let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
@@ -153,6 +156,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         early_election: config.initial_election_tick_advance,
         metrics: metrics.clone(),
         thread_layout: config.effective_thread_layout(),
+        pacer,
     };
     let (handle, ended) = run::start(replica, writer, transport.clone(), settings)?;
     let (stop, stop_signal) = watch::channel(false);

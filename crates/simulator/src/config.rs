@@ -165,7 +165,7 @@ impl WorldConfig {
             snapshot_count: *random.pick(&[10, 10, 50, 300]),
             catch_up_entries: *random.pick(&[5, 20, 200]),
             segment_bytes: *random.pick(&[4 << 10, 16 << 10, 64 << 10]),
-            commit_interval: *random.pick(&[10 * MS, 100 * MS, 400 * MS]),
+            commit_interval: *random.pick(&[10 * MS, 400 * MS, 5000 * MS]),
             batch_ops: *random.pick(&[3, 50, 10_000]),
             page_size,
             pre_vote: random.chance(850) || mode == Mode::Liveness,

@@ -5,6 +5,7 @@
 //! - Space for the next segment is reserved if there is enough. The log needs the reserve only on a full disk.
 //! - If a write fails because the disk is full, the records stay in memory, and a later [`Wal::sync`] writes them.
 //! - The index in a segment's name is above those of all snapshots recorded before it, because a start at a snapshot finds its segment by name.
+//! - Zeros are written only behind the last record, and only into space that the segment already has.
 //! - All segments that may still be read are locked, and so is the preallocated one.
 
 use std::io;
@@ -37,6 +38,10 @@ const STATE_BYTES: usize = 72;
 const MIN_PENDING_CAPACITY: usize = 1 << 20;
 /// Synced records leave the page cache in aligned pieces of this size.
 const EVICTION_BYTES: u64 = 2 << 20;
+/// Zeros are written ahead of the records up to a multiple of this size, which cloud volumes count as one operation.
+const ZEROS_BYTES: usize = 256 << 10;
+/// For a larger write, the zeros would cost more than the journal commit that they save.
+const SMALL_WRITE_BYTES: usize = 64 << 10;
 
 /// Whether a directory contains a log.
 pub fn exists<D: Disk>(disk: &D, dir: &Path) -> Result<bool, Error> {
@@ -58,6 +63,8 @@ pub struct Wal<D: Disk> {
     offset: u64,
     /// The last segment was evicted from the page cache up to this offset.
     evicted: u64,
+    /// The last segment was filled with zeros up to this offset.
+    zeroed: u64,
     /// End of the header of the last segment; 0 if unknown.
     header_end: u64,
     last_entry: u64,
@@ -127,6 +134,7 @@ impl<D: Disk> Wal<D> {
             pending: Vec::new(),
             offset: 0,
             evicted: 0,
+            zeroed: 0,
             header_end: 0,
             last_entry: 0,
             last_snapshot: 0,
@@ -209,6 +217,7 @@ impl<D: Disk> Wal<D> {
             pending: Vec::new(),
             offset: scan.end,
             evicted: 0,
+            zeroed: 0,
             header_end: 0,
             last_entry: scan.last_entry,
             last_snapshot: scan.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0),
@@ -259,12 +268,18 @@ impl<D: Disk> Wal<D> {
             self.state = *hard_state;
         }
         if self.pending.len() > MAX_PENDING_BYTES {
-            match self.flush() {
-                Err(error) if !error.is_no_space() => return Err(error),
-                _ => {}
-            }
+            self.write_pending()?;
         }
         Ok(must_sync)
+    }
+
+    /// Writes the appended records without a sync, so that they survive the end of the process. On a full disk, they
+    /// stay in memory.
+    pub fn write_pending(&mut self) -> Result<(), Error> {
+        match self.flush() {
+            Err(error) if error.is_no_space() => Ok(()),
+            result => result,
+        }
     }
 
     /// Makes all appended records durable. After [`Error::NoSpace`] this can be repeated.
@@ -395,11 +410,32 @@ impl<D: Disk> Wal<D> {
             Error::allocating("writing", &tail.path)(error)
         })?;
         self.offset += self.pending.len() as u64;
+        let is_small = self.pending.len() <= SMALL_WRITE_BYTES;
         // Release the memory of an unusually large batch.
         self.pending
             .shrink_to((2 * self.pending.len()).max(MIN_PENDING_CAPACITY));
         self.pending.clear();
+        if is_small && self.offset > self.zeroed {
+            self.write_zeros().inspect_err(|_| self.poisoned = true)?;
+        }
         Ok(())
+    }
+
+    /// The first write to a block that is only preallocated changes the file's metadata, so its sync needs a journal
+    /// commit. After these zeros, the following syncs write only data.
+    fn write_zeros(&mut self) -> Result<(), Error> {
+        let Segment { path, file } = self.segments.last().expect("a log has a segment");
+        let len = file.len().map_err(Error::io("reading the length of", path))?;
+        self.zeroed = self.offset.next_multiple_of(ZEROS_BYTES as u64);
+        let zeros = vec![0; self.zeroed.min(len).saturating_sub(self.offset) as usize];
+        if zeros.is_empty() {
+            return Ok(());
+        }
+        match file.write_all_at(&zeros, self.offset) {
+            // A copy-on-write file system needs new space even for preallocated blocks.
+            Err(error) if is_full(&error) => Ok(()),
+            result => result.map_err(Error::io("writing", path)),
+        }
     }
 
     /// Starts a new segment if records of this size do not fit into the current one.
@@ -454,7 +490,7 @@ impl<D: Disk> Wal<D> {
         let path = self.dir.join(pair_name(sequence + 1, first, ".wal"));
         self.sync()?;
         self.segments.push(next);
-        (self.offset, self.header_end, self.evicted) = (header_len, header_len, 0);
+        (self.offset, self.header_end, self.evicted, self.zeroed) = (header_len, header_len, 0, 0);
         self.sync()?;
         let next = self.segments.last_mut().expect("pushed above");
         self.disk

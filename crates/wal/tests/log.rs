@@ -572,3 +572,22 @@ fn finds_snapshot_before_a_segment_with_a_lower_name() {
     assert_eq!(wal::read(&RealDisk, &dir, &record(61, 1)).unwrap().entries, next);
     assert_eq!(Wal::open(&RealDisk, &dir, &record(61, 1)).unwrap().1.entries, next);
 }
+
+#[test]
+fn zeros_ahead_of_small_writes_never_replace_a_record_or_grow_the_segment() {
+    let (disk, dir, segment_bytes) = (MemoryDisk::new(0), Path::new("/wal"), 600_000);
+    let mut wal = Wal::create_sized(&disk, dir, b"m", segment_bytes).unwrap();
+    // Large writes get no zeros, and end beyond those of the small ones.
+    let sizes = [100, 60_000, 200_000, 100, 3000].into_iter().cycle();
+    let entries: Vec<Entry> = (1..=40).zip(sizes).map(|(index, size)| entry(index, 1, size)).collect();
+    for entry in &entries {
+        wal.save(&state(1, entry.index), std::slice::from_ref(entry)).unwrap();
+    }
+    drop(wal);
+    disk.crash();
+    for name in disk.list(dir).unwrap().iter().filter(|name| name.ends_with(".wal")) {
+        let file = disk.open(&dir.join(name), disk::Open::Read).unwrap();
+        assert!(disk::File::len(&file).unwrap() <= segment_bytes);
+    }
+    assert!(Wal::open(&disk, dir, &start()).unwrap().1.entries == entries);
+}

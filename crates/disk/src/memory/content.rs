@@ -60,10 +60,33 @@ pub fn draw_in_flight(random: &mut Random) -> WriteOutcome {
 }
 
 impl Change {
+    /// Adds a later write that starts within one of this write's sectors, and returns whether it did. The page cache holds
+    /// one version of a sector, so the later bytes cannot reach the disk without the earlier ones.
+    pub fn absorb(&mut self, later: &Change) -> bool {
+        let (Change::Write { offset, data }, Change::Write { offset: at, data: more }) = (self, later) else {
+            return false;
+        };
+        if at.is_multiple_of(SECTOR) || !(*offset..=*offset + data.len() as u64).contains(at) {
+            return false;
+        }
+        let start = (at - *offset) as usize;
+        data.resize(data.len().max(start + more.len()), 0);
+        data[start..start + more.len()].copy_from_slice(more);
+        true
+    }
+
     /// Keeps a random prefix of a write, or makes any other change a no-op.
-    pub fn shorten(&mut self, below: &mut dyn FnMut(usize) -> usize) {
+    pub fn shorten(&mut self, below: &mut dyn FnMut(usize) -> usize, tears_sectors: bool) {
         match self {
-            Change::Write { data, .. } => data.truncate(below(data.len())),
+            Change::Write { offset, data } => {
+                let len = below(data.len());
+                let torn = if tears_sectors {
+                    0
+                } else {
+                    (*offset + len as u64) % SECTOR
+                };
+                data.truncate(len.saturating_sub(torn as usize));
+            }
             Change::SetLen(_) | Change::Preallocate(_) => {
                 *self = Change::Write {
                     offset: 0,

@@ -254,14 +254,17 @@ impl<D: Disk> Replica<D> {
                     if from.as_ref().is_some_and(|from: &Version| to < from) {
                         self.snapshots.force = true;
                     }
-                    self.outputs.push_back(Output::ClusterChanged);
+                    self.cluster_changed();
                 }
-                Action::DowngradeChanged | Action::AlarmsChanged | Action::MembersChanged => {
-                    self.outputs.push_back(Output::ClusterChanged);
-                }
-                Action::AuthChanged => {}
+                Action::DowngradeChanged | Action::AlarmsChanged | Action::MembersChanged => self.cluster_changed(),
+                Action::AuthChanged => self.commits.has_cluster_change = true,
             }
         }
+    }
+
+    pub(super) fn cluster_changed(&mut self) {
+        self.commits.has_cluster_change = true;
+        self.outputs.push_back(Output::ClusterChanged);
     }
 }
 

@@ -100,7 +100,7 @@ impl<D: Disk> Replica<D> {
         let conf_state = self.raft.apply_conf_change(change.clone())?;
         if matches!(applied.result, Some(Ok(_))) {
             self.state.set_conf_state(conf_state);
-            self.outputs.push_back(Output::ClusterChanged);
+            self.cluster_changed();
         }
         if let Some(result) = applied.response(&self.state)
             && self.ids.is_own(applied.id)

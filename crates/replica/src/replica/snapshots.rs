@@ -32,8 +32,7 @@ pub(super) struct Snapshots {
     /// Counts databases: a received one starts the next generation.
     generation: u64,
     committing: bool,
-    last_commit: Uptime,
-    defragmenting: bool,
+    defragmentation: Defragmentation,
     /// Index of the last `.snap` file, own or received.
     own_index: u64,
     /// Write a `.snap` file before it is due.
@@ -48,6 +47,14 @@ pub(super) struct Snapshots {
     /// Compactions that the commit in progress makes durable.
     compactions: Vec<i64>,
     pub loading: Option<Loading>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Defragmentation {
+    Idle,
+    /// It starts behind the next commit, so that it reclaims what was deleted before the request.
+    Requested,
+    Running,
 }
 
 /// A received database that is being read.
@@ -70,12 +77,11 @@ struct PendingSnapshot {
 }
 
 impl Snapshots {
-    pub fn new(snapshot_index: u64, applied: u64, now: Uptime) -> Snapshots {
+    pub fn new(snapshot_index: u64, applied: u64) -> Snapshots {
         Snapshots {
             generation: 0,
             committing: false,
-            last_commit: now,
-            defragmenting: false,
+            defragmentation: Defragmentation::Idle,
             own_index: snapshot_index,
             force: false,
             requested: false,
@@ -93,7 +99,7 @@ impl Snapshots {
 }
 
 impl<D: Disk> Replica<D> {
-    /// Starts a commit if enough entries wait, if the interval has passed, or if a snapshot needs one.
+    /// Starts a commit if something waits for one, or if one is due.
     pub(super) fn commit_if_due(&mut self, now: Uptime) -> Result<(), Fatal> {
         self.snapshots.to_send.truncate(TO_SEND_MAX);
         if self.snapshots.committing || self.snapshots.pending.is_some() || self.state.is_applying() {
@@ -108,8 +114,9 @@ impl<D: Disk> Replica<D> {
             return Ok(());
         }
         let needs_snapshot = record || self.snapshots.requested || !self.snapshots.to_send.is_empty();
-        let interval_passed = now.saturating_sub(self.snapshots.last_commit) >= self.config.commit_interval;
-        if !(needs_snapshot || self.state.commit_due() || (interval_passed && self.state.has_uncommitted())) {
+        let defragments = self.snapshots.defragmentation == Defragmentation::Requested;
+        let is_awaited = needs_snapshot || defragments || !self.background.finished_compactions.is_empty();
+        if !is_awaited && !self.is_commit_due(now) {
             return Ok(());
         }
         if needs_snapshot {
@@ -121,16 +128,20 @@ impl<D: Disk> Replica<D> {
             });
             self.snapshots.force = false;
         }
-        self.snapshots.last_commit = now;
+        self.commits.start(now);
         self.snapshots.compactions = std::mem::take(&mut self.background.finished_compactions);
         match self.state.freeze() {
             Some(job) => {
                 self.snapshots.committing = true;
                 self.start_database_job(JobKind::Commit(job));
-                Ok(())
             }
-            None => self.commit_done(),
+            None => self.commit_done()?,
         }
+        if defragments {
+            self.snapshots.defragmentation = Defragmentation::Running;
+            self.start_defragment_step();
+        }
+        Ok(())
     }
 
     pub(super) fn start_database_job(&mut self, kind: JobKind<D>) {
@@ -148,6 +159,7 @@ impl<D: Disk> Replica<D> {
             JobResult::Committed(committed) if is_current => {
                 self.state.finish(committed);
                 self.stalls.database_committed();
+                self.commits.finish(now);
                 self.snapshots.committing = false;
                 self.commit_done()
             }
@@ -160,11 +172,10 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Starts a defragmentation unless one is in progress.
+    /// Requests a defragmentation unless one is in progress.
     pub(super) fn defragment(&mut self) {
-        if !self.snapshots.defragmenting {
-            self.snapshots.defragmenting = true;
-            self.start_defragment_step();
+        if self.snapshots.defragmentation == Defragmentation::Idle {
+            self.snapshots.defragmentation = Defragmentation::Requested;
         }
     }
 
@@ -183,7 +194,7 @@ impl<D: Disk> Replica<D> {
         match result {
             Ok(false) => self.start_defragment_step(),
             result => {
-                self.snapshots.defragmenting = false;
+                self.snapshots.defragmentation = Defragmentation::Idle;
                 self.outputs.push_back(Output::Defragmented(result.map(|_| ())));
             }
         }

@@ -45,14 +45,14 @@ pub(super) struct Stalls {
     pub apply: Wait,
     /// Entries wait for a quorum.
     pub quorum: Wait,
-    /// The ticks that the running database commit has taken so far, and those of the previous one.
-    database_commit: u64,
+    /// The running database commit waits for its next sync. The previous one waited so many ticks for its last.
+    database_commit: Wait,
     previous_database_commit: u64,
 }
 
 impl Stalls {
     pub fn database_committed(&mut self) {
-        self.previous_database_commit = std::mem::take(&mut self.database_commit);
+        self.previous_database_commit = std::mem::take(&mut self.database_commit.ticks);
     }
 }
 
@@ -78,9 +78,9 @@ impl<D: Disk> Replica<D> {
         self.stalls.log.ticks >= self.ticks_to_fail()
     }
 
-    /// Whether a database commit takes much longer than is usual for this disk.
+    /// Whether a database commit has made no progress for much longer than is usual for this disk.
     pub(super) fn is_database_commit_overdue(&self) -> bool {
-        self.stalls.database_commit >= self.ticks_to_fail() + 2 * self.stalls.previous_database_commit
+        self.stalls.database_commit.ticks >= self.ticks_to_fail() + 2 * self.stalls.previous_database_commit
     }
 
     fn ticks_to_fail(&self) -> u64 {
@@ -103,7 +103,10 @@ impl<D: Disk> Replica<D> {
             .tick(self.jobs_persisted < self.jobs_created, self.jobs_persisted);
         stalls.apply.tick(awaits_database, applied);
         stalls.quorum.tick(awaits_quorum, committed);
-        stalls.database_commit += u64::from(self.state.backend().is_committing());
+        let backend = self.state.backend();
+        stalls
+            .database_commit
+            .tick(backend.is_committing(), backend.db().syncs());
     }
 
     pub(super) fn prefetched(&mut self) {

@@ -210,6 +210,7 @@ impl World {
     pub fn feed(&mut self, id: u64, input: Input<MemoryDisk>) {
         let now = self.now;
         self.node(id).replica.feed(input, now).unwrap();
+        self.run_round_and_commits(id);
         self.run(id);
     }
 
@@ -217,15 +218,19 @@ impl World {
     fn run(&mut self, id: u64) -> bool {
         let had_work = self.node(id).replica.has_work();
         while self.node(id).replica.has_work() {
-            self.run_round(id);
-            while !self.slow.contains(&id)
-                && let Some(job) = self.node(id).commits.pop_front()
-            {
-                let (now, report) = (self.now, job.run().unwrap());
-                self.node(id).replica.feed(Input::Database(report), now).unwrap();
-            }
+            self.run_round_and_commits(id);
         }
         had_work
+    }
+
+    fn run_round_and_commits(&mut self, id: u64) {
+        self.run_round(id);
+        while !self.slow.contains(&id)
+            && let Some(job) = self.node(id).commits.pop_front()
+        {
+            let (now, report) = (self.now, job.run().unwrap());
+            self.node(id).replica.feed(Input::Database(report), now).unwrap();
+        }
     }
 
     fn run_round(&mut self, id: u64) {

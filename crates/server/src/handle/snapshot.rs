@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use disk::Pacer as _;
 use proto::raftpb::Message;
 use replica::Stall;
 use tokio::sync::{Semaphore, mpsc};
@@ -16,6 +17,7 @@ use tokio_stream::{Stream, StreamExt as _};
 
 use super::{Command, Error, Handle};
 use crate::metrics::Metrics;
+use crate::pacing::DiskPacer;
 
 /// A new leader need not wait for the transfer of the previous one.
 const WRITERS_MAX: usize = 2;
@@ -103,8 +105,14 @@ fn write_file(
 ) -> io::Result<(PartialFile, u64)> {
     let mut file = std::fs::File::create_new(&path)?;
     let (partial, mut size) = (PartialFile(path), 0);
+    // One sync at the end would hold up the log, and look like a stalled transfer to the leader.
+    let pacer = DiskPacer::generous();
     while let Some(chunk) = chunks.blocking_recv().ok_or(io::ErrorKind::UnexpectedEof)? {
         file.write_all(&chunk)?;
+        if pacer.written(size, chunk.len() as u64) {
+            file.sync_data()?;
+            pacer.synced();
+        }
         size += chunk.len() as u64;
     }
     let started = Instant::now();

@@ -18,6 +18,7 @@ use super::{ExitReason, Settings, start};
 use crate::config::ThreadLayout;
 use crate::handle::{Error, Handle, OutgoingSnapshot, PeerSender, Response};
 use crate::metrics::Metrics;
+use crate::pacing::DiskPacer;
 
 /// Connects the members of a test.
 #[derive(Default)]
@@ -148,6 +149,7 @@ fn start_member(
         early_election: true,
         metrics: Arc::new(Metrics::new(false)),
         thread_layout,
+        pacer: Arc::new(DiskPacer::generous()),
     };
     let peers = Arc::new(DirectSender {
         me: id,

@@ -14,7 +14,7 @@ use disk::RealDisk;
 use replica::state_machine::mvcc::{WatchHub, watch};
 use replica::{DatabaseJob, Fatal, LogWriter, PersistJob, PersistReport};
 
-use super::log_messages;
+use super::{Settings, log_messages};
 use crate::handle::{Command, CommandSender};
 use crate::metrics::Metrics;
 
@@ -173,17 +173,22 @@ fn write_log(
 /// Decrements `unfinished` after each job.
 pub(super) fn start_database_writer(
     commands: CommandSender,
-    metrics: Arc<Metrics>,
+    settings: &Settings,
     unfinished: Arc<AtomicUsize>,
     stopping: Stopping,
 ) -> io::Result<WorkerThread<DatabaseJob<RealDisk>, ()>> {
     let (jobs, queue) = mpsc::channel::<DatabaseJob<RealDisk>>();
+    let (metrics, pacer) = (settings.metrics.clone(), settings.pacer.clone());
     let thread = spawn("database", move || {
         while let Ok(job) = queue.recv() {
             let (started, is_commit) = (Instant::now(), job.is_commit());
             let result = stopping.retry_without_space(|| job.run());
             if is_commit {
-                metrics.backend_commit.observe_duration(started.elapsed());
+                // Alerts take this metric for the latency of the disk, so it must not grow with the size of a commit.
+                metrics
+                    .backend_commit
+                    .observe_duration(pacer.last_window_start(started).elapsed());
+                metrics.database_commit.observe_duration(started.elapsed());
             }
             // It keeps the database file open.
             drop(job);

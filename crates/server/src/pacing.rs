@@ -1,0 +1,165 @@
+//! Keeps background writes from queueing at the disk ahead of the log.
+//!
+//! A writer syncs whenever it has written a *window* of data. The window follows the duration of these syncs, so that
+//! each keeps the disk busy for about an *allowance*. On a fast disk, a whole commit fits into the window.
+//!
+//! Invariants:
+//! - A writer never sleeps, so it has the whole disk while the log is idle.
+//! - The allowance grows with the changes that wait for the database, so they do not pile up.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Work is measured in bytes. Cloud volumes count a separate write as one operation, and this much as well.
+const OPERATION: u64 = 256 << 10;
+/// Smaller windows would spend most of a slow disk's time on the journal commits of their syncs.
+const WINDOW_MIN: u64 = 2 * OPERATION;
+/// The limit of a disk can drop at any time, when its burst credits run out.
+const WINDOW_MAX: u64 = 64 * OPERATION;
+const ALLOWANCE_MIN: Duration = Duration::from_millis(10);
+/// Well below the election timeout, after which a leader that waits for its log yields.
+const ALLOWANCE_MAX: Duration = Duration::from_millis(250);
+/// The allowance doubles for each such amount of changes that wait for the next commit.
+const BACKLOG_STEP_BYTES: usize = 3 << 20;
+
+#[derive(Debug)]
+pub struct DiskPacer(Mutex<Window>);
+
+#[derive(Debug)]
+struct Window {
+    size: u64,
+    allowance: Duration,
+    /// The duration of a sync with a single write. No window can be faster, however small.
+    latency: Option<Duration>,
+    unsynced: u64,
+    next_offset: u64,
+    written_at: Instant,
+    /// When the last three syncs ended, oldest first.
+    synced_at: [Instant; 3],
+}
+
+impl DiskPacer {
+    /// For a writer beside a log that has little to write.
+    pub fn generous() -> DiskPacer {
+        let now = Instant::now();
+        DiskPacer(Mutex::new(Window {
+            size: WINDOW_MIN,
+            allowance: ALLOWANCE_MAX,
+            latency: None,
+            unsynced: 0,
+            next_offset: 0,
+            written_at: now,
+            synced_at: [now; 3],
+        }))
+    }
+
+    /// Sets the allowance from the memory of the changes that wait for the next commit.
+    pub fn set_backlog(&self, bytes: usize) {
+        let factor = 2_u32.saturating_pow(u32::try_from(bytes / BACKLOG_STEP_BYTES).unwrap_or(u32::MAX));
+        self.0.lock().allowance = ALLOWANCE_MIN.saturating_mul(factor).min(ALLOWANCE_MAX);
+    }
+
+    /// When the commit that has just ended began to write its last window. That part has two syncs, as etcd's commits do.
+    pub fn last_window_start(&self, commit_start: Instant) -> Instant {
+        self.0.lock().synced_at[0].max(commit_start)
+    }
+}
+
+impl Window {
+    fn add(&mut self, offset: u64, len: u64) -> bool {
+        let is_adjacent = self.unsynced > 0 && offset == self.next_offset;
+        self.unsynced += if is_adjacent { len } else { len.max(OPERATION) };
+        self.next_offset = offset + len;
+        self.unsynced >= self.size
+    }
+
+    fn adapt(&mut self, sync: Duration) {
+        let work = std::mem::take(&mut self.unsynced);
+        if work <= OPERATION {
+            // It rises slowly, because the sync may have waited for the log.
+            self.latency = Some(self.latency.map_or(sync, |latency| sync.min(latency + latency / 8)));
+            return;
+        }
+        let target = self.latency.unwrap_or_default() + self.allowance;
+        let fitting = (work as f64 * target.div_duration_f64(sync)) as u64;
+        // A short sync proves little about a much larger one: a volume saves up some unused operations.
+        let size = if sync > target {
+            fitting.min(self.size)
+        } else {
+            fitting.min(2 * work).max(self.size)
+        };
+        self.size = size.clamp(WINDOW_MIN, WINDOW_MAX);
+    }
+}
+
+impl disk::Pacer for DiskPacer {
+    fn written(&self, offset: u64, len: u64) -> bool {
+        let mut window = self.0.lock();
+        window.written_at = Instant::now();
+        window.add(offset, len)
+    }
+
+    fn synced(&self) {
+        let (mut window, now) = (self.0.lock(), Instant::now());
+        let sync = now - window.written_at;
+        window.adapt(sync);
+        window.synced_at = [window.synced_at[1], window.synced_at[2], now];
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Commits 1,000 scattered pages to a disk, and returns the largest number of writes under one sync.
+    fn commit(pacer: &DiskPacer, latency: Duration, iops: u32) -> u32 {
+        let (mut window, mut writes, mut most) = (pacer.0.lock(), 0, 0);
+        for page in 1..=1000 {
+            writes += 1;
+            if window.add(page * 8192, 4096) || page == 1000 {
+                most = most.max(writes);
+                window.adapt(latency + 1000 * MS * std::mem::take(&mut writes) / iops);
+            }
+        }
+        window.add(0, 4096);
+        window.adapt(latency + 1000 * MS / iops);
+        most
+    }
+
+    fn settled(backlog: usize, latency: Duration, iops: u32) -> u32 {
+        let pacer = DiskPacer::generous();
+        pacer.set_backlog(backlog);
+        commit(&pacer, latency, iops);
+        commit(&pacer, latency, iops)
+    }
+
+    #[test]
+    fn window_follows_the_operations_of_the_disk() {
+        assert!((2..=3).contains(&settled(0, 2 * MS, 120)));
+        assert!((25..=35).contains(&settled(0, MS, 3000)));
+        assert_eq!(settled(0, MS, 100_000), 64);
+    }
+
+    #[test]
+    fn latency_alone_does_not_shrink_the_window() {
+        assert!((25..=35).contains(&settled(0, 30 * MS, 3000)));
+    }
+
+    #[test]
+    fn backlog_gives_the_database_more_of_the_disk() {
+        assert!((4..=7).contains(&settled(2 * BACKLOG_STEP_BYTES, 2 * MS, 120)));
+        assert!((25..=35).contains(&settled(usize::MAX, 2 * MS, 120)));
+    }
+
+    #[test]
+    fn window_shrinks_when_burst_credits_end() {
+        let pacer = DiskPacer::generous();
+        pacer.set_backlog(0);
+        commit(&pacer, 2 * MS, 3500);
+        assert!(commit(&pacer, 2 * MS, 120) > 10);
+        assert!(commit(&pacer, 2 * MS, 120) <= 3);
+    }
+}
