@@ -45,6 +45,7 @@ mod plugin;
 mod production;
 mod quorum_loss;
 mod rebuild;
+mod relocation;
 mod repair;
 mod resting_clusters;
 mod revocation;
@@ -138,6 +139,8 @@ enum Case {
     FlagChanged,
     /// Resource requests are changed in place
     Resources,
+    /// A member is resized from outside, as by a VerticalPodAutoscaler. Needs Kubernetes 1.33
+    Resized,
     /// An image that does not exist is rolled out, and rolled back
     BadImage,
     /// Three members become five, and three again
@@ -257,6 +260,8 @@ enum Case {
     Production,
     /// The same while the namespaces of the cluster and the operator deny ingress and egress by default
     DefaultDeny,
+    /// A cluster moves to another namespace through its archive, with its credentials
+    Relocation,
     /// On six nodes, each of three zones fails in turn and returns. Runs only if it is named
     Zones,
     /// The random lives of the suite `life`
@@ -402,6 +407,7 @@ impl Suite {
             Case::Rebuild => rebuild::same_manifests(k8s).await,
             Case::Production => production::main_job(k8s).await,
             Case::DefaultDeny => production::default_deny(k8s).await,
+            Case::Relocation => relocation::planned_move(k8s).await,
             Case::HungDisks => hung_disks::both_engines(k8s).await,
             Case::Zones => zones::outages(k8s).await,
             Case::Life => crate::life::run(k8s, &self.lives).await,
@@ -461,6 +467,7 @@ async fn run_on_main(case: Case, cluster: &Cluster, load: &Load) -> anyhow::Resu
         Case::NetworkPolicies => network_policies::members(cluster).await,
         Case::AllPodsDeleted => repair::all_pods_deleted(cluster, load).await,
         Case::Resources => rollout::resources(cluster, load).await,
+        Case::Resized => rollout::resized_from_outside(cluster).await,
         Case::BadImage => rollout::bad_image(cluster, load).await,
         Case::NodeUpgrade => node_upgrade::drain_all(cluster, load).await,
         Case::Drain => rollout::drain(cluster, load).await,

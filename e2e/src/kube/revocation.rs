@@ -88,7 +88,7 @@ pub async fn revoke(k8s: &Kubernetes) -> anyhow::Result<String> {
     ))
 }
 
-async fn read_secret(cluster: &Cluster, name: &str) -> anyhow::Result<Secret> {
+pub(super) async fn read_secret(cluster: &Cluster, name: &str) -> anyhow::Result<Secret> {
     let mut secret = cluster.k8s.get(&["-n", &cluster.namespace, "secret", name]).await?;
     let encoded: Secret = serde_json::from_value(secret["data"].take())?;
     encoded

@@ -68,6 +68,26 @@ pub async fn roll_out(
     Ok(Repair::finished(description, start, load))
 }
 
+/// A VerticalPodAutoscaler resizes a pod through its subresource. The operator must neither undo that nor restart the pod.
+pub async fn resized_from_outside(cluster: &Cluster) -> anyhow::Result<String> {
+    const OBSERVED: Duration = Duration::from_secs(35);
+    let (k8s, before) = (&cluster.k8s, cluster.wait_settled(3, TIMEOUT).await?);
+    let pod = ["-n", &cluster.namespace, "pod", &before[0].name];
+    let patch = r#"{"spec":{"containers":[{"name":"etcd","resources":{"requests":{"cpu":"111m"}}}]}}"#;
+    k8s.kubectl(&[&["patch"], &pod[..], &["--subresource=resize", "-p", patch]].concat())
+        .await?;
+    // The operator observes a healthy cluster every 15 s.
+    tokio::time::sleep(OBSERVED).await;
+    let request = k8s.get(&pod).await?["status"]["containerStatuses"][0]["resources"]["requests"]["cpu"].take();
+    let after = cluster.wait_settled(3, TIMEOUT).await?;
+    if request != "111m" || after != before {
+        bail!("the request is {request}; the pods were {before:?}, and are {after:?}");
+    }
+    Ok(format!(
+        "the pod keeps its size for {OBSERVED:?}, and the cluster is ready"
+    ))
+}
+
 /// Two nodes are drained one after the other, as for an update. The disruption budget delays the second one until the member
 /// of the first one is replaced, because its volume stays on the node.
 pub async fn drain(cluster: &Cluster, load: &Load) -> anyhow::Result<String> {
