@@ -21,12 +21,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-zones e2e-ipv6 \
-  e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days conformance
+  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days conformance
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-zones e2e-ipv6 \
-  e2e-local e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days bench bench-size large conformance
+  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days bench bench-volumes bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
@@ -116,6 +116,11 @@ e2e-local: release tools ## run the functional suites that need only local proce
 	$(E2E) bad-input
 	$(E2E) chaos --kills 10 --stalls 3 --blackouts 3
 
+e2e-consumers: release ## run Patroni, and an API server as a Kamaji tenant, through a rolling update (needs root to install PostgreSQL)
+	e2e/tools/build.sh $(TOOLS) etcd kube
+	e2e/tools/patroni.sh $(TOOLS)
+	$(KUBE) consumers --patroni $(TOOLS)/patroni
+
 store-contract: ## test the contract of stores on versitygw, MinIO, SeaweedFS and two emulators (needs micromamba, Node.js and curl)
 	e2e/tools/build.sh $(TOOLS) s3 stores clouds
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) $(TEST) store_contract:: -- --include-ignored
@@ -188,6 +193,12 @@ bench: ## benchmark etcd and our server in turn, fully optimised
 	e2e/tools/build.sh $(TOOLS) etcd benchmark kube newest
 	cargo build --profile dist -p quorate -p quorate-server -p e2e --bins
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) QUORATE_KUBE_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench
+
+bench-volumes: ## etcd and our server on models of cloud volumes, then 30 minutes on the smallest one (needs root and xfsprogs)
+	e2e/tools/build.sh $(TOOLS) etcd volume
+	cargo build --profile dist -p quorate-server -p e2e --bins
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench --only volumes --rounds 1
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench --only endurance
 
 bench-size: ## lists, watchers, defragmentation, restarts and new members with 2 GiB, etcd and our server in turn
 	e2e/tools/build.sh $(TOOLS) etcd

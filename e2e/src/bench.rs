@@ -23,7 +23,7 @@ pub struct Options {
     /// Few requests, 1 and 100 clients, one round
     #[arg(long)]
     pub quick: bool,
-    /// Only workloads whose name contains this. `apiserver` (a real one), `tenant` (a small control plane at rest), `kubernetes`, `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
+    /// Only workloads whose name contains this. `apiserver` (a real one), `tenant` (a small control plane at rest), `kubernetes`, `volumes` and `endurance` (on models of cloud volumes; need root), `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
     #[arg(long)]
     pub only: Option<String>,
     /// Comma-separated numbers of clients [default: 1,100,1000]
@@ -47,10 +47,16 @@ pub struct Options {
     /// Directory of the Kubernetes programs, for `apiserver` and `tenant`
     #[arg(long, env = "QUORATE_KUBE_BIN_DIR")]
     pub kube_bin_dir: Option<std::path::PathBuf>,
+    /// Another build of our server, which `volumes` measures too
+    #[arg(long, value_name = "PROGRAM")]
+    pub baseline: Option<std::path::PathBuf>,
+    /// Cases or servers that `volumes` leaves out, by their names in its table
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    pub skip: Vec<String>,
     /// Print a table, or a JSON document; checks then go to standard error
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,
-    /// No measurement is started after this many seconds
+    /// No measurement is started after this many seconds. It is also the duration of `endurance`
     #[arg(long, default_value_t = 1800)]
     pub seconds: u64,
 }

@@ -12,8 +12,10 @@ mod bench_disruption;
 mod bench_history;
 mod bench_kubernetes;
 mod bench_size;
+mod bench_volumes;
 mod chaos;
 mod conformance;
+mod consumers;
 mod doctor;
 mod engines;
 mod etcdctl;
@@ -88,6 +90,8 @@ enum Suite {
     Stores,
     /// CAs and certificates rotated under load
     Rotation,
+    /// Patroni, and an API server set up as Kamaji does it, through a rolling update
+    Consumers(consumers::Options),
     /// User errors and broken environments: errors name field, file and remedy. Full disks need root
     BadInput,
     /// More load than three members can serve, and idle connections
@@ -177,6 +181,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Recovery => recovery::suite(&programs).await,
         Suite::Stores => stores::suite(&programs).await,
         Suite::Rotation => rotation::suite(&programs).await,
+        Suite::Consumers(options) => consumers::suite(&programs, &options).await,
         Suite::BadInput => bad_input::suite(&programs).await,
         Suite::Doctor => doctor::suite(&programs).await,
         Suite::PowerCuts(options) => power_cuts::suite(&programs, &options).await,
@@ -196,6 +201,8 @@ async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Re
         Some("apiserver") => bench_control_plane::api_server(programs, options).await,
         Some("tenant") => bench_control_plane::tenant(programs, options).await,
         Some("kubernetes") => bench_kubernetes::suite(programs, options).await,
+        Some("volumes") => bench_volumes::suite(programs, options).await,
+        Some("endurance") => bench_volumes::endurance(programs, options).await,
         Some("disruption") => bench_disruption::members(programs, options).await,
         Some("operations") => bench_disruption::operator(programs, options).await,
         Some("overhead") => bench_kubernetes::overhead(programs, options).await,
@@ -274,6 +281,8 @@ async fn all(programs: &Programs, seconds: u64) -> anyhow::Result<bool> {
                     kube_bin_dir: None,
                     client_cores: None,
                     tls: false,
+                    baseline: None,
+                    skip: Vec::new(),
                     output: bench::Output::Table,
                     seconds: remaining.clamp(10, 60),
                 };

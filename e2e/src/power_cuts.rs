@@ -12,9 +12,9 @@ mod server;
 mod storage;
 mod volume;
 
+use crate::harness::mount_namespace::rerun_in_namespace;
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
-use anyhow::Context;
 use std::path::PathBuf;
 use std::time::Instant;
 
@@ -43,13 +43,10 @@ pub struct Options {
     pub images: Option<PathBuf>,
 }
 
-/// Set when this program runs in its private mount namespace.
-const IN_NAMESPACE: &str = "QUORATE_E2E_PRIVATE_MOUNTS";
-
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     volume::check_requirements()?;
-    if std::env::var_os(IN_NAMESPACE).is_none() {
-        return rerun_in_namespace().await;
+    if let Some(passed) = rerun_in_namespace().await? {
+        return Ok(passed);
     }
     let load = programs.quorate.with_file_name("storage-load");
     anyhow::ensure!(
@@ -136,19 +133,4 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         report.check("servers: no acknowledged write is lost, all members recover", result);
     }
     Ok(report.finish())
-}
-
-/// Runs this program again in a mount namespace, which removes its mounts when it exits.
-async fn rerun_in_namespace() -> anyhow::Result<bool> {
-    let status = tokio::process::Command::new("unshare")
-        .args(["--mount", "--propagation", "private", "--kill-child"])
-        .arg("--fork")
-        .arg(std::env::current_exe()?)
-        .args(std::env::args_os().skip(1))
-        .env(IN_NAMESPACE, "1")
-        .kill_on_drop(true)
-        .status()
-        .await
-        .context("cannot run unshare (package util-linux)")?;
-    Ok(status.success())
 }

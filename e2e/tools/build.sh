@@ -6,6 +6,7 @@
 #   users       the clients of `e2e bad-days`
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
 #   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
+#   volume      the model of a cloud volume
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
 #   kube        Kubernetes with kubeadm, CoreDNS, local-path-provisioner and kube-router's NetworkPolicy controller.
 #               KUBERNETES selects the version: oldest (the default) or newest of those that Quorate supports, or one
@@ -18,7 +19,7 @@
 # versions skips a target that is up to date.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|users|suite|benchmark|previous|kube|newest|helm|s3|stores|clouds|prom|deny|all]...}" && cd "$1" && pwd)
+dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|users|suite|benchmark|volume|previous|kube|newest|helm|s3|stores|clouds|prom|deny|all]...}" && cd "$1" && pwd)
 shift
 bin=$dir/bin
 mkdir -p "$bin"
@@ -45,6 +46,7 @@ KUBE_ROUTER=v2.1.0
 # Both binaries require both modules, so that their Kubernetes client has the same dependencies and is compiled once.
 ADD_ON_MODULES="github.com/rancher/local-path-provisioner@$LOCAL_PATH"
 ADD_ON_MODULES+=" github.com/cloudnativelabs/kube-router/v2@$KUBE_ROUTER"
+GO_FUSE=v2.11.0
 HELM=3.19.0
 VERSITYGW=v1.8.0
 MINIO=2025.01.20.14.49.07
@@ -116,6 +118,15 @@ build_benchmark() {
   go build -C "$here/etcd" -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/paced" ./paced
   program benchmark go.etcd.io/etcd/v3/tools/benchmark "go.etcd.io/etcd/v3@$BENCHMARK"
   finished benchmark "$versions"
+}
+
+build_volume() {
+  local versions
+  versions="$GO_FUSE $(sha256sum < "$here/volume/main.go")"
+  up_to_date volume "$versions" && return
+  install -D -m 644 "$here/volume/main.go" "$dir/limited-volume/main.go"
+  program limited-volume . "github.com/hanwen/go-fuse/v2@$GO_FUSE"
+  finished volume "$versions"
 }
 
 build_previous() {
@@ -256,12 +267,12 @@ build_deny() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd users suite benchmark previous kube newest helm s3 prom deny
+[ "$*" != all ] || set -- etcd users suite benchmark volume previous kube newest helm s3 prom deny
 for target in "$@"; do
   case $target in
-    etcd | users | suite | benchmark | previous | kube | newest | helm | s3 | stores | clouds | prom | deny) "build_$target" ;;
+    etcd | users | suite | benchmark | volume | previous | kube | newest | helm | s3 | stores | clouds | prom | deny) "build_$target" ;;
     kubeadm) build_kube ;;
-    *) echo "build.sh: unknown target $target: use etcd, users, suite, benchmark, previous, kube, newest, helm, s3, stores, clouds, prom, deny or all" >&2; exit 2 ;;
+    *) echo "build.sh: unknown target $target: use etcd, users, suite, benchmark, volume, previous, kube, newest, helm, s3, stores, clouds, prom, deny or all" >&2; exit 2 ;;
   esac
 done
 ls "$bin"

@@ -1,0 +1,322 @@
+//! Three members with mutual TLS, each on its own model of a cloud volume: etcd and our server in turn. Needs root.
+//!
+//! Invariants:
+//! - Times are printed, never asserted.
+//! - A measurement fails unless every acknowledged write is there at the end, and the members have the same hash.
+
+mod endurance;
+mod load;
+mod volume;
+
+pub use self::endurance::suite as endurance;
+use self::load::{Load, Workload};
+use self::volume::{FileSystem, Limits, Volume};
+use crate::bench::{Options, Output, median};
+use crate::bench_kubernetes::load::{TIMEOUT, quantile};
+use crate::harness::mount_namespace::rerun_in_namespace;
+use crate::harness::process::{Programs, rss_mib};
+use crate::harness::servers::{Servers, Tls};
+use nix::sys::signal::Signal;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Azure's Premium SSD up to 32 GiB, without burst credits.
+const SMALL: Limits = Limits {
+    iops: 120,
+    megabytes_per_second: 25,
+    latency_ms: 2,
+};
+/// AWS gp3.
+const GENERAL: Limits = Limits {
+    iops: 3000,
+    megabytes_per_second: 125,
+    latency_ms: 1,
+};
+/// Work that the preparation has left ends within this time.
+const SETTLE_TIME: Duration = Duration::from_secs(6);
+
+#[derive(Clone, Copy)]
+enum Maintenance {
+    None,
+    /// With this many seconds between two compactions.
+    Compact(u64),
+    Defragment,
+}
+
+#[derive(Clone, Copy)]
+struct Case {
+    name: &'static str,
+    limits: Limits,
+    file_system: FileSystem,
+    workload: Workload,
+    seconds: u64,
+    maintenance: Maintenance,
+}
+
+const fn nodes(pods: usize, writers: usize, rate: f64, age: usize) -> Workload {
+    Workload {
+        pods,
+        pod_share: 0.1,
+        writers,
+        rate: Some(rate),
+        age,
+    }
+}
+
+const BUSY: Case = Case {
+    name: "busy",
+    limits: SMALL,
+    file_system: FileSystem::Ext4,
+    workload: nodes(4000, 200, 200.0, 20_000),
+    seconds: 30,
+    maintenance: Maintenance::Compact(12),
+};
+const QUIET: Case = Case {
+    name: "quiet-ext4",
+    limits: GENERAL,
+    workload: nodes(500, 20, 10.0, 0),
+    seconds: 40,
+    maintenance: Maintenance::None,
+    ..BUSY
+};
+const CASES: [Case; 6] = [
+    BUSY,
+    Case {
+        name: "compaction",
+        workload: nodes(10_000, 200, 100.0, 150_000),
+        seconds: 79,
+        maintenance: Maintenance::Compact(40),
+        ..BUSY
+    },
+    Case {
+        name: "defragmentation",
+        workload: nodes(6000, 200, 50.0, 15_000),
+        seconds: 60,
+        maintenance: Maintenance::Defragment,
+        ..BUSY
+    },
+    QUIET,
+    Case {
+        name: "quiet-xfs",
+        file_system: FileSystem::Xfs,
+        ..QUIET
+    },
+    Case {
+        name: "saturated",
+        limits: GENERAL,
+        workload: Workload {
+            pod_share: 0.4,
+            rate: None,
+            ..nodes(4000, 60, 0.0, 0)
+        },
+        seconds: 12,
+        maintenance: Maintenance::Compact(4),
+        ..BUSY
+    },
+];
+
+/// A server and its flags.
+struct Side {
+    name: &'static str,
+    program: PathBuf,
+    flags: &'static [&'static str],
+}
+
+struct Cluster {
+    servers: Servers,
+    volumes: Vec<Volume>,
+    _directory: tempfile::TempDir,
+}
+
+impl Cluster {
+    async fn start(programs: &Programs, program: &Path, flags: &[&str], case: &Case) -> anyhow::Result<Cluster> {
+        let model = programs.upstream("limited-volume")?;
+        let directory = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
+        let tls = Some(Tls::generate(directory.path())?);
+        let mut servers = Servers::with_tls(directory.path(), &vec![program.to_owned(); 3], flags, tls)?;
+        servers.mixes_thread_layouts = false;
+        let mut volumes = Vec::new();
+        for member in &mut servers.members {
+            let volume = Volume::mount(
+                &model,
+                &directory.path().join(&member.name),
+                case.file_system,
+                case.limits,
+            )?;
+            member.data = volume.directory.join("data");
+            volumes.push(volume);
+        }
+        servers.start_all().await?;
+        Ok(Cluster {
+            servers,
+            volumes,
+            _directory: directory,
+        })
+    }
+
+    async fn limit_volumes(&mut self) -> anyhow::Result<()> {
+        tokio::time::sleep(SETTLE_TIME).await;
+        self.volumes.iter_mut().try_for_each(Volume::limit)
+    }
+
+    /// The mean of the members.
+    fn operations(&self) -> anyhow::Result<f64> {
+        let sum: f64 = self.volumes.iter().map(Volume::operations).sum::<anyhow::Result<_>>()?;
+        Ok(sum / self.volumes.len() as f64)
+    }
+
+    fn rss_mib(&self) -> f64 {
+        self.servers.pids().into_iter().filter_map(rss_mib).sum()
+    }
+
+    async fn verify_and_stop(mut self, load: &mut Load) -> anyhow::Result<()> {
+        let verified = async {
+            load.verify().await?;
+            self.servers.access().check_equal_hashes().await
+        };
+        let result = verified.await;
+        for n in 0..self.volumes.len() {
+            self.servers.stop(n, Signal::SIGKILL).await?;
+        }
+        result.map(drop)
+    }
+}
+
+#[derive(Debug, Clone, Serialize)]
+struct Figures {
+    writes_per_second: f64,
+    median_ms: f64,
+    p99_ms: f64,
+    failed_writes: f64,
+    /// At the device of one member.
+    operations_per_write: f64,
+    /// The longest compaction, or the defragmentation of all members.
+    maintenance_seconds: f64,
+    /// The sum of the members.
+    rss_mib: f64,
+}
+
+type Column = (&'static str, usize, fn(&Figures) -> f64);
+const COLUMNS: [Column; 7] = [
+    ("writes/s", 0, |figures| figures.writes_per_second),
+    ("median ms", 1, |figures| figures.median_ms),
+    ("p99 ms", 1, |figures| figures.p99_ms),
+    ("failed", 0, |figures| figures.failed_writes),
+    ("ops/write", 2, |figures| figures.operations_per_write),
+    ("maintenance s", 1, |figures| figures.maintenance_seconds),
+    ("RSS MiB", 0, |figures| figures.rss_mib),
+];
+
+/// Returns the duration of the longest operation. An overloaded cluster may fail one, which then counts until its failure.
+async fn maintain(
+    case: &Case,
+    servers: &Servers,
+    mut compactor: load::Compactor,
+    end: Instant,
+) -> anyhow::Result<Duration> {
+    let mut longest = Duration::ZERO;
+    match case.maintenance {
+        Maintenance::None => {}
+        Maintenance::Compact(seconds) => {
+            let interval = Duration::from_secs(seconds);
+            let mut next = Instant::now() + interval;
+            while next.max(Instant::now()) < end {
+                tokio::time::sleep_until(next.into()).await;
+                let started = Instant::now();
+                if let Err(error) = compactor.compact().await {
+                    eprintln!("  a compaction has failed: {error:#}");
+                }
+                (longest, next) = (longest.max(started.elapsed()), next + interval);
+            }
+        }
+        Maintenance::Defragment => {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            let (access, started) = (servers.access(), Instant::now());
+            for endpoint in &access.endpoints {
+                let mut client = access.client_for(std::slice::from_ref(endpoint), TIMEOUT).await?;
+                client.defragment().await?;
+            }
+            longest = started.elapsed();
+        }
+    }
+    Ok(longest)
+}
+
+async fn measure(programs: &Programs, side: &Side, case: &Case) -> anyhow::Result<Figures> {
+    let mut cluster = Cluster::start(programs, &side.program, side.flags, case).await?;
+    let mut load = Load::prepare(&cluster.servers.access(), case.workload).await?;
+    cluster.limit_volumes().await?;
+    let (operations, end) = (
+        cluster.operations()?,
+        Instant::now() + Duration::from_secs(case.seconds),
+    );
+    let maintenance = maintain(case, &cluster.servers, load.compactor.clone(), end);
+    let writes = async { (load.run_until(end).await, cluster.operations(), cluster.rss_mib()) };
+    let (((mut times, failed), operations_after, rss_mib), maintenance) = tokio::join!(writes, maintenance);
+    let figures = Figures {
+        writes_per_second: (times.len() - failed) as f64 / case.seconds as f64,
+        median_ms: quantile(&mut times, 0.5),
+        p99_ms: quantile(&mut times, 0.99),
+        failed_writes: failed as f64,
+        operations_per_write: (operations_after? - operations) / times.len() as f64,
+        maintenance_seconds: maintenance?.as_secs_f64(),
+        rss_mib,
+    };
+    cluster.verify_and_stop(&mut load).await?;
+    Ok(figures)
+}
+
+fn sides(programs: &Programs, options: &Options) -> anyhow::Result<Vec<Side>> {
+    let side = |name, program: &Path, flags| Side {
+        name,
+        program: program.to_owned(),
+        flags,
+    };
+    let etcd = programs.upstream("etcd")?;
+    let mut sides = vec![
+        side("etcd", &etcd, &[]),
+        side("etcd-5s", &etcd, &["--backend-batch-interval=5s"]),
+    ];
+    sides.extend(options.baseline.iter().map(|program| side("baseline", program, &[])));
+    sides.push(side("quorate", &programs.server, &[]));
+    sides.retain(|side| !options.skip.iter().any(|name| name == side.name));
+    Ok(sides)
+}
+
+pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
+    if let Some(passed) = rerun_in_namespace().await? {
+        return Ok(passed);
+    }
+    let sides = sides(programs, options)?;
+    let mut report = options.output.report("bench, cloud volumes");
+    let mut document = serde_json::Map::new();
+    for case in CASES
+        .iter()
+        .filter(|case| !options.skip.iter().any(|name| name == case.name))
+    {
+        let mut rounds: Vec<Vec<Figures>> = vec![Vec::new(); sides.len()];
+        for _ in 0..options.rounds.max(1) {
+            for (side, rounds) in sides.iter().zip(&mut rounds) {
+                let result = measure(programs, side, case).await.map(|figures| rounds.push(figures));
+                let title = format!("{}, {}", case.name, side.name);
+                report.check(&title, result.map(|()| "no acknowledged write is lost"));
+            }
+        }
+        let title = format!("{}, {} IOPS", case.name, case.limits.iops);
+        report.figure(&title, COLUMNS.map(|(name, ..)| format!("{name:>14}")).concat());
+        for (side, rounds) in sides.iter().zip(&rounds) {
+            let cells = COLUMNS.map(|(_, digits, figure)| format!("{:>14.digits$}", median(rounds.iter().map(figure))));
+            report.figure(&format!("  {}", side.name), cells.concat());
+        }
+        let by_side = sides
+            .iter()
+            .zip(rounds)
+            .map(|(side, rounds)| (side.name, serde_json::json!(rounds)));
+        document.insert(case.name.to_owned(), by_side.collect());
+    }
+    if options.output == Output::Json {
+        println!("{:#}", serde_json::Value::from(document));
+    }
+    Ok(report.finish())
+}

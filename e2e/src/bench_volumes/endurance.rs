@@ -1,0 +1,134 @@
+//! Keeps the smallest volume busy for a long time, to show that deferred work does not pile up.
+//!
+//! The load runs in periods with one compaction each. A follower is killed in the second period, and replaced in the third.
+
+use super::load::Load;
+use super::{BUSY, Case, Cluster, nodes};
+use crate::bench::Options;
+use crate::bench_kubernetes::load::quantile;
+use crate::harness::access::Access;
+use crate::harness::mount_namespace::rerun_in_namespace;
+use crate::harness::process::Programs;
+use crate::harness::servers::Servers;
+use anyhow::{Context, ensure};
+use etcd_client::MemberAddOptions;
+use nix::sys::signal::Signal;
+use std::time::{Duration, Instant};
+
+const PERIODS: u32 = 6;
+const CASE: Case = Case {
+    workload: nodes(10_000, 200, 200.0, 300_000),
+    ..BUSY
+};
+const DOWNTIME: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_secs(1);
+
+pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
+    if let Some(passed) = rerun_in_namespace().await? {
+        return Ok(passed);
+    }
+    let mut report = options.output.report("bench, 200 writes a second on 120 IOPS");
+    let mut cluster = Cluster::start(programs, &programs.server, &[], &CASE).await?;
+    let mut access = cluster.servers.access();
+    let leader = access.wait_for_leader(3, DOWNTIME).await?.endpoint;
+    let victim = access.endpoints.iter().position(|endpoint| *endpoint != leader);
+    let victim = victim.context("no follower")?;
+    // A write that is sent to a member while it is killed must fail.
+    access.endpoints.remove(victim);
+    let mut load = Load::prepare(&access, CASE.workload).await?;
+    cluster.limit_volumes().await?;
+    let mut client = access.client().await?;
+    let term = client.status().await?.raft_term();
+    let mut compactor = load.compactor.clone();
+    let length = Duration::from_secs(options.seconds) / PERIODS;
+    for period in 1..=PERIODS {
+        let started = Instant::now();
+        let ((mut times, failed), compaction, fault, stalls) = tokio::join!(
+            load.run_until(started + length),
+            async { compactor.compact().await.map(|()| started.elapsed()) },
+            disturb(period, &mut cluster.servers, victim, &access, started + length),
+            watch_for_stalls(&access, started + length),
+        );
+        let status = client.status().await?;
+        let outcome = (|| {
+            let (compaction, fault, ()) = (compaction?, fault?, stalls?);
+            ensure!(failed == 0, "{failed} writes have failed");
+            ensure!(status.raft_term() == term, "the leader has changed");
+            ensure!(compaction < length, "the compaction took {compaction:.0?}");
+            Ok(format!(
+                "{} writes, median {:.0} ms, p99 {:.0} ms; compaction {compaction:.0?}; file {} MiB, RSS {:.0} MiB{fault}",
+                times.len(),
+                quantile(&mut times, 0.5),
+                quantile(&mut times, 0.99),
+                status.db_size() >> 20,
+                cluster.rss_mib(),
+            ))
+        })();
+        report.check(&format!("period {period}"), outcome);
+    }
+    let verified = cluster.verify_and_stop(&mut load).await;
+    report.check("the data", verified.map(|()| "no acknowledged write is lost"));
+    Ok(report.finish())
+}
+
+/// Fails as soon as a member reports an error, such as a hung disk.
+async fn watch_for_stalls(access: &Access, end: Instant) -> anyhow::Result<()> {
+    while Instant::now() < end {
+        for endpoint in &access.endpoints {
+            let status = access.client_at(endpoint).await?.status().await?;
+            ensure!(status.errors().is_empty(), "{endpoint} reports {:?}", status.errors());
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(())
+}
+
+/// Causes the fault of a period, and describes how soon the member has caught up.
+async fn disturb(
+    period: u32,
+    servers: &mut Servers,
+    victim: usize,
+    access: &Access,
+    end: Instant,
+) -> anyhow::Result<String> {
+    if !matches!(period, 2 | 3) {
+        return Ok(String::new());
+    }
+    let (mut client, endpoint) = (access.client().await?, servers.members[victim].client_url.clone());
+    let status = access.client_at(&endpoint).await?.status().await?;
+    servers.stop(victim, Signal::SIGKILL).await?;
+    tokio::time::sleep(DOWNTIME).await;
+    let started = Instant::now();
+    let mut learner = None;
+    if period == 2 {
+        servers.start(victim)?;
+    } else {
+        client
+            .member_remove(status.header().context("no header")?.member_id())
+            .await?;
+        let options = MemberAddOptions::new().with_is_learner();
+        let added = client
+            .member_add([servers.members[victim].peer_url.as_str()], Some(options))
+            .await?;
+        learner = added.member().map(etcd_client::Member::id);
+        servers.start_empty(victim)?;
+    }
+    loop {
+        let committed = client.status().await?.raft_index();
+        tokio::time::sleep(POLL).await;
+        let status = async { anyhow::Ok(access.client_at(&endpoint).await?.status().await?) }.await;
+        if status.is_ok_and(|status| status.raft_applied_index() >= committed) {
+            break;
+        }
+        ensure!(Instant::now() < end, "the member has not caught up");
+    }
+    let time = started.elapsed();
+    if let Some(id) = learner {
+        client.member_promote(id).await?;
+    }
+    let mut victim_only = access.clone();
+    victim_only.endpoints = vec![endpoint];
+    watch_for_stalls(&victim_only, end).await?;
+    let which = if learner.is_some() { "new" } else { "killed" };
+    Ok(format!("; a {which} member has caught up after {time:.0?}"))
+}
