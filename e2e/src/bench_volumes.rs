@@ -4,6 +4,7 @@
 //! - Times are printed, never asserted.
 //! - A measurement fails unless every acknowledged write is there at the end, and the members have the same hash.
 
+pub mod chart;
 mod endurance;
 mod load;
 mod volume;
@@ -17,7 +18,7 @@ use crate::harness::mount_namespace::rerun_in_namespace;
 use crate::harness::process::{Programs, rss_mib};
 use crate::harness::servers::{Servers, Tls};
 use nix::sys::signal::Signal;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -183,7 +184,7 @@ impl Cluster {
     }
 }
 
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct Figures {
     writes_per_second: f64,
     median_ms: f64,

@@ -106,6 +106,11 @@ enum Suite {
     KubernetesStore(kubernetes_store::Options),
     /// The load of Kubernetes and of upstream's benchmark on real etcd and ours, alternating
     Bench(bench::Options),
+    /// Print the README's chart as SVG
+    Chart {
+        /// The output of `bench --only volumes -o json`
+        results: PathBuf,
+    },
     /// Lists, watchers, defragmentation, restarts and new members with much data, on real etcd and ours
     BenchSize(bench_size::Options),
     /// Backup, replacement, defragmentation and restore of a large database, with the operator's defaults
@@ -189,6 +194,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Overload(options) => overload::suite(&programs, &options).await,
         Suite::KubernetesStore(options) => kubernetes_store::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,
+        Suite::Chart { results } => bench_volumes::chart::print(&results),
         Suite::BenchSize(options) => bench_size::suite(&programs, &options).await,
         Suite::Large(options) => large::suite(&programs, &options).await,
         Suite::Conformance(options) => conformance::suite(&programs, &options).await,
