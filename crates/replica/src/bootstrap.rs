@@ -21,6 +21,7 @@ use state_machine::membership::{Member, cluster_id};
 use wal::{LockedLog, Snapshotter, Wal};
 
 use crate::config::{Config, Identity, Incarnation, Start};
+use crate::damage::{Damage, Part};
 use crate::error::OpenError;
 
 /// Metadata in every segment of the log (etcd etcdserverpb.Metadata).
@@ -224,26 +225,36 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
 
     let snapshot = newest.index();
     let path = config.database();
-    let mut state = open_state(disk, config, identity)?;
-    let last = snapshot + log.contents().entries.len() as u64;
-    check_log_end(&state, &path, last)?;
-    let (mut wal, contents) = log.open_or_repair()?;
     let received = snapshotter.database_path(snapshot);
-    if state.applied().index < snapshot
-        && disk
-            .exists(&received)
-            .map_err(OpenError::io("looking for", &received))?
-    {
-        // A crash came after the snapshot was recorded and before its database replaced the old one. The old one stays open until the new
-        // name is durable, so that its space is not reused: see `Wal::purge`.
-        disk.rename(&received, &path)
-            .map_err(OpenError::io("renaming", &received))?;
-        disk.sync_dir(snapshotter.dir())
-            .map_err(OpenError::io("syncing", snapshotter.dir()))?;
-        drop(state);
-        state = open_state(disk, config, identity)?;
-        check_log_end(&state, &path, last)?;
+    let has_received = disk
+        .exists(&received)
+        .map_err(OpenError::io("looking for", &received))?;
+    let found = match open_state(disk, config, identity) {
+        // A power cut can undo the rename that replaced this file, after its space was reused. The received database and
+        // the log contain everything that it did.
+        Err(error) if has_received && error.damage() == Damage::Corrupt(Part::Database) => None,
+        opened => Some(opened?),
+    };
+    let last = snapshot + log.contents().entries.len() as u64;
+    if let Some(state) = &found {
+        check_log_end(state, &path, last)?;
     }
+    let (mut wal, contents) = log.open_or_repair()?;
+    let state = match found {
+        Some(state) if state.applied().index >= snapshot || !has_received => state,
+        old => {
+            // A crash came after the snapshot was recorded and before its database replaced the old one. The old one
+            // stays open until the new name is durable, so that its space is not reused: see `Wal::purge`.
+            disk.rename(&received, &path)
+                .map_err(OpenError::io("renaming", &received))?;
+            disk.sync_dir(snapshotter.dir())
+                .map_err(OpenError::io("syncing", snapshotter.dir()))?;
+            drop(old);
+            let state = open_state(disk, config, identity)?;
+            check_log_end(&state, &path, last)?;
+            state
+        }
+    };
     let applied = state.applied().index;
     if applied < snapshot {
         return Err(OpenError::DatabaseBehindLog {
