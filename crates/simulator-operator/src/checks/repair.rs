@@ -3,6 +3,7 @@
 use super::{Invariant, MAX_LAG, exceeds_lag, is_external, is_shut_down, true_condition};
 use crate::api::object::{Key, is_deleting, text, uid};
 use crate::kubernetes::drain::is_ready;
+use crate::kubernetes::flaws::{self, Flaw};
 use crate::world::State;
 use quorate::system::clock::{self, Instant};
 use serde_json::Value;
@@ -172,8 +173,11 @@ fn check_returns(state: &mut State, cluster: &Value, voters: &[String]) {
         if owner != uid(cluster) {
             continue;
         }
-        let serves = state.store.get(&key).is_some_and(|pod| is_ready(&pod));
-        let is_excused = is_disturbed || state.checks.repair.last_accident > Some(at);
+        let pod = state.store.get(&key);
+        let serves = pod.as_ref().is_some_and(|pod| is_ready(pod));
+        // The working settings can be slow too, so no fallback meets the limit.
+        let is_slow = pod.is_some_and(|pod| flaws::of(state, &pod) == Some(Flaw::Slow));
+        let is_excused = is_disturbed || is_slow || state.checks.repair.last_accident > Some(at);
         if serves || is_excused || !voters.contains(&key.name) {
             state.checks.repair.absent.remove(&key);
         } else if clock::since(at) > limit {

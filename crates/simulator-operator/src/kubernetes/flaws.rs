@@ -33,7 +33,7 @@ pub const NAMES: [(&str, Flaw); 6] = [
     ("slow", Flaw::Slow),
 ];
 
-pub(super) fn of(state: &State, pod: &Value) -> Option<Flaw> {
+pub fn of(state: &State, pod: &Value) -> Option<Flaw> {
     let mut variables = container(pod)["env"].as_array()?.iter();
     let own = variables
         .find(|variable| variable["name"] == "FLAW")

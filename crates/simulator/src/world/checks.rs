@@ -44,9 +44,15 @@ impl World {
             && replica.committed() > replica.durable_index()
             && process.log_busy
             && process.log_reports == before.log_reports;
+        // The others may hang later too, and then the leader is right to stay.
+        let others_keep_up = replica.committed() >= before.last_index;
         let now = DiskProgress {
             log_reports: process.log_reports,
-            leads_in_vain: if leads_in_vain { before.leads_in_vain + 1 } else { 0 },
+            leads_in_vain: if leads_in_vain {
+                before.leads_in_vain + u64::from(others_keep_up)
+            } else {
+                0
+            },
             unapplied: replica.unapplied_entries(),
             last_index: replica.last_index(),
         };

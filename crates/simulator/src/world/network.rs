@@ -137,7 +137,10 @@ impl World {
                 member.process.is_some() && member.pauses.is_none() && member.paused_until <= self.now
             })
         };
-        self.config.drop == 0 && self.blocked_links.is_empty() && self.slow_links.is_empty() && ids.iter().all(responds)
+        // A link keeps its order, so it stays slow until the messages that it has delayed have arrived.
+        let usual_arrival = self.now + 6 * self.config.latency + MS;
+        let is_delayed = !self.slow_links.is_empty() || self.links.values().any(|last| *last > usual_arrival);
+        self.config.drop == 0 && self.blocked_links.is_empty() && !is_delayed && ids.iter().all(responds)
     }
 
     /// Blocks a link in one direction.
