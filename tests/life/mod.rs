@@ -97,6 +97,15 @@ fn every_life_keeps_its_data_restorable() {
     }
 }
 
+/// In these lives, a wrong clock makes a cluster seem to have kept running after it was restored elsewhere.
+#[test]
+fn wrong_clock_does_not_make_an_advertised_point_ambiguous() {
+    for seed in [9_000_205, 9_100_010] {
+        let violation = run(&steps::generate(seed), None).err();
+        assert_eq!(violation.map(|violation| violation.detail), None, "seed {seed}");
+    }
+}
+
 /// `first` is a seed that has found the bug before, which saves time.
 fn assert_found(bug: Bug, rule: Rule, first: u64) {
     // Wrong clocks and lifecycle rules excuse some refusals, so the other bugs are found sooner without them.

@@ -367,7 +367,9 @@ impl<'a> Graph<'a> {
                 let (last_revision, _) = limits.entry(earlier).or_insert_with(|| {
                     open.push(earlier);
                     // If it has kept running, some of its revisions below the known one may be from after the restore.
-                    let has_continued = self.incarnations[earlier].span.is_some_and(|(_, end)| end > start);
+                    // If it ends exactly there, it has written nothing since, whatever the clocks say.
+                    let has_continued = self.last(earlier).rank() != parent.known_revision()
+                        && self.incarnations[earlier].span.is_some_and(|(_, end)| end > start);
                     (
                         if has_continued {
                             parent.revision
