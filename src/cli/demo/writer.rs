@@ -74,10 +74,14 @@ impl Writer {
         self.history().acknowledged.len()
     }
 
-    /// Waits until `count` more writes are acknowledged.
+    /// Waits until `count` more writes are acknowledged. `timeout` applies to each of them.
     pub async fn wait_for_writes(&mut self, count: usize, timeout: Duration) -> anyhow::Result<()> {
-        let (end, goal) = (Instant::now() + timeout, self.acknowledged() + count);
+        let (mut end, mut seen) = (Instant::now() + timeout, self.acknowledged());
+        let goal = seen + count;
         while self.acknowledged() < goal {
+            if self.acknowledged() > seen {
+                (end, seen) = (Instant::now() + timeout, self.acknowledged());
+            }
             ensure!(
                 Instant::now() < end,
                 "timed out after {} s waiting for {count} writes, {} missing",
