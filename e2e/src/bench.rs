@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Times are printed, never asserted. On shared machines only ratios within one run are meaningful: the table shows the
-//!   median of the rounds' ratios, and the medians of both sides.
+//!   medians of both sides, and their ratio.
 //! - Both sides do the same work, or the check fails: the same number of requests is answered, none with an error, and where
 //!   a request is one write, the same number of revisions is created.
 //! - Both sides are durable, or the check fails: a write of a single client needs a sync of the log on a majority of the members.
@@ -235,7 +235,7 @@ struct Row {
     rounds: usize,
     etcd: Figures,
     quorate: Figures,
-    /// Quorate's result divided by etcd's: medians of the rounds.
+    /// Quorate's median divided by etcd's.
     ratio: Figures,
     measurements: Vec<Pair>,
 }
@@ -342,17 +342,14 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                 continue;
             }
             let (etcd, quorate): (Vec<_>, Vec<_>) = pairs.iter().map(|pair| (pair.etcd, pair.quorate)).unzip();
-            let ratios: Vec<_> = pairs
-                .iter()
-                .map(|pair| Figures::ratio(&pair.quorate, &pair.etcd))
-                .collect();
+            let (etcd, quorate) = (Figures::medians(&etcd), Figures::medians(&quorate));
             let row = Row {
                 workload: workload.name,
                 clients,
                 rounds: pairs.len(),
-                etcd: Figures::medians(&etcd),
-                quorate: Figures::medians(&quorate),
-                ratio: Figures::medians(&ratios),
+                etcd,
+                quorate,
+                ratio: Figures::ratio(&quorate, &etcd),
                 measurements: pairs,
             };
             if table {
@@ -379,7 +376,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         let document = serde_json::json!({
             "tls": options.tls,
             "rounds": rounds,
-            "ratio": "quorate / etcd, median of the rounds",
+            "ratio": "quorate / etcd, of the medians",
             "rows": rows,
         });
         println!("{}", serde_json::to_string_pretty(&document)?);

@@ -117,7 +117,7 @@ async fn compare(programs: &Programs, report: &mut Report, mib: usize, rounds: u
             median(of(|[theirs, _]| theirs.seconds)),
             median(of(|[_, ours]| ours.seconds)),
         );
-        let ratio = median(of(|[theirs, ours]| ours.seconds / theirs.seconds));
+        let ratio = ours / theirs;
         report.figure(
             &name,
             format!("etcd's tools {theirs:.1} s, quorate {ours:.1} s, ratio {ratio:.2}x"),

@@ -1,6 +1,6 @@
 //! The load of Kubernetes on three members with mutual TLS: real etcd and ours in turn, each on a new cluster.
 //!
-//! Invariant: times are printed, never asserted. A ratio is the median of the ratios of the rounds.
+//! Invariant: times are printed, never asserted. A ratio is that of the medians of the rounds.
 
 pub mod cluster;
 pub mod load;
@@ -68,11 +68,7 @@ fn report_round(report: &mut Report, round: usize) {
 }
 
 pub fn ratio<T>(ours: &[T], theirs: &[T], figure: impl Fn(&T) -> f64) -> f64 {
-    median(
-        ours.iter()
-            .zip(theirs)
-            .map(|(ours, theirs)| figure(ours) / figure(theirs)),
-    )
+    median(ours.iter().map(&figure)) / median(theirs.iter().map(&figure))
 }
 
 /// The medians of both sides, and the ratio.
