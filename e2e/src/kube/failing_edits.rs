@@ -26,7 +26,7 @@ fn edits() -> [(&'static str, Value); 10] {
         ),
         (
             "too little memory",
-            json!({"resources": {"requests": {"memory": "4Mi"}, "limits": {"memory": "4Mi"}}}),
+            json!({"resources": {"requests": {"memory": "1Mi"}, "limits": {"memory": "1Mi"}}}),
         ),
         ("a flag without its unit", flag("watch-progress-notify-interval", "5")),
         ("an unknown cipher suite", flag("cipher-suites", "TLS_NONE")),

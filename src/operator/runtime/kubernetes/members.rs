@@ -262,7 +262,7 @@ impl KubernetesRuntime {
         }
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
         // An earlier attempt may have changed the spec of the pod, and not its container.
-        let is_unchanged = resources::equal(&current, desired) && pods::resize_rejection(&live).is_none();
+        let is_unchanged = resources::equal(&current, desired) && !pods::is_resizing(&live);
         if !same_shape || !(is_unchanged || self.resize_pod(member, &current, desired).await?) {
             self.check_variables(&live, &next).await?;
             self.check_nodes(member, &live, &admitted).await?;

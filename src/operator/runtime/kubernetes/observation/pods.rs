@@ -2,8 +2,8 @@
 
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::volume::Refusal;
-use crate::operator::runtime::kubernetes::manifests::containers;
 use crate::operator::runtime::kubernetes::manifests::names::{MEMBER, ROLE, WORK};
+use crate::operator::runtime::kubernetes::manifests::{containers, resources};
 use crate::planner::Timestamp;
 use crate::planner::state::Crash;
 use crate::planner::state::{NodeState, Process};
@@ -256,16 +256,18 @@ pub fn resize_rejection(pod: &Pod) -> Option<String> {
     Some(pending.message.clone().unwrap_or_default())
 }
 
-/// Whether the kubelet has applied these resources.
-pub fn is_resized(pod: &Pod, resources: &ResourceRequirements) -> bool {
-    let Some(status) = &pod.status else { return false };
-    let resizing = status.conditions.iter().flatten().any(|condition| {
+/// Whether the kubelet has not applied the resources in the pod's spec. It also keeps trying after an error.
+pub fn is_resizing(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| {
         ["PodResizePending", "PodResizeInProgress"].contains(&condition.type_.as_str()) && condition.status == "True"
-    });
+    })
+}
+
+/// Whether the kubelet has applied these resources.
+pub fn is_resized(pod: &Pod, desired: &ResourceRequirements) -> bool {
     let allocated = container_of(pod).and_then(|container| container.resources.as_ref());
-    !resizing
-        && allocated
-            .is_some_and(|has| crate::operator::runtime::kubernetes::manifests::resources::equal(has, resources))
+    !is_resizing(pod) && allocated.is_some_and(|has| resources::equal(has, desired))
 }
 
 pub fn is_member(pod: &Pod) -> bool {
@@ -438,9 +440,6 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
         let pod: Pod = serde_yaml::from_str(&pod).unwrap();
         let member: ResourceRequirements = serde_yaml::from_str("requests: {cpu: '1'}").unwrap();
         assert!(is_resized(&pod, &member));
-        assert_eq!(
-            crate::operator::runtime::kubernetes::manifests::resources::of_pod(&pod),
-            Some(member)
-        );
+        assert_eq!(resources::of_pod(&pod), Some(member));
     }
 }
