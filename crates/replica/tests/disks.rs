@@ -173,8 +173,7 @@ fn leader_with_hanging_reads_hands_over_and_applies_the_entry_later() {
     let mut world = World::new(3, 36, |config| config.state.backend.file.cache_bytes = 0);
     let old = world.elect();
     world.must_put(old, "k", "kept");
-    world.ticks(3);
-    world.nodes[&old].disk.set_cold(true);
+    world.make_cold(old);
     let put = PutRequest {
         key: "k".into(),
         ignore_value: true,

@@ -93,8 +93,7 @@ fn change_does_not_block_a_follower_that_waits_for_its_disk() {
     let followers: Vec<u64> = world.ids().into_iter().filter(|id| *id != leader).collect();
     let (slow, victim) = (followers[0], followers[1]);
     world.must_put(leader, "k", "kept");
-    world.ticks(3);
-    world.nodes[&slow].disk.set_cold(true);
+    world.make_cold(slow);
     let put = PutRequest {
         key: "k".into(),
         ignore_value: true,

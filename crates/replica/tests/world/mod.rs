@@ -278,6 +278,14 @@ impl World {
         }
     }
 
+    /// Waits until a member's changes are in its database file, and then makes reads of that file wait for the disk.
+    pub fn make_cold(&mut self, id: u64) {
+        let config = self.config(id, Start::Resume);
+        self.ticks(config.commit_interval.div_duration_f64(config.tick) as usize + 3);
+        assert!(!self.node(id).replica.state().has_uncommitted());
+        self.nodes[&id].disk.set_cold(true);
+    }
+
     /// Finishes the oldest job of a slow disk.
     pub fn commit(&mut self, id: u64) {
         let job = self.node(id).commits.pop_front().expect("a job is waiting");
