@@ -101,9 +101,6 @@ pub fn relevant<T: AsRef<str>>(lines: &[T]) -> &[T] {
 
 /// `how` a process ended, with its last log lines.
 pub fn describe<'a>(how: &str, lines: impl IntoIterator<Item = &'a str>) -> String {
-    // A routine line is not the cause of an exit.
-    let is_routine =
-        |line: &&str| field(line, "level").is_some_and(|level| ["debug", "info", "warn"].contains(&level.as_str()));
     let lines: Vec<String> = lines
         .into_iter()
         .filter(|line| !is_routine(line) && field(line, "logger").as_deref() != Some("audit"))
@@ -113,6 +110,15 @@ pub fn describe<'a>(how: &str, lines: impl IntoIterator<Item = &'a str>) -> Stri
         return how.to_owned();
     }
     format!("{how}; last log lines: {}", lines.join(" | "))
+}
+
+/// Whether a line cannot be the cause of an exit. Both servers reject invalid flags with only a warning.
+fn is_routine(line: &str) -> bool {
+    match field(line, "level").as_deref() {
+        Some("debug" | "info") => true,
+        Some("warn") => field(line, "msg").as_deref() != Some("failed to verify flags"),
+        _ => false,
+    }
 }
 
 /// A log line for people: message and error of a JSON line, at most 300 characters.
@@ -210,6 +216,18 @@ mod tests {
             Some(Refusal::Corrupt("new words".into()))
         );
         assert_eq!(refusal([line("none", "key file: unexpected EOF").as_str()]), None);
+    }
+
+    #[test]
+    fn warning_about_invalid_flags_is_quoted() {
+        let lines = [
+            r#"{"level":"warn","msg":"deprecated flag"}"#,
+            r#"{"level":"warn","msg":"failed to verify flags","error":"min version is too high"}"#,
+        ];
+        assert_eq!(
+            describe("exited with code 1", lines),
+            "exited with code 1; last log lines: failed to verify flags: min version is too high"
+        );
     }
 
     #[test]
