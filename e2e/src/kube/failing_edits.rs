@@ -16,6 +16,8 @@ fn edits() -> [(&'static str, Value); 10] {
     let user = json!({"runAsUser": 1234, "runAsGroup": 1234, "runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
     let beside_nothing =
         json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "absent"}}}]);
+    let variable = json!({"name": "TZ", "valueFrom": {"secretKeyRef": {"name": "absent", "key": "zone"}}});
+    let spread = json!({"topologyKey": "absent", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"});
     [
         ("another user", pod(json!({"securityContext": user}))),
         (
@@ -26,18 +28,15 @@ fn edits() -> [(&'static str, Value); 10] {
         ),
         (
             "too little memory",
-            json!({"resources": {"requests": {"memory": "1Mi"}, "limits": {"memory": "1Mi"}}}),
+            json!({"resources": {"requests": {"memory": "4Mi"}, "limits": {"memory": "4Mi"}}}),
         ),
         ("a flag without its unit", flag("watch-progress-notify-interval", "5")),
         ("an unknown cipher suite", flag("cipher-suites", "TLS_NONE")),
         ("a log file on the read-only root", flag("log-outputs", "/etcd.log")),
+        ("a variable from a missing Secret", pod(json!({"env": [variable]}))),
         (
-            "a variable that conflicts with a flag",
-            pod(json!({"env": [{"name": "ETCD_LOG_LEVEL", "value": "debug"}]})),
-        ),
-        (
-            "another WAL directory",
-            pod(json!({"env": [{"name": "ETCD_WAL_DIR", "value": "/var/lib/etcd/other"}]})),
+            "a spread over a label that no node has",
+            pod(json!({"topologySpreadConstraints": [spread]})),
         ),
         (
             "contradictory TLS versions",
@@ -75,6 +74,7 @@ async fn try_edits(k8s: &Kubernetes, members: usize) -> anyhow::Result<String> {
         let message = k8s
             .wait_until(TIMEOUT, what, || check_undone(&cluster, &before))
             .await?;
+        ensure!(!message.contains("is invalid"), "{what} fails validation: {message}");
         load.wait_for_write(TIMEOUT).await?;
         if members > 1 {
             load.check_no_failures().context(what)?;
