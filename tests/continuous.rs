@@ -585,6 +585,12 @@ async fn commands_report_a_damaged_snapshot_and_a_missing_segment() {
     let mut newer = segments(&cluster.path("backups"));
     newer.retain(|segment| !older.contains(segment));
     cluster.wait_for_archive(cluster.put("a", "three").await).await;
+    // On a slow machine, the recorder merges the segments while the next commands run.
+    let around_gap: Vec<_> = segments(&cluster.path("backups"))
+        .into_iter()
+        .filter(|segment| !newer.contains(segment))
+        .map(|segment| (std::fs::read(&segment).unwrap(), segment))
+        .collect();
 
     let restore = format!("restore db --manifest --at {second}");
     cluster.expect(&restore, &["manual: checking", "/manual."]);
@@ -598,7 +604,12 @@ async fn commands_report_a_damaged_snapshot_and_a_missing_segment() {
 
     let gap = format!("the archive has a gap after revision {first}");
     assert!(!cluster.expect("history db a --stored", &[]).contains("has a gap"));
-    newer.iter().for_each(|segment| std::fs::remove_file(segment).unwrap());
+    for segment in segments(&cluster.path("backups")) {
+        std::fs::remove_file(segment).unwrap();
+    }
+    for (content, segment) in around_gap {
+        std::fs::write(segment, content).unwrap();
+    }
     cluster.expect("history db a --stored", &[&gap]);
 
     std::fs::remove_file(artifact.unwrap()).unwrap();

@@ -236,8 +236,10 @@ fn check_doctor(cluster: &LocalCluster) {
             finding["check"].as_str().expect("a check"),
             finding["verdict"].as_str().expect("a verdict"),
         );
-        let timing =
-            check.contains("duration_seconds") || check.contains("round_trip") || check.contains("--heartbeat");
+        // A leader yields when its disk stalls.
+        let timing = ["duration_seconds", "round_trip", "--heartbeat", "leader_changes"]
+            .iter()
+            .any(|part| check.contains(part));
         let unseen = check.contains("alerts on");
         println!("doctor: {verdict} {check}: {}", finding["seen"]);
         match verdict {
