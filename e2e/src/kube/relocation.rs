@@ -86,7 +86,8 @@ async fn prepare_target(source: &Cluster, s3: &S3Server) -> anyhow::Result<Clust
     k8s.apply(&target.namespace, &passwords.to_string()).await?;
     let mut object = manifest(0, json!({"secretRef": {"name": "moved-passwords", "key": "app"}}));
     object["spec"]["auth"]["rootPasswordSecretRef"] = json!({"name": "moved-passwords", "key": "root"});
-    object["spec"]["bootstrap"]["restore"]["source"] = serde_yaml::from_str(&s3.destination(BUCKET, "s3", ""))?;
+    let store = s3.destination(BUCKET, "s3", ", prefix: db");
+    object["spec"]["bootstrap"]["restore"]["source"] = serde_yaml::from_str(&store)?;
     k8s.apply(&target.namespace, &object.to_string()).await?;
 
     let created = k8s.wait_until(TIMEOUT, "the target has a CA", || client_ca(&target));
