@@ -16,8 +16,8 @@ fn edits() -> [(&'static str, Value); 10] {
     let user = json!({"runAsUser": 1234, "runAsGroup": 1234, "runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}});
     let beside_nothing =
         json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "absent"}}}]);
-    let variable = json!({"name": "TZ", "valueFrom": {"secretKeyRef": {"name": "absent", "key": "zone"}}});
-    let spread = json!({"topologyKey": "absent", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"});
+    let mut profile = json!({"runAsUser": 65532, "runAsGroup": 65532, "fsGroup": 65532, "runAsNonRoot": true});
+    profile["seccompProfile"] = json!({"type": "Localhost", "localhostProfile": "absent.json"});
     [
         ("another user", pod(json!({"securityContext": user}))),
         (
@@ -33,11 +33,11 @@ fn edits() -> [(&'static str, Value); 10] {
         ("a flag without its unit", flag("watch-progress-notify-interval", "5")),
         ("an unknown cipher suite", flag("cipher-suites", "TLS_NONE")),
         ("a log file on the read-only root", flag("log-outputs", "/etcd.log")),
-        ("a variable from a missing Secret", pod(json!({"env": [variable]}))),
         (
-            "a spread over a label that no node has",
-            pod(json!({"topologySpreadConstraints": [spread]})),
+            "a seccomp profile that no node has",
+            pod(json!({"securityContext": profile})),
         ),
+        ("an unknown feature gate", flag("feature-gates", "Absent=true")),
         (
             "contradictory TLS versions",
             json!({"extraArgs": {"tls-min-version": "TLS1.3", "tls-max-version": "TLS1.2"}}),
@@ -60,6 +60,7 @@ async fn try_edits(k8s: &Kubernetes, members: usize) -> anyhow::Result<String> {
          repair: {{after: 30s}}\n{SMALL}"
     );
     let cluster = Cluster::create(k8s, &format!("e2e-edits-{members}"), "db", &manifest, members).await?;
+    fill_index(&cluster).await?;
     let load = Load::start(
         Target::Fixed(cluster.access().await?),
         "edits/",
@@ -90,6 +91,16 @@ async fn try_edits(k8s: &Kubernetes, members: usize) -> anyhow::Result<String> {
     let writes = load.stop().await.check(&cluster.access().await?).await?;
     k8s.delete_namespace(&cluster.namespace).await?;
     Ok(writes)
+}
+
+/// An empty member can run within the smallest valid memory limit. Keys are kept in memory, so these need twice that limit.
+async fn fill_index(cluster: &Cluster) -> anyhow::Result<()> {
+    let mut client = cluster.access().await?.client().await?;
+    for number in 0..128 {
+        let key = format!("long/{number}/{}", "k".repeat(64 << 10));
+        client.put(key, "", None).await?;
+    }
+    Ok(())
 }
 
 async fn ready_members(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
