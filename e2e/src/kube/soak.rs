@@ -52,7 +52,7 @@ pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Res
     let mut random = StdRng::seed_from_u64(seed);
     let mut writes: Vec<Vec<Summary>> = clusters.iter().map(|_| Vec::new()).collect();
     let (mut heal_times, mut downtime) = (Vec::new(), Duration::ZERO);
-    let mut pages = 0;
+    let (mut pages, mut wrong_alerts) = (0, 0);
     while heal_times.is_empty() || start.elapsed() < duration {
         let round_start = SystemTime::now();
         let number = heal_times.len() + 1;
@@ -72,11 +72,17 @@ pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Res
         let mut round_downtime = Duration::ZERO;
         let outcomes = try_join_all(clients.into_iter().map(Clients::check)).await?;
         for ((outcome, writes), cluster) in outcomes.into_iter().zip(&mut writes).zip(&clusters) {
-            pages += usize::from(
-                prometheus
-                    .compare(&cluster.namespace, round_start, &outcome.outages)
-                    .await?,
-            );
+            // A wrong alert does not end the run, so that the data is still checked.
+            match prometheus
+                .compare(&cluster.namespace, round_start, &outcome.outages)
+                .await
+            {
+                Ok(has_paged) => pages += usize::from(has_paged),
+                Err(error) => {
+                    println!("      wrong alerts: {error:#}");
+                    wrong_alerts += 1;
+                }
+            }
             for outage in &outcome.outages {
                 round_downtime += outage.end.duration_since(outage.start)?;
             }
@@ -107,12 +113,17 @@ pub async fn run(k8s: &Kubernetes, seed: u64, duration: Duration) -> anyhow::Res
         .flatten()
         .flat_map(Summary::acknowledged_revisions)
         .count();
-    Ok(format!(
+    let summary = format!(
         "0 of {acknowledged} acknowledged writes lost; {} s without quorum in {CLUSTERS} clusters; time to heal: {}; \
          {pages} pages; at the end: {footprint}",
         downtime.as_secs(),
         summarize(&heal_times)
-    ))
+    );
+    ensure!(
+        wrong_alerts == 0,
+        "the alerts were wrong {wrong_alerts} times; {summary}"
+    );
+    Ok(summary)
 }
 
 /// A slow start, scaling, an update, an operator restart, hibernation, a slow wake-up and a deletion page nobody.

@@ -18,6 +18,8 @@ const PAGES_AFTER: Duration = Duration::from_secs(110);
 /// A page needs an outage of about the rules' delay. The operator may notice its end later than a client.
 const OUTAGE_MIN: Duration = Duration::from_secs(30);
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Alerts that report past events or the speed of the machine. A lost spread may outlast its accident too.
+const LASTING: &str = ".*Slow|EtcdLeaderChanges|QuorateArchiveGap|QuorateSpreadLost";
 
 pub struct Prometheus {
     k8s: Kubernetes,
@@ -71,8 +73,7 @@ impl Prometheus {
     ) -> anyhow::Result<bool> {
         let firing = format!(r#"alertstate="firing", namespace="{namespace}""#);
         let pages = format!(r#"ALERTS{{{firing}, severity="critical"}}"#);
-        // These follow the last minutes or the speed of the machine, and a lost spread may outlast its accident.
-        let current = format!(r#"ALERTS{{{firing}, alertname!~".*Slow|EtcdLeaderChanges|QuorateSpreadLost"}}"#);
+        let current = format!(r#"ALERTS{{{firing}, alertname!~"{LASTING}"}}"#);
         self.k8s
             .wait_until(RESOLVE_TIMEOUT, "the alerts end", || async {
                 let alerts = query(&current, SystemTime::now()).await?;
