@@ -144,14 +144,26 @@ impl CertificateAuthority {
         })
     }
 
-    /// Creates a CA to succeed one whose key is lost. The old one stays trusted, and its certificates stay in use until the new one is
-    /// trusted everywhere.
-    pub fn succeed(lost: String, name: &str, policy: &Policy, now: SystemTime) -> Result<CertificateAuthority, Error> {
+    /// Creates a CA to succeed those in the bundle `lost`, whose keys are gone. The first has issued the members'
+    /// certificates. All stay trusted, and their certificates stay in use until the new one is trusted everywhere.
+    pub fn succeed(
+        mut lost: String,
+        name: &str,
+        policy: &Policy,
+        now: SystemTime,
+    ) -> Result<CertificateAuthority, Error> {
+        let mut previous = None;
+        if let [first, others @ ..] = &pem_blocks(&lost)[..]
+            && !others.is_empty()
+        {
+            (previous, lost) = (Some(others.concat()), (*first).to_owned());
+        }
         Ok(CertificateAuthority {
             current: Identity {
                 certificate: lost,
                 key: String::new(),
             },
+            previous,
             next: Some(create_ca(name, policy.ca_validity, now)?),
             generation: 1,
             ..Self::default()

@@ -94,6 +94,16 @@ async fn revoke(mut cluster: LocalCluster, spec: &str) {
     while let Ok(Some(response)) = watch.message().await {
         assert!(response.events().is_empty(), "the old watch continues");
     }
+
+    // A Secret that has missed the revocation does not bring its password back.
+    let directory = cluster.cluster().join("clients/strict");
+    cluster.kill_operator();
+    std::fs::remove_file(directory.join("revocation")).unwrap();
+    std::fs::write(directory.join("password"), &strict["password"]).unwrap();
+    cluster.start_operator();
+    wait_for("a new password", || {
+        cluster.secret("strict")["password"] != strict["password"]
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

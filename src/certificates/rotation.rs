@@ -9,8 +9,8 @@
 use std::time::{Duration, SystemTime};
 
 use super::{
-    CLOCK_SKEW, CertificateAuthority, Error, FirstCa, Identity, Policy, Usage, create_ca, expiry, inspect, names_in,
-    parse, timestamp,
+    CLOCK_SKEW, CertificateAuthority, Error, FirstCa, Identity, Policy, Usage, create_ca, expiry, has_issued, inspect,
+    names_in, parse, pem_blocks, timestamp,
 };
 
 /// The last part of a CA's lifetime, in which a rotation that is stuck can still be repaired.
@@ -149,9 +149,6 @@ impl CertificateAuthority {
             return Ok(false);
         }
         let successor = create_ca(name, policy.ca_validity, now)?;
-        if self.current.key.is_empty() {
-            self.promote_next();
-        }
         if let Some(unfinished) = self.next.replace(successor) {
             self.keep_trusting(&unfinished);
         }
@@ -204,12 +201,10 @@ impl CertificateAuthority {
         let (Ok(cert), Ok(ca)) = (pem.parse_x509(), signing.parse_x509()) else {
             return Some("the certificate cannot be parsed".to_owned());
         };
-        // Without its key, the current CA signs nothing more, but what it has signed is good.
-        let current = parse(&self.current.certificate, "CA").ok();
-        let current = current.as_ref().and_then(|pem| pem.parse_x509().ok());
-        let is_of_current =
-            self.current.key.is_empty() && current.is_some_and(|current| cert.issuer() == current.subject());
-        if cert.issuer() != ca.subject() && !is_of_current {
+        // Without the current key, only a CA that members may not trust yet can sign, so trusted certificates are kept.
+        let is_issuer = |ca: &str| has_issued(ca, &leaf.certificate);
+        let is_kept = self.current.key.is_empty() && pem_blocks(&self.bundle()).into_iter().any(is_issuer);
+        if cert.issuer() != ca.subject() && !is_kept {
             return Some("the CA was rotated".to_owned());
         }
         if cert.subject().iter_common_name().next().is_some() == (usage == Usage::Connection) {
@@ -488,6 +483,28 @@ mod tests {
             assert!(pem_blocks(&before).iter().all(|ca| !signer.ca.bundle().contains(ca)));
             assert!(!signer.ca.revoke("1", "ca", &signer.policy, signer.now).expect("revoke"));
         }
+    }
+
+    #[test]
+    fn certificates_of_lost_cas_are_kept_until_members_trust_a_new_one() {
+        let mut signer = gradual();
+        let first = signer.ca.bundle();
+        pass(&mut signer, DAY * 1500);
+        let leaves =
+            [Usage::Member, Usage::Client].map(|usage| (signer.renew(None, "a", &[], usage).expect("issue").0, usage));
+        let lost = first + &signer.ca.signing(Usage::Client).certificate;
+        let kept = |signer: &Signer| {
+            leaves.each_ref().map(|(leaf, usage)| {
+                let renewal = signer.ca.reason_to_renew(leaf, &[], *usage, &signer.policy, signer.now);
+                (trusts(&signer.ca.bundle(), leaf), renewal.is_none())
+            })
+        };
+        signer.ca = CertificateAuthority::succeed(lost, "ca", &signer.policy, signer.now).expect("succeed");
+        assert_eq!(kept(&signer), [(true, true); 2]);
+        signer.ca.revoke("1", "ca", &signer.policy, signer.now).expect("revoke");
+        assert_eq!(kept(&signer), [(true, true); 2]);
+        pass(&mut signer, Duration::ZERO);
+        assert_eq!(kept(&signer), [(false, false); 2]);
     }
 
     #[test]

@@ -19,6 +19,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub const USERNAME: &str = "username";
 /// Secret key with the password.
 pub const PASSWORD: &str = "password";
+/// The entry with the token of the last revocation before a password was stored.
+pub const REVOCATION: &str = "revocation";
 /// Secret key with the passwords that etcd may still have, as a JSON list.
 const PREVIOUS: &str = "previous-passwords";
 /// Every password that is tried in vain costs a member one bcrypt hash.
@@ -147,6 +149,8 @@ pub struct Login {
     pub passwords: Vec<Password>,
     /// One for each method that members have used: a member keeps its method until it is restarted.
     pub keys: Vec<TokenKey>,
+    /// The token of the last revocation.
+    pub revocation: Option<String>,
 }
 
 impl Login {
@@ -155,6 +159,7 @@ impl Login {
             user: user.to_owned(),
             passwords: vec![password],
             keys: Vec::new(),
+            revocation: None,
         }
     }
 
@@ -164,6 +169,7 @@ impl Login {
             user: ROOT.to_owned(),
             passwords: Vec::new(),
             keys: Vec::new(),
+            revocation: None,
         }
     }
 
@@ -192,6 +198,7 @@ impl Login {
             entries.insert(PREVIOUS.to_owned(), json!(previous).to_string());
         }
         entries.extend(self.keys.iter().map(|key| (key.method.key_file(), key.pem.clone())));
+        entries.extend(self.revocation.clone().map(|token| (REVOCATION.to_owned(), token)));
         entries
     }
 
@@ -209,6 +216,7 @@ impl Login {
             user: entry(USERNAME).unwrap_or_else(|| ROOT.to_owned()),
             passwords: passwords.map(Password).collect(),
             keys: SignMethod::ALL.into_iter().filter_map(key).collect(),
+            revocation: entry(REVOCATION),
         };
         (!login.passwords.is_empty() || !login.keys.is_empty()).then_some(login)
     }

@@ -870,6 +870,7 @@ mod tests {
                 token: "t".into(),
                 stage: planner::revocation::Stage::EndingConnections,
                 restarts: ["a".into()].into(),
+                cluster: Some("c1".into()),
             }),
             replacements: Replacements {
                 current: Some(planner::replacement::MemberReplacement {

@@ -15,7 +15,7 @@ mod inputs;
 pub mod lifecycle;
 mod policy;
 mod probe;
-mod recorder;
+pub(crate) mod recorder;
 
 use super::runtime::{Error, Event};
 use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus};

@@ -68,6 +68,8 @@ impl Rotations {
                 RotationStage::Distributing => RevokedCas::Signing,
                 RotationStage::Replacing | RotationStage::Stable => RevokedCas::Trusted,
             });
+        } else if signer.ca.current.key.is_empty() {
+            self.revoked = RevokedCas::Forgotten;
         }
         if let Some(period) = signer.ca.reload_period(&signer.policy)? {
             self.client_ca_change = Some(CaChange {

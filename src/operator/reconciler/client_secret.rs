@@ -5,9 +5,8 @@
 //! - HyperShift: `EtcdTLSConfig` in api/hypershift/v1beta1/hostedcluster_types.go
 //! - Kamaji: `TLSConfig` in api/v1alpha1/datastore_types.go; it signs a certificate for every tenant
 
-use super::passwords::user_entries;
+use super::passwords::Entries;
 use crate::certificates::{self, Identity, Signer, Usage};
-use crate::etcd_client::login::Password;
 use crate::planner::access::{Client, SecretFormat};
 use std::collections::BTreeMap;
 
@@ -141,11 +140,11 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
 
 /// The Secrets of a client in the spec. One with a password gets only the TLS material that exists: `credentials` may lack the certificate,
 /// or the CA too.
-pub fn of_client(client: &Client, credentials: &Credentials, password: Option<&Password>) -> Vec<SecretContent> {
+pub fn of_client(client: &Client, credentials: &Credentials, password: Option<Entries>) -> Vec<SecretContent> {
     let mut secrets = secrets(client.secret.format, &client.secret.name, credentials);
     if let (Some(password), Some(secret)) = (password, secrets.last_mut()) {
         secret.data.retain(|_, text| !text.is_empty());
-        secret.data.extend(user_entries(&client.name, password));
+        secret.data.extend(password);
         if credentials.identity.certificate.is_empty() {
             secret.kind = OPAQUE;
         }

@@ -5,8 +5,10 @@
 //!    With simple tokens they are kept for longer, because a restored backup accepts only the password that it contains.
 //! 2. Users' Secrets are read, never changed.
 //! 3. An error names the Secret and its key, never the content.
+//! 4. A client's generated password counts only if its Secret names the last revocation. So a Secret that cannot be
+//!    written does not delay a revocation, and never brings back a revoked password.
 
-use crate::etcd_client::login::{Login, PASSWORD, Password, TokenKey, USERNAME};
+use crate::etcd_client::login::{Login, PASSWORD, Password, REVOCATION, TokenKey, USERNAME};
 use crate::planner::ClusterSpec;
 use crate::planner::access::{Client, PasswordSource, Passwords, ROOT, SecretKey};
 use std::collections::BTreeMap;
@@ -115,8 +117,9 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
 }
 
 /// The desired login, with a new root password and token key unless the user provides them.
-pub async fn revoked_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Login, Error> {
+pub async fn revoked_login(secrets: &mut impl SecretReader, settings: &Passwords, token: &str) -> Result<Login, Error> {
     let mut login = desired_login(secrets, settings).await?;
+    login.revocation = Some(token.to_owned());
     if settings.root == PasswordSource::Generated {
         login.set_password(Password::random());
     }
@@ -136,7 +139,7 @@ pub fn root_entries(settings: &Passwords, login: &Login) -> Option<Entries> {
 }
 
 /// A user and its password, as in a Secret of type `kubernetes.io/basic-auth`.
-pub fn user_entries(user: &str, password: &Password) -> Entries {
+fn user_entries(user: &str, password: &Password) -> Entries {
     let entries = [(USERNAME, user), (PASSWORD, password.expose())];
     entries.map(|(key, text)| (key.to_owned(), text.to_owned())).into()
 }
@@ -146,74 +149,81 @@ pub fn user_entries(user: &str, password: &Password) -> Entries {
 pub struct ClientPasswords {
     /// Generated ones that are not published yet. They are set in etcd first.
     unpublished: BTreeMap<String, Password>,
-    /// The successors of revoked ones, until they are published.
-    replacements: BTreeMap<String, Password>,
-    /// The token of the revocation for which they were generated.
-    revocation: String,
 }
 
 impl ClientPasswords {
-    /// `None` if the client has only a certificate.
-    pub async fn of(&mut self, secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, Error> {
-        let password = match &client.password {
-            Some(PasswordSource::Generated) if self.replacements.contains_key(&client.name) => {
-                self.replacements[&client.name].clone()
-            }
-            None => return Ok(None),
-            Some(PasswordSource::Secret(reference)) => password(secrets, reference, "password.secretRef").await?,
-            Some(PasswordSource::Generated) => match published(secrets, client).await? {
-                Some(password) => {
-                    self.unpublished.remove(&client.name);
-                    password
-                }
-                None => self
-                    .unpublished
-                    .entry(client.name.clone())
-                    .or_insert_with(Password::random)
-                    .clone(),
-            },
+    /// The entries for a client's Secret; `None` if it has only a certificate.
+    pub async fn entries(
+        &mut self,
+        secrets: &mut impl SecretReader,
+        client: &Client,
+    ) -> Result<Option<Entries>, Error> {
+        let Some(source) = &client.password else {
+            return Ok(None);
         };
-        Ok(Some(password))
+        let revocation = stored(secrets).await?.and_then(|login| login.revocation);
+        let password = self.of(secrets, client, source, revocation.as_ref()).await?;
+        let mut entries = user_entries(&client.name, &password);
+        entries.extend(revocation.map(|token| (REVOCATION.to_owned(), token)));
+        Ok(Some(entries))
+    }
+
+    async fn of(
+        &mut self,
+        secrets: &mut impl SecretReader,
+        client: &Client,
+        source: &PasswordSource,
+        revocation: Option<&String>,
+    ) -> Result<Password, Error> {
+        if let PasswordSource::Secret(reference) = source {
+            return password(secrets, reference, "password.secretRef").await;
+        }
+        let Some(password) = published(secrets, client, revocation).await? else {
+            return Ok(self.generate(client));
+        };
+        self.note_published(client);
+        Ok(password)
+    }
+
+    fn generate(&mut self, client: &Client) -> Password {
+        self.unpublished
+            .entry(client.name.clone())
+            .or_insert_with(Password::random)
+            .clone()
     }
 
     /// Call it when a client's Secret was written, so that its deletion leads to a new password.
     pub fn note_published(&mut self, client: &Client) {
         self.unpublished.remove(&client.name);
-        self.replacements.remove(&client.name);
     }
 
-    /// Generates new passwords, once for each token. The caller must publish them.
-    pub fn revoke(&mut self, token: &str, clients: &[Client]) {
-        let is_new = std::mem::replace(&mut self.revocation, token.to_owned()) != token;
-        let generated = clients
-            .iter()
-            .filter(|client| client.password == Some(PasswordSource::Generated));
-        let due = generated.filter(|client| is_new || self.replacements.contains_key(&client.name));
-        self.replacements = due.map(|client| (client.name.clone(), Password::random())).collect();
-    }
-
-    /// Whether a Secret may still have a revoked password.
-    pub fn has_replacements(&self) -> bool {
-        !self.replacements.is_empty()
-    }
-
-    /// The passwords by user, with that of root. One that cannot be read is left out: publishing the client's Secret reports it.
+    /// The passwords by user, with that of root. One that cannot be read is left out, and publishing the client's
+    /// Secret reports it. During a revocation, a generated one is replaced instead.
     pub async fn all(
         &mut self,
         secrets: &mut impl SecretReader,
         spec: &ClusterSpec,
+        is_revoking: bool,
     ) -> Result<BTreeMap<String, Password>, Error> {
         let mut all = BTreeMap::new();
-        if spec.passwords.is_some() {
-            let root = stored(secrets)
-                .await?
-                .and_then(|login| login.passwords.into_iter().next());
-            all.insert(ROOT.to_owned(), root.ok_or(Error::RootNotStored)?);
+        if spec.passwords.is_none() {
+            return Ok(all);
         }
+        let login = stored(secrets).await?.ok_or(Error::RootNotStored)?;
+        all.insert(
+            ROOT.to_owned(),
+            login.passwords.into_iter().next().ok_or(Error::RootNotStored)?,
+        );
         for client in &spec.clients {
-            if let Ok(Some(password)) = self.of(secrets, client).await {
-                all.insert(client.name.clone(), password);
-            }
+            let Some(source) = &client.password else {
+                continue;
+            };
+            let password = match self.of(secrets, client, source, login.revocation.as_ref()).await {
+                Ok(password) => password,
+                Err(_) if is_revoking && *source == PasswordSource::Generated => self.generate(client),
+                Err(_) => continue,
+            };
+            all.insert(client.name.clone(), password);
         }
         Ok(all)
     }
@@ -247,8 +257,15 @@ async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, Error>
     Ok(Login::from_entries(|name| entries.get(name).cloned()))
 }
 
-async fn published(secrets: &mut impl SecretReader, client: &Client) -> Result<Option<Password>, Error> {
+async fn published(
+    secrets: &mut impl SecretReader,
+    client: &Client,
+    revocation: Option<&String>,
+) -> Result<Option<Password>, Error> {
     let entries = secrets.entries(Place::Client(client)).await?.unwrap_or_default();
+    if revocation.is_some() && entries.get(REVOCATION) != revocation {
+        return Ok(None);
+    }
     Ok(entries.get(PASSWORD).and_then(|text| Password::new(text).ok()))
 }
 

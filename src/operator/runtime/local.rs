@@ -286,7 +286,8 @@ impl MemberRuntime for LocalRuntime {
                 enabled,
                 clients,
                 cluster,
-            } => self.ensure_access(*enabled, clients, *cluster).await,
+                is_revoking,
+            } => self.ensure_access(*enabled, clients, *cluster, *is_revoking).await,
             Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
             // Endpoints are published with the status. One machine has no Services, budgets or network policies.
             Ensure::PeerService

@@ -5,6 +5,7 @@ use crate::prelude::*;
 use core::time::Duration;
 
 use crate::ClusterId;
+use crate::changes::revocation::Revocation;
 use crate::input::access::{Client, Passwords};
 use crate::input::journal::Journal;
 use crate::input::settings::MemberSettings;
@@ -29,6 +30,8 @@ pub enum Ensure {
         clients: Vec<Client>,
         /// Users are lost with a restore.
         cluster: ClusterId,
+        /// No generated password from before the last revocation may remain.
+        is_revoking: bool,
     },
     /// The credentials of these clients; others are deleted.
     ClientSecrets(Vec<Client>),
@@ -132,6 +135,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
             enabled,
             clients: spec.clients.clone(),
             cluster: report.cluster_id,
+            is_revoking: journal.revocation.as_ref().is_some_and(Revocation::is_replacing),
         });
     }
     all.push(Ensure::ClientSecrets(spec.clients.clone()));

@@ -31,6 +31,9 @@ pub struct Revocation {
     pub stage: Stage,
     /// The members that have yet to restart in this stage.
     pub restarts: BTreeSet<String>,
+    /// The id of the cluster whose passwords were replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +44,19 @@ pub enum Stage {
     Replacing,
     /// Like `Replacing`, while members restart because upstream etcd reads CAs only at its start.
     LoadingCas,
+    /// A restore may have brought back revoked passwords.
+    ResettingPasswords,
     EndingConnections,
     Done,
+}
+
+impl Revocation {
+    pub(crate) fn is_replacing(&self) -> bool {
+        matches!(
+            self.stage,
+            Stage::Replacing | Stage::LoadingCas | Stage::ResettingPasswords
+        )
+    }
 }
 
 /// Moves the revocation in the journal to the stage that this observation justifies.
@@ -58,6 +72,7 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
                 Stage::Requested
             },
             restarts: BTreeSet::new(),
+            cluster: None,
         });
     }
     let Some(revocation) = &mut journal.revocation else {
@@ -66,11 +81,21 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     let running = view.state.members.iter().filter(|member| member.may_run());
     let running: BTreeSet<String> = running.map(|member| member.name.clone()).collect();
     revocation.restarts.retain(|name| running.contains(name));
+    let is_restored = view.cluster_id().filter(|_| view.quorate).is_some_and(|id| {
+        let before = revocation.cluster.replace(id.to_string());
+        before.is_some() && before != revocation.cluster
+    });
+    let password_suffices = view.spec.passwords.is_some() && !view.spec.tls.client_cert_auth;
     match (revocation.stage, view.state.credentials.revoked_cas) {
+        (Stage::EndingConnections | Stage::Done, _) if is_restored && password_suffices => {
+            revocation.stage = Stage::ResettingPasswords;
+            revocation.restarts.clear();
+        }
+        (Stage::Replacing | Stage::LoadingCas, Some(RevokedCas::Forgotten)) => revocation.stage = Stage::Requested,
         (Stage::Replacing, Some(RevokedCas::Signing)) if view.spec.engine == Engine::Etcd => {
             (revocation.stage, revocation.restarts) = (Stage::LoadingCas, running);
         }
-        (Stage::Replacing | Stage::LoadingCas, Some(RevokedCas::Gone)) => {
+        (Stage::Replacing | Stage::LoadingCas, Some(RevokedCas::Gone)) | (Stage::ResettingPasswords, Some(_)) => {
             (revocation.stage, revocation.restarts) = (Stage::EndingConnections, running);
         }
         (Stage::EndingConnections, _) if revocation.restarts.is_empty() => revocation.stage = Stage::Done,

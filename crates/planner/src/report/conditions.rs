@@ -261,6 +261,9 @@ fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
         Draft::because(kind, on, &reason)
     } else if view.spec.replicas == 0 {
         Draft::new(kind, on, ConditionReason::Hibernating, "replicas is 0")
+    } else if !view.quorate && matches!(planned, Some(Reason::Paused)) {
+        let message = format!("{}; spec.paused prevents repairs", healthy_count(view));
+        Draft::new(kind, on, ConditionReason::NoQuorum, message)
     } else {
         Draft::planned(kind, on, planned, ConditionReason::NoQuorum)
     }

@@ -30,6 +30,8 @@ pub enum RevokedCas {
     Trusted,
     /// They sign until all members trust the new CAs.
     Signing,
+    /// The Secret of a CA was deleted. Its successor trusts the earlier CAs, even if they were being revoked.
+    Forgotten,
 }
 
 /// A routine rotation of the client CA.

@@ -169,7 +169,7 @@ pub(super) fn overdue_report(status: &EtcdBackupStatus, now: Timestamp) -> Optio
 }
 
 /// All gaps but short times in which the recorder was behind. Their revisions can be restored.
-fn notable_gaps(archive: &ArchiveStatus) -> Vec<&ArchiveGap> {
+pub(crate) fn notable_gaps(archive: &ArchiveStatus) -> Vec<&ArchiveGap> {
     const LAG_MAX: Duration = Duration::from_secs(60);
     let is_short_lag = |gap: &ArchiveGap| {
         let is_recorded = archive

@@ -3,9 +3,9 @@
 use super::LocalRuntime;
 use super::secure::{Error, pair};
 use crate::certificates::{CertificateAuthority, Identity, Signer, Usage};
-use crate::etcd_client::login::Password;
 use crate::operator::reconciler::certificates::{CLIENT, policy};
 use crate::operator::reconciler::client_secret::{self, Credentials};
+use crate::operator::reconciler::passwords::Entries;
 use crate::operator::reconciler::runtime;
 use crate::planner::access::Client;
 use crate::system::files;
@@ -18,11 +18,11 @@ impl LocalRuntime {
     pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), runtime::Error> {
         let (mut kept, mut problems) = (BTreeSet::new(), Vec::new());
         for client in clients {
-            let password = self.passwords.of(&mut self.observer, client).await;
-            match password.map_err(|error| error.to_string()).and_then(|password| {
-                self.publish_client(client, password.as_ref())
-                    .map_err(|error| error.to_string())
-            }) {
+            let password = self.passwords.entries(&mut self.observer, client).await;
+            match password
+                .map_err(|error| error.to_string())
+                .and_then(|password| self.publish_client(client, password).map_err(|error| error.to_string()))
+            {
                 Ok(written) => {
                     self.passwords.note_published(client);
                     kept.extend(written);
@@ -39,7 +39,7 @@ impl LocalRuntime {
     }
 
     /// Returns the directories of the client.
-    fn publish_client(&self, client: &Client, password: Option<&Password>) -> Result<Vec<String>, Error> {
+    fn publish_client(&self, client: &Client, password: Option<Entries>) -> Result<Vec<String>, Error> {
         let (layout, desired) = (&self.observer.layout, &self.observer.desired);
         let directory = layout.file("clients");
         let mut credentials = Credentials {

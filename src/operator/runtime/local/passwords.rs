@@ -58,12 +58,7 @@ impl LocalRuntime {
         let Some(settings) = &desired.passwords else {
             return Ok(());
         };
-        self.passwords.revoke(token, &desired.clients);
-        let published = self.publish_clients(&desired.clients).await;
-        if self.passwords.has_replacements() {
-            published?;
-        }
-        let login = passwords::revoked_login(&mut self.observer, settings).await;
+        let login = passwords::revoked_login(&mut self.observer, settings, token).await;
         self.store_root(settings, login.map_err(Error::runtime)?)
     }
 
@@ -79,11 +74,12 @@ impl LocalRuntime {
         enabled: bool,
         clients: &[Client],
         cluster: ClusterId,
+        is_revoking: bool,
     ) -> Result<(), Error> {
         let desired = Arc::clone(&self.observer.desired);
         let passwords = self
             .passwords
-            .all(&mut self.observer, &desired)
+            .all(&mut self.observer, &desired, is_revoking)
             .await
             .map_err(Error::runtime)?;
         let users = Users::new(&desired, enabled, clients, passwords, cluster);

@@ -201,6 +201,7 @@ impl KubernetesRuntime {
                 let previous = old_identity.as_ref().map(|identity| Previous {
                     certificate: &identity.certificate,
                     annotations: old.annotations(),
+                    is_revoked: matches!(source, CertificateOrigin::Own(signer) if signer.ca.is_revoking),
                 });
                 let certificate = source.describe(client, &issued, previous, self.shared.environment.timestamp())?;
                 (issued, Some(certificate))
@@ -218,7 +219,7 @@ impl KubernetesRuntime {
         };
         let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
         let mut known = std::mem::take(&mut self.passwords);
-        let password = known.of(self, client).await;
+        let password = known.entries(self, client).await;
         self.passwords = known;
         let password = password?;
         let credentials = Credentials {
@@ -233,7 +234,7 @@ impl KubernetesRuntime {
             external_endpoints: self.observer.external_addresses().endpoints,
         };
         let mut published = Vec::new();
-        for content in client_secret::of_client(client, &credentials, password.as_ref()) {
+        for content in client_secret::of_client(client, &credentials, password) {
             published.push((namespace.clone(), content.name.clone()));
             let annotations = match copies {
                 Some(copies) if content.name == name => copies.annotations.clone(),

@@ -32,6 +32,8 @@ pub struct Copies {
 pub struct Previous<'a> {
     pub certificate: &'a str,
     pub annotations: &'a BTreeMap<String, String>,
+    /// Its CA is being revoked, which does not wait for copies.
+    pub is_revoked: bool,
 }
 
 /// The time from which the rotation of a CA continues without the copies. The rest of its lifetime is left for the members.
@@ -69,7 +71,10 @@ pub fn track(
         let known = previous.annotations.get(PUBLISHED_CAS);
         let lacks_ca = known.is_some_and(|known| hashes.iter().any(|hash| !known.contains(hash)));
         let is_replaced = previous.certificate != certificate || lacks_ca;
-        let replaced = is_replaced.then(|| usable_until(previous.certificate).ok().flatten().unwrap_or(now));
+        let replaced = is_replaced.then(|| match usable_until(previous.certificate) {
+            Ok(Some(end)) if !previous.is_revoked => end,
+            _ => now,
+        });
         noted.into_iter().chain(replaced).min()
     });
     let current = match usable_until(certificate)? {
@@ -108,6 +113,7 @@ mod tests {
         let previous = previous.map(|(certificate, copies)| Previous {
             certificate,
             annotations: &copies.annotations,
+            is_revoked: false,
         });
         track(
             previous,
@@ -149,6 +155,19 @@ mod tests {
         let successor = issue(&new, 1470);
         let replacing = publish(None, &successor, &both, 1470);
         assert!(!publish(Some((&successor, &replacing)), &successor, &new.bundle(), 1471).outdated);
+    }
+
+    #[test]
+    fn a_revocation_ends_copies_at_once() {
+        let (old, new, now) = (ca(0), ca(10), timestamp_of(day(10)));
+        let certificate = issue(&old, 0);
+        let previous = Previous {
+            certificate: &certificate,
+            annotations: &publish(None, &certificate, &old.bundle(), 0).annotations,
+            is_revoked: true,
+        };
+        let copies = track(Some(previous), &certificate, &(old.bundle() + &new.bundle()), None, now);
+        assert_eq!(copies.unwrap().expiry, now);
     }
 
     #[test]

@@ -67,8 +67,8 @@ impl KubernetesRuntime {
         self.store_login(login).await
     }
 
-    pub(crate) async fn revoke_login(&mut self, settings: &Passwords) -> Result<(), Failure> {
-        let login = passwords::revoked_login(self, settings).await?;
+    pub(crate) async fn revoke_login(&mut self, settings: &Passwords, token: &str) -> Result<(), Failure> {
+        let login = passwords::revoked_login(self, settings, token).await?;
         if let Some(entries) = passwords::root_entries(settings, &login) {
             let name = self.observer.render.names.root_secret();
             self.put_entries(&name, BASIC_AUTH, entries).await?;
@@ -81,10 +81,11 @@ impl KubernetesRuntime {
         enabled: bool,
         clients: &[Client],
         cluster: ClusterId,
+        is_revoking: bool,
     ) -> Result<(), Failure> {
         let desired = Arc::clone(&self.observer.render.desired);
         let mut known = std::mem::take(&mut self.passwords);
-        let passwords = known.all(self, &desired).await;
+        let passwords = known.all(self, &desired, is_revoking).await;
         self.passwords = known;
         let users = Users::new(&desired, enabled, clients, passwords?, cluster);
         let synced = self

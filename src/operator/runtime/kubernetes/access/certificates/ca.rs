@@ -40,7 +40,7 @@ impl KubernetesRuntime {
             // The CA of an adopted cluster comes with its key.
             let lost = match &settings.first_ca {
                 Some(_) => None,
-                None => self.trusted_ca(side).await?,
+                None => self.trusted_cas(side).await?,
             };
             let ca = match (&settings.first_ca, lost.clone()) {
                 (Some(name), _) => self.observer.adopted_ca(side, name, &policy, now).await?,
@@ -115,8 +115,8 @@ impl KubernetesRuntime {
         })
     }
 
-    /// The certificate of the CA that issued the members' certificates, if there are any.
-    async fn trusted_ca(&mut self, side: Side) -> Result<Option<String>, Failure> {
+    /// The CAs in the members' Secrets, if there are any. The issuer of their certificates comes first.
+    async fn trusted_cas(&mut self, side: Side) -> Result<Option<String>, Failure> {
         for member in self.observer.secrets.members.clone() {
             let Some(secret) = self.observer.secret(&Names::member_secret(&member)).await? else {
                 continue;
@@ -129,8 +129,10 @@ impl KubernetesRuntime {
             let (Some(leaf), Some(bundle)) = (part(&format!("{}.crt", side.leaf)), part(side.bundle)) else {
                 continue;
             };
-            if let Some(ca) = pem_blocks(&bundle).into_iter().find(|one| has_issued(one, &leaf)) {
-                return Ok(Some(ca.to_owned()));
+            let (issuer, others): (Vec<_>, Vec<_>) =
+                pem_blocks(&bundle).into_iter().partition(|ca| has_issued(ca, &leaf));
+            if !issuer.is_empty() {
+                return Ok(Some(issuer.concat() + &others.concat()));
             }
         }
         Ok(None)

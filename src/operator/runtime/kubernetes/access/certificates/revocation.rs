@@ -24,12 +24,7 @@ impl KubernetesRuntime {
         let Some(settings) = &desired.passwords else {
             return Ok(());
         };
-        self.passwords.revoke(token, &desired.clients);
-        let published = self.publish_clients(&desired.clients).await;
-        if self.passwords.has_replacements() {
-            published?;
-        }
-        self.revoke_login(settings).await
+        self.revoke_login(settings, token).await
     }
 
     /// A kubelet updates mounted Secrets about once a minute, or when their pod changes. So the pods of members and jobs
