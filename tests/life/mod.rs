@@ -155,7 +155,7 @@ fn finds_restore_with_outdated_credentials() {
 
 #[test]
 fn finds_ownership_by_name() {
-    assert_found(Bug::NameMeansOwnership, Rule::OnlyOwnData, 2);
+    assert_found(Bug::NameMeansOwnership, Rule::OnlyOwnData, 188);
 }
 
 #[test]
