@@ -95,6 +95,10 @@ impl CertificateSet {
         }
     }
 
+    pub fn has_expired(&self, now: SystemTime) -> bool {
+        self.client.as_ref().is_some_and(|port| port.expires <= now)
+    }
+
     pub fn accepts_peer(&self, other: &CertificateSet) -> bool {
         match (&self.peer, &other.peer) {
             (Some(own), Some(other)) => own.trusted_subjects.contains(&other.issuer),

@@ -167,8 +167,20 @@ fn check_returns(state: &mut State, cluster: &Value, voters: &[String]) {
         .unwrap_or(300);
     // A retry has twice the time.
     let limit = Duration::from_secs(2 * after.max(60)) + RESTART_TIME_MAX;
-    let is_disturbed =
-        state.faults.triggered || state.store.admission.is_webhook_down || !state.etcd.partitioned_nodes.is_empty();
+    // An expiry is an accident too. It happens without a line of the script, and hides the members from the operator.
+    let has_expired = state.etcd.data_of_owner(uid(cluster)).is_some_and(|data| {
+        let mut processes = state.etcd.processes_of(data.cluster_id);
+        processes.any(|(_, process, _)| {
+            process
+                .tls
+                .as_ref()
+                .is_some_and(|tls| tls.has_expired(state.store.now()))
+        })
+    });
+    let is_disturbed = has_expired
+        || state.faults.triggered
+        || state.store.admission.is_webhook_down
+        || !state.etcd.partitioned_nodes.is_empty();
     for (key, (owner, at)) in state.checks.repair.absent.clone() {
         if owner != uid(cluster) {
             continue;
