@@ -9,7 +9,7 @@ use core::time::Duration;
 
 use super::migration;
 use crate::actions::step::{StartMode, Step};
-use crate::input::journal::Journal;
+use crate::input::journal::{Journal, Shortage};
 use crate::input::spec::DeletionPolicy;
 use crate::input::state::{Data, Member, NodeState, Process};
 use crate::input::view::ClusterView;
@@ -116,8 +116,9 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         return None;
     }
     // A process that has lost its files and does not respond cannot recover; while it runs, it only hides the loss.
-    // One that keeps exiting holds room on its node, which a voter may need to restore the quorum.
-    let needs_room = !view.quorate && view.voter_members().any(|member| member.awaits_node_since().is_some());
+    // One that keeps exiting holds room on its node and in a quota, which a voter may need to restore the quorum.
+    let lacks_node = view.voter_members().any(|member| member.awaits_node_since().is_some());
+    let needs_room = !view.quorate && (lacks_node || journal.shortage() == Some(Shortage::PodQuota));
     let is_in_the_way = |m: &Member| match m.process {
         Process::Running { .. } => true,
         Process::Exited { .. } => needs_room,
