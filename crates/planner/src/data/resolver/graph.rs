@@ -349,6 +349,18 @@ impl<'a> Graph<'a> {
         relatives.find(|index| self.branches(*index).any(is_root))
     }
 
+    /// Whether an incarnation has written nothing since a restore, whatever the clocks say: that restore, or an earlier one in the
+    /// lineage, already knew its last revision.
+    fn has_ended_before(&self, incarnation: usize, restore: &Parent) -> bool {
+        let end = self.last(incarnation).rank();
+        let relatives = self
+            .relatives(incarnation)
+            .iter()
+            .flat_map(|index| self.branches(*index));
+        let mut restores = relatives.filter_map(|node| node.parent);
+        restores.any(|other| other.start <= restore.start && other.known_revision() == end)
+    }
+
     /// Everything that belongs to the cluster of a branch, oldest first: its own branches, including those that a rollback has
     /// discarded, and what the incarnations that it descends from had written when it was restored.
     pub fn shares(&self, head: &Node<'a>) -> Vec<Share> {
@@ -367,9 +379,8 @@ impl<'a> Graph<'a> {
                 let (last_revision, _) = limits.entry(earlier).or_insert_with(|| {
                     open.push(earlier);
                     // If it has kept running, some of its revisions below the known one may be from after the restore.
-                    // If it ends exactly there, it has written nothing since, whatever the clocks say.
-                    let has_continued = self.last(earlier).rank() != parent.known_revision()
-                        && self.incarnations[earlier].span.is_some_and(|(_, end)| end > start);
+                    let has_continued = self.incarnations[earlier].span.is_some_and(|(_, end)| end > start)
+                        && !self.has_ended_before(earlier, parent);
                     (
                         if has_continued {
                             parent.revision
