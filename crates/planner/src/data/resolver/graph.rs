@@ -27,6 +27,8 @@ pub struct Node<'a> {
     /// The cluster's record names it.
     is_recorded: bool,
     is_current: bool,
+    /// When it was restored, according to the cluster's record.
+    restored_at: Option<Timestamp>,
     incarnation: usize,
     /// The previous branch of its incarnation.
     previous: Option<ClusterId>,
@@ -152,6 +154,7 @@ impl<'a> Graph<'a> {
                 node.uid = identity.uid.as_deref();
                 node.is_recorded = true;
                 node.parent = Some(&link.parent);
+                node.restored_at = link.at;
                 node.span = link.at.map(|at| (at, at));
             }
             let current = nodes.entry(identity.cluster_id).or_default();
@@ -371,6 +374,8 @@ impl<'a> Graph<'a> {
             let start = self.incarnations[incarnation]
                 .span
                 .map_or(until, |(from, _)| from.min(until));
+            // Any later backup with a slow clock moves `start`, but not the time in the record.
+            let restored_at = self.first(incarnation).restored_at.unwrap_or(start);
             for node in self.branches(incarnation).filter(|node| node.start() <= limit) {
                 let Some(parent) = node.parent else { continue };
                 let Some(earlier) = self.parent_incarnation(node, parent) else {
@@ -379,7 +384,9 @@ impl<'a> Graph<'a> {
                 let (last_revision, _) = limits.entry(earlier).or_insert_with(|| {
                     open.push(earlier);
                     // If it has kept running, some of its revisions below the known one may be from after the restore.
-                    let has_continued = self.incarnations[earlier].span.is_some_and(|(_, end)| end > start)
+                    let has_continued = self.incarnations[earlier]
+                        .span
+                        .is_some_and(|(_, end)| end > restored_at)
                         && !self.has_ended_before(earlier, parent);
                     (
                         if has_continued {

@@ -126,6 +126,22 @@ fn revisions_order_the_branches_of_a_cluster_whatever_the_clocks_say() {
 }
 
 #[test]
+fn earlier_rebuild_proves_that_a_source_with_a_fast_clock_has_ended() {
+    for (last, expected) in [(9, "a@9"), (10, "cannot be restored")] {
+        let store = [
+            branch(0xa, "x", None, last, (1, 90)),
+            branch(0xb, "y", Some((0xa, 5, M + 9)), M + 9, (10, 20)),
+            Branch {
+                routes: Vec::new(),
+                ..branch(0xc, "z", Some((0xa, 5, 2 * M + 9)), 2 * M + 9, (30, 40))
+            },
+        ];
+        let request = Request::State(Target::Revision(last));
+        check(&known(0xc, "z"), &[Some(&store)], &request, expected);
+    }
+}
+
+#[test]
 fn clone_is_a_successor_only_if_its_parent_has_ended() {
     let clone = branch(0xd, "y", Some((0xa, 5, M + 5)), M + 8, (10, 20));
     for (parent, expected) in [
