@@ -107,8 +107,13 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
     fn allocate(&mut self, pages: u64) -> Extent {
         let found = if self.lowest {
             self.writer.freelist.allocate_below(pages, u64::MAX)
-        } else {
+        } else if self.writer.compaction.is_some() {
+            // The long extents are then at the end of the file, which is being emptied.
             self.writer.freelist.allocate(pages)
+        } else {
+            self.writer
+                .freelist
+                .allocate_after(pages, self.allocated.last().copied())
         };
         let extent = found.unwrap_or_else(|| {
             let start = self.high_water;

@@ -8,7 +8,7 @@
 //! - Extents never overlap or touch (they are merged) and are within 2..high_water.
 //! - A page written by transaction W and freed by transaction F is *pending* while a reader R with W <= R < F is open,
 //!   and becomes free when the next write transaction starts. If W is unknown, 0 is used.
-//! - An open transaction only modifies the freelist with [`Freelist::allocate`]. Its freed pages are added after the
+//! - An open transaction only modifies the freelist by allocating pages. Its freed pages are added after the
 //!   commit, and its allocated pages are returned if it does not commit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -17,6 +17,10 @@ use mutant::Bug;
 
 use crate::error::Error;
 use crate::page::{FREELIST, HEADER, Header, u64_at};
+
+/// A commit prefers free extents of at least this length. A higher number saves few writes, and uses up the extents that
+/// large values need.
+const RUN_PAGES: u64 = 16;
 
 /// Pages `start..start + len`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,15 +117,31 @@ impl Extents {
                 .next()
                 .map(|&(len, start)| Extent { start, len })
         }?;
-        self.remove_extent(found);
+        Some(self.take_from(found, len))
+    }
+
+    /// Takes the `len` pages that follow `previous`. If they are not free, it starts in the shortest extent that has
+    /// room for a whole run, or else in the longest.
+    fn take_after(&mut self, len: u64, previous: Option<Extent>) -> Option<Extent> {
+        let fits = |extent: &Extent| extent.len >= len;
+        let adjacent = previous.and_then(|previous| self.by_start.get_key_value(&previous.end()));
+        let adjacent = adjacent.map(|(&start, &len)| Extent { start, len });
+        let found = adjacent.filter(fits).or_else(|| {
+            let roomy = self.by_len.range((len.max(RUN_PAGES), 0)..).next();
+            let &(len, start) = roomy.or(self.by_len.last())?;
+            Some(Extent { start, len }).filter(fits)
+        })?;
+        Some(self.take_from(found, len))
+    }
+
+    /// Takes the first `len` pages of a free extent.
+    fn take_from(&mut self, extent: Extent, len: u64) -> Extent {
+        self.remove_extent(extent);
         self.add_extent(Extent {
-            start: found.start + len,
-            len: found.len - len,
+            start: extent.start + len,
+            len: extent.len - len,
         });
-        Some(Extent {
-            start: found.start,
-            len,
-        })
+        Extent { len, ..extent }
     }
 
     /// Finds the lowest `len` contiguous pages that are entirely below page `limit`. This is a linear search, only used
@@ -144,15 +164,7 @@ impl Extents {
     /// Like [`Extents::take`], but only returns pages below `limit`.
     fn take_below(&mut self, len: u64, limit: u64) -> Option<Extent> {
         let found = self.find_below(len, limit)?;
-        self.remove_extent(found);
-        self.add_extent(Extent {
-            start: found.start + len,
-            len: found.len - len,
-        });
-        Some(Extent {
-            start: found.start,
-            len,
-        })
+        Some(self.take_from(found, len))
     }
 }
 
@@ -216,6 +228,11 @@ impl Freelist {
     /// Allocates `len` contiguous free pages.
     pub fn allocate(&mut self, len: u64) -> Option<Extent> {
         self.free.take(len)
+    }
+
+    /// Like [`Freelist::allocate`], but keeps the pages of a commit together, so that it needs few writes.
+    pub fn allocate_after(&mut self, len: u64, previous: Option<Extent>) -> Option<Extent> {
+        self.free.take_after(len, previous)
     }
 
     /// Allocates the lowest free pages that are entirely below page `limit`.

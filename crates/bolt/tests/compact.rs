@@ -144,6 +144,25 @@ fn writers_run_between_steps() {
     assert_eq!(contents(&db.read().unwrap()), model);
 }
 
+#[test]
+fn writers_do_not_refill_the_end_of_the_file() {
+    let db = open(&MemoryDisk::new(1));
+    fill(&db, 20_000, 10);
+    let (size, mut revision) = (db.size(), 20_000_u64);
+    finish(&db, 20, || {
+        let mut tx = db.write().unwrap();
+        revision += 1;
+        tx.put(b"key", &revision.to_be_bytes(), &[1; 500]).unwrap();
+        tx.commit().unwrap();
+    });
+    assert!(
+        db.size() < db.size_in_use() * 5 / 4,
+        "{size} to {}, {} in use",
+        db.size(),
+        db.size_in_use()
+    );
+}
+
 /// etcd's TestAlarm: a quota of 13 pages is exceeded, and must have room again after a compaction and a defragmentation.
 #[test]
 fn small_file_shrinks_whatever_its_layout() {

@@ -2,6 +2,7 @@
 
 mod support;
 
+mod allocation;
 mod checksums;
 mod compact;
 mod corrupt;
