@@ -196,10 +196,12 @@ struct Figures {
     maintenance_seconds: f64,
     /// The sum of the members.
     rss_mib: f64,
+    /// The database of one member, at the end.
+    file_mib: f64,
 }
 
 type Column = (&'static str, usize, fn(&Figures) -> f64);
-const COLUMNS: [Column; 7] = [
+const COLUMNS: [Column; 8] = [
     ("writes/s", 0, |figures| figures.writes_per_second),
     ("median ms", 1, |figures| figures.median_ms),
     ("p99 ms", 1, |figures| figures.p99_ms),
@@ -207,6 +209,7 @@ const COLUMNS: [Column; 7] = [
     ("ops/write", 2, |figures| figures.operations_per_write),
     ("maintenance s", 1, |figures| figures.maintenance_seconds),
     ("RSS MiB", 0, |figures| figures.rss_mib),
+    ("file MiB", 0, |figures| figures.file_mib),
 ];
 
 /// Returns the duration of the longest operation. An overloaded cluster may fail one, which then counts until its failure.
@@ -255,6 +258,8 @@ async fn measure(programs: &Programs, side: &Side, case: &Case) -> anyhow::Resul
     let maintenance = maintain(case, &cluster.servers, load.compactor.clone(), end);
     let writes = async { (load.run_until(end).await, cluster.operations(), cluster.rss_mib()) };
     let (((mut times, failed), operations_after, rss_mib), maintenance) = tokio::join!(writes, maintenance);
+    let access = cluster.servers.access();
+    let status = access.client_for(&access.endpoints, TIMEOUT).await?.status().await?;
     let figures = Figures {
         writes_per_second: (times.len() - failed) as f64 / case.seconds as f64,
         median_ms: quantile(&mut times, 0.5),
@@ -263,6 +268,7 @@ async fn measure(programs: &Programs, side: &Side, case: &Case) -> anyhow::Resul
         operations_per_write: (operations_after? - operations) / times.len() as f64,
         maintenance_seconds: maintenance?.as_secs_f64(),
         rss_mib,
+        file_mib: (status.db_size() >> 20) as f64,
     };
     cluster.verify_and_stop(&mut load).await?;
     Ok(figures)

@@ -36,6 +36,8 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     // A write that is sent to a member while it is killed must fail.
     access.endpoints.remove(victim);
     let mut load = Load::prepare(&access, CASE.workload).await?;
+    // The first compaction follows at once. The second one removes this history.
+    load.age().await;
     cluster.limit_volumes().await?;
     let mut client = access.client().await?;
     let term = client.status().await?.raft_term();

@@ -175,12 +175,7 @@ impl Load {
         futures_util::future::join_all(create).await;
         load.compactor.compact().await?;
         for _ in 0..AGEING_ROUNDS {
-            let age = load.writers.iter_mut().map(async |writer| {
-                for _ in 0..workload.age / AGEING_ROUNDS / workload.writers {
-                    writer.update().await;
-                }
-            });
-            futures_util::future::join_all(age).await;
+            load.age().await;
             if workload.age > 0 {
                 load.compactor.compact().await?;
             }
@@ -192,6 +187,17 @@ impl Load {
                 .spawn(async move { while let Ok(Some(_)) = stream.message().await {} });
         }
         Ok(load)
+    }
+
+    /// Writes the history between two compactions as fast as possible.
+    pub async fn age(&mut self) {
+        let writers = self.writers.iter_mut().map(async |writer| {
+            let workload = writer.shared.workload;
+            for _ in 0..workload.age / AGEING_ROUNDS / workload.writers {
+                writer.update().await;
+            }
+        });
+        futures_util::future::join_all(writers).await;
     }
 
     /// Returns the latencies of all writes, and the number of failed ones.

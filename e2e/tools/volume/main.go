@@ -102,7 +102,7 @@ func main() {
 		// Without asynchronous direct I/O, the loop device would send one request at a time.
 		MountOptions: fuse.MountOptions{
 			DirectMountStrict: true, MaxBackground: 128, MaxWrite: 1 << 20, ExtraCapabilities: fuse.CAP_ASYNC_DIO,
-			DisableXAttrs: true,
+			DisableXAttrs: true, DisableSplice: true,
 		},
 	})
 	if err != nil {
