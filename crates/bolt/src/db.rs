@@ -43,7 +43,7 @@ pub struct Options {
     pub on_damage: OnDamage,
     /// Open read-only: the file must exist and is never written.
     pub read_only: bool,
-    /// Splits the writes of a commit over several syncs.
+    /// For a file beside a log: splits the writes of a commit over several syncs. The read-ahead is then limited too.
     pub pacer: Option<Arc<dyn Pacer>>,
 }
 
@@ -121,7 +121,10 @@ impl<D: Disk> Db<D> {
         } else {
             Open::WriteOrCreate
         };
-        let file = disk.open(path, mode).map_err(io("open"))?;
+        let mut file = disk.open(path, mode).map_err(io("open"))?;
+        if options.pacer.is_some() {
+            file.limit_read_ahead();
+        }
         file.try_lock(LockKind::Flock).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => Error::Locked { path: path.into() },
             _ => Error::Io {

@@ -85,6 +85,8 @@ pub trait File: Debug + Send + Sync + 'static {
     fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read_at(buf, offset)
     }
+    /// Keeps reads of this file from queueing much at the disk, as far as the file system allows.
+    fn limit_read_ahead(&mut self) {}
     /// Advises the system to drop its cached copy of a range.
     fn evict(&self, _offset: u64, _len: u64) {}
     /// Writes all of `buf` at `offset` and extends the file if necessary.

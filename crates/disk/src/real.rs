@@ -4,6 +4,7 @@
 //! - Directories have mode 0700 and files 0600, so that other users cannot read keys.
 //! - The empty path, which is the parent of a bare name, is the working directory.
 
+mod read_ahead;
 #[cfg_attr(target_os = "linux", path = "real/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "real/portable.rs")]
 mod system;
@@ -14,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use self::read_ahead::ReadAhead;
 use crate::{Disk, File, LockKind, Open, cached};
 
 /// The file system of the operating system.
@@ -43,6 +45,8 @@ fn or_working_dir(dir: &Path) -> &Path {
 #[derive(Debug)]
 pub struct RealFile {
     file: fs::File,
+    /// `None` while the system reads ahead.
+    read_ahead: Option<ReadAhead>,
 }
 
 impl Disk for RealDisk {
@@ -59,6 +63,7 @@ impl Disk for RealDisk {
         };
         Ok(RealFile {
             file: options.open(path)?,
+            read_ahead: None,
         })
     }
 
@@ -123,6 +128,10 @@ impl File for RealFile {
         self.read_at(buf, offset)
     }
 
+    fn limit_read_ahead(&mut self) {
+        self.read_ahead = system::disable_read_ahead(&self.file).then(ReadAhead::new);
+    }
+
     fn evict(&self, offset: u64, len: u64) {
         system::evict(&self.file, offset, len);
     }
@@ -134,7 +143,12 @@ impl File for RealFile {
         }
         let mut done = 0;
         while done < buf.len() {
-            match self.file.read_at(&mut buf[done..], offset + done as u64) {
+            let (rest, offset) = (&mut buf[done..], offset + done as u64);
+            let read = match &self.read_ahead {
+                Some(read_ahead) => read_ahead.read_at(&self.file, rest, offset),
+                None => self.file.read_at(rest, offset),
+            };
+            match read {
                 Ok(0) => break,
                 Ok(n) => done += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

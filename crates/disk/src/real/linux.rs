@@ -45,6 +45,20 @@ pub fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> Option<usize> {
     (read == len).then_some(len)
 }
 
+/// Returns `false`, and changes nothing, if the file system cannot tell which reads would wait.
+pub fn disable_read_ahead(file: &File) -> bool {
+    let probe = preadv2(file, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT);
+    matches!(probe, Ok(_) | Err(rustix::io::Errno::AGAIN))
+        && posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).is_ok()
+}
+
+/// Starts to read a range into the page cache.
+pub fn load(file: &File, offset: u64, len: u64) {
+    if let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) {
+        posix_fadvise(file, offset, len, PosixFadviseAdvice::POSIX_FADV_WILLNEED).ok();
+    }
+}
+
 pub fn evict(file: &File, offset: u64, len: u64) {
     let start = offset - offset % FOLIO_BYTES_MAX;
     let len = (offset + len).next_multiple_of(FOLIO_BYTES_MAX) - start;

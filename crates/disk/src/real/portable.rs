@@ -11,6 +11,12 @@ pub fn read_cached(_file: &File, _buf: &mut [u8], _offset: u64) -> Option<usize>
     None
 }
 
+pub fn disable_read_ahead(_file: &File) -> bool {
+    false
+}
+
+pub fn load(_file: &File, _offset: u64, _len: u64) {}
+
 pub fn evict(_file: &File, _offset: u64, _len: u64) {}
 
 pub fn allocate(_file: &File, _len: u64) -> io::Result<()> {
