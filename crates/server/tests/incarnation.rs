@@ -4,11 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::fixture::member::{HttpResponse, TestMember, http, urls};
+use crate::fixture::member::{HttpResponse, TestMember, http, start, urls};
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
 use server::config::Config;
-use server::start::{Server, start};
+use server::start::Server;
 use test_support::{Identity, eventually, initial_cluster};
 use tokio::task::JoinSet;
 
@@ -154,7 +154,7 @@ async fn rejects_a_member_with_another_data_directory() {
         new_cluster: false,
         ..cluster.config(2)
     };
-    let error = start(config).await.err().unwrap().to_string();
+    let error = start(config).await.err().unwrap();
     assert!(
         error.contains("is empty, but this member has run before") && error.contains("remove the member"),
         "{error}"
@@ -259,7 +259,7 @@ async fn new_cluster_replaces_another_one_member_by_member() {
     };
     m0.stop().await;
     let same_token = Config::default().initial_cluster_token;
-    let error = start(config(0, &same_token)).await.err().unwrap().to_string();
+    let error = start(config(0, &same_token)).await.err().unwrap();
     assert!(error.contains("has already been bootstrapped"), "{error}");
     let new0 = start(config(0, "new")).await.unwrap();
     m1.stop().await;
