@@ -104,9 +104,9 @@ impl<D: Disk> Replica<D> {
         stalls.apply.tick(awaits_database, applied);
         stalls.quorum.tick(awaits_quorum, committed);
         let backend = self.state.backend();
-        stalls
-            .database_commit
-            .tick(backend.is_committing(), backend.db().syncs());
+        // A commit may wait for a step of a compaction, which runs on the same thread.
+        let progress = backend.db().syncs() + self.state.store().records_scanned();
+        stalls.database_commit.tick(backend.is_committing(), progress);
     }
 
     pub(super) fn prefetched(&mut self) {

@@ -11,6 +11,7 @@
 use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use disk::Disk;
@@ -135,6 +136,11 @@ impl<D: Disk> Store<D> {
         self.records_compacted
     }
 
+    /// The number of records that compactions have read. It also grows during a step, which takes seconds on a slow disk.
+    pub fn records_scanned(&self) -> u64 {
+        self.shared.records_scanned.load(Ordering::Relaxed)
+    }
+
     /// Returns the next step of the oldest compaction, for at most `budget` keys or records. `None` if no compaction is
     /// pending or the previous step has not finished.
     pub fn compact_job(&mut self, budget: usize) -> Option<CompactJob<D>> {
@@ -228,6 +234,7 @@ impl<D: Disk> CompactJob<D> {
                 let records = self.shared.with(|state| state.backend.snapshot(Bucket::Key));
                 records.for_each(from, Some(&end), |key, value| {
                     let (at, tombstone) = Revision::decode(&key)?;
+                    self.shared.records_scanned.fetch_add(1, Ordering::Relaxed);
                     hasher.record(at, tombstone, &key, &value);
                     if !hasher.keeps(at) {
                         // Copy the key: a slice would keep its page in memory until the commit.

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use disk::Disk;
@@ -49,6 +49,8 @@ pub(super) struct Shared<D: Disk> {
     state: RwLock<StoreState<D>>,
     pub(super) hashes: Mutex<CompactionHashes>,
     pub(super) counts: Counts,
+    /// The records that compactions have read.
+    pub(super) records_scanned: AtomicU64,
     /// Lock order: never take this lock while holding `state`.
     pub(super) watchers: Mutex<Watchers>,
     pub(super) backlog: Backlog<D>,
@@ -100,6 +102,7 @@ impl<D: Disk> Store<D> {
             state,
             hashes: Mutex::default(),
             counts: Counts::default(),
+            records_scanned: AtomicU64::new(0),
             watchers,
             backlog: Backlog::default(),
             is_applying: AtomicBool::new(false),
