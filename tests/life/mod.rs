@@ -100,7 +100,7 @@ fn every_life_keeps_its_data_restorable() {
 /// In these lives, a wrong clock makes a cluster seem to have kept running after it was restored elsewhere.
 #[test]
 fn wrong_clock_does_not_make_an_advertised_point_ambiguous() {
-    for seed in [8_200_292, 9_000_205, 9_100_010] {
+    for seed in [8_200_292, 8_401_965, 9_000_205, 9_100_010] {
         let violation = run(&steps::generate(seed), None).err();
         assert_eq!(violation.map(|violation| violation.detail), None, "seed {seed}");
     }

@@ -342,8 +342,12 @@ impl<'a> Resolver<'a> {
 
     /// The best route to a time or a revision in what belongs to the cluster of `head`.
     fn owned_offer(&self, head: &Node<'a>, target: Target) -> Result<Option<Offer<'_>>, RefusalCause> {
+        self.offer_in(&self.graph.shares(head), head, target)
+    }
+
+    fn offer_in(&self, shares: &[Share], head: &Node<'a>, target: Target) -> Result<Option<Offer<'_>>, RefusalCause> {
         let (mut best, mut all) = (None, Vec::new());
-        for share in self.graph.shares(head) {
+        for share in shares {
             let Some(node) = self.graph.node(share.id) else {
                 continue;
             };
@@ -398,10 +402,16 @@ impl<'a> Resolver<'a> {
                 target,
             )?;
         }
-        match offer {
-            Some(offer) => Ok(self.fixed(offer, head)),
-            None => Err(self.outside_windows(&self.graph.shares(head), target)),
+        if let Some(offer) = offer {
+            return Ok(self.fixed(offer, head));
         }
+        // A policy advertises its windows by the times in its own store. Those in another store must not take them back.
+        if let Subject::Known(_) = self.subject
+            && let Some(offer) = self.offer_in(&self.graph.possible_shares(head), head, target)?
+        {
+            return Ok(self.fixed_with(offer, head, vec![Caveat::OriginContinued]));
+        }
+        Err(self.outside_windows(&self.graph.shares(head), target))
     }
 
     /// Refuses a plan that assumes an idle cluster, if that has reached a higher revision at an unknown time.
@@ -608,11 +618,15 @@ impl<'a> Resolver<'a> {
 
     /// The resolution for a state that the user has named. `head` is the current branch of its cluster.
     fn fixed(&self, offer: Offer<'_>, head: &Node<'a>) -> Resolution {
+        self.fixed_with(offer, head, Vec::new())
+    }
+
+    fn fixed_with(&self, offer: Offer<'_>, head: &Node<'a>, mut caveats: Vec<Caveat>) -> Resolution {
         let mut plan = self.plan(offer);
         plan.warning = self.newer_than(offer, head);
         let restored = self.graph.node(offer.node.id);
         let relatives = restored.map(|node| self.graph.lineage(node)).unwrap_or_default();
-        let caveats = Vec::from_iter(self.descendant(&relatives, restored));
+        caveats.extend(self.descendant(&relatives, restored));
         self.conclude(plan, caveats, self.unread_own())
     }
 

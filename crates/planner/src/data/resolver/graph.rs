@@ -27,8 +27,6 @@ pub struct Node<'a> {
     /// The cluster's record names it.
     is_recorded: bool,
     is_current: bool,
-    /// When it was restored, according to the cluster's record.
-    restored_at: Option<Timestamp>,
     incarnation: usize,
     /// The previous branch of its incarnation.
     previous: Option<ClusterId>,
@@ -154,7 +152,6 @@ impl<'a> Graph<'a> {
                 node.uid = identity.uid.as_deref();
                 node.is_recorded = true;
                 node.parent = Some(&link.parent);
-                node.restored_at = link.at;
                 node.span = link.at.map(|at| (at, at));
             }
             let current = nodes.entry(identity.cluster_id).or_default();
@@ -352,21 +349,29 @@ impl<'a> Graph<'a> {
         relatives.find(|index| self.branches(*index).any(is_root))
     }
 
-    /// Whether an incarnation has written nothing since a restore, whatever the clocks say: that restore, or an earlier one in the
-    /// lineage, already knew its last revision.
-    fn has_ended_before(&self, incarnation: usize, restore: &Parent) -> bool {
-        let end = self.last(incarnation).rank();
-        let relatives = self
-            .relatives(incarnation)
-            .iter()
-            .flat_map(|index| self.branches(*index));
-        let mut restores = relatives.filter_map(|node| node.parent);
-        restores.any(|other| other.start <= restore.start && other.known_revision() == end)
-    }
-
     /// Everything that belongs to the cluster of a branch, oldest first: its own branches, including those that a rollback has
     /// discarded, and what the incarnations that it descends from had written when it was restored.
     pub fn shares(&self, head: &Node<'a>) -> Vec<Share> {
+        self.shares_by(head, |earlier, parent, start| {
+            // If it has kept running, some of its revisions below the known one may be from after the restore.
+            // If it ends exactly there, it has written nothing since, whatever the clocks say.
+            let has_continued = self.last(earlier).rank() != parent.known_revision()
+                && self.incarnations[earlier].span.is_some_and(|(_, end)| end > start);
+            if has_continued {
+                parent.revision
+            } else {
+                parent.known_revision()
+            }
+        })
+    }
+
+    /// [`Graph::shares`], and the revisions that only clocks exclude from them. Stores may disagree about those.
+    pub fn possible_shares(&self, head: &Node<'a>) -> Vec<Share> {
+        self.shares_by(head, |_, parent, _| parent.known_revision())
+    }
+
+    /// `inherited` gives the last shared revision of an earlier incarnation, from the link to it and the time of the restore.
+    fn shares_by(&self, head: &Node<'a>, inherited: impl Fn(usize, &Parent, Timestamp) -> i64) -> Vec<Share> {
         let mut limits = BTreeMap::from([(head.incarnation, (i64::MAX, Timestamp(u64::MAX)))]);
         let mut open = vec![head.incarnation];
         while let Some(incarnation) = open.pop() {
@@ -374,8 +379,6 @@ impl<'a> Graph<'a> {
             let start = self.incarnations[incarnation]
                 .span
                 .map_or(until, |(from, _)| from.min(until));
-            // Any later backup with a slow clock moves `start`, but not the time in the record.
-            let restored_at = self.first(incarnation).restored_at.unwrap_or(start);
             for node in self.branches(incarnation).filter(|node| node.start() <= limit) {
                 let Some(parent) = node.parent else { continue };
                 let Some(earlier) = self.parent_incarnation(node, parent) else {
@@ -383,19 +386,7 @@ impl<'a> Graph<'a> {
                 };
                 let (last_revision, _) = limits.entry(earlier).or_insert_with(|| {
                     open.push(earlier);
-                    // If it has kept running, some of its revisions below the known one may be from after the restore.
-                    let has_continued = self.incarnations[earlier]
-                        .span
-                        .is_some_and(|(_, end)| end > restored_at)
-                        && !self.has_ended_before(earlier, parent);
-                    (
-                        if has_continued {
-                            parent.revision
-                        } else {
-                            parent.known_revision()
-                        },
-                        start,
-                    )
+                    (inherited(earlier, parent, start), start)
                 });
                 *last_revision = parent.revision.max(*last_revision);
             }

@@ -128,6 +128,8 @@ pub enum Caveat {
     },
     /// The named backup was taken from another cluster.
     Foreign,
+    /// The target is in the cluster that this one was restored from, which seems to have kept running.
+    OriginContinued,
 }
 
 impl Caveat {
@@ -207,6 +209,9 @@ impl fmt::Display for Caveat {
                  cluster id {cluster_id}"
             ),
             Caveat::Foreign => f.write_str("the backup was taken from another cluster with this name"),
+            Caveat::OriginContinued => f.write_str(
+                "the target is from the cluster that this one was restored from, and may have been written after that restore",
+            ),
         }
     }
 }

@@ -126,16 +126,18 @@ fn revisions_order_the_branches_of_a_cluster_whatever_the_clocks_say() {
 }
 
 #[test]
-fn earlier_rebuild_proves_that_a_source_with_a_fast_clock_has_ended() {
-    for (last, expected) in [(9, "a@9"), (10, "cannot be restored")] {
-        let store = [
-            branch(0xa, "x", None, last, (1, 90)),
-            branch(0xb, "y", Some((0xa, 5, M + 9)), M + 9, (10, 20)),
-            Branch {
-                routes: Vec::new(),
-                ..branch(0xc, "z", Some((0xa, 5, 2 * M + 9)), 2 * M + 9, (30, 40))
-            },
-        ];
+fn only_revisions_exclude_a_target_in_the_origin() {
+    // Another cluster had reached M + 9 when this one was restored.
+    let own = Branch {
+        routes: Vec::new(),
+        ..branch(0xc, "z", Some((0xa, 5, 2 * M + 9)), 2 * M + 9, (30, 40))
+    };
+    for (last, end, expected) in [
+        (9, 20, "a@9"),
+        (9, 90, "may have been written after that restore"),
+        (M + 10, 20, "cannot be restored"),
+    ] {
+        let store = [branch(0xa, "x", None, last, (1, end)), own.clone()];
         let request = Request::State(Target::Revision(last));
         check(&known(0xc, "z"), &[Some(&store)], &request, expected);
     }
