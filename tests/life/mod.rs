@@ -106,6 +106,12 @@ fn wrong_clock_does_not_make_an_advertised_point_ambiguous() {
     }
 }
 
+/// One store has nothing of a parent, and the other one only its segments.
+#[test]
+fn leftover_segments_do_not_hide_an_advertised_point() {
+    run(&steps::generate(8_500_521), None).unwrap();
+}
+
 /// `first` is a seed that has found the bug before, which saves time.
 fn assert_found(bug: Bug, rule: Rule, first: u64) {
     // Wrong clocks and lifecycle rules excuse some refusals, so the other bugs are found sooner without them.

@@ -344,6 +344,10 @@ impl<'a> Graph<'a> {
         if let Some(known) = parent.cluster_id.and_then(|id| self.nodes.get(&id)) {
             return Some(known.incarnation);
         }
+        self.root_incarnation(node, parent)
+    }
+
+    fn root_incarnation(&self, node: &Node<'a>, parent: &Parent) -> Option<usize> {
         let is_root = |other: &Node<'a>| other.own_labels().any(|label| label == parent.lineage);
         let mut relatives = self.relatives(node.incarnation).iter().copied();
         relatives.find(|index| self.branches(*index).any(is_root))
@@ -381,14 +385,19 @@ impl<'a> Graph<'a> {
                 .map_or(until, |(from, _)| from.min(until));
             for node in self.branches(incarnation).filter(|node| node.start() <= limit) {
                 let Some(parent) = node.parent else { continue };
-                let Some(earlier) = self.parent_incarnation(node, parent) else {
-                    continue;
-                };
-                let (last_revision, _) = limits.entry(earlier).or_insert_with(|| {
-                    open.push(earlier);
-                    (inherited(earlier, parent, start), start)
-                });
-                *last_revision = parent.revision.max(*last_revision);
+                // Leftover segments of the parent must not end a line that would continue without them.
+                let is_orphan = parent
+                    .cluster_id
+                    .and_then(|id| self.node(id))
+                    .is_some_and(Node::is_orphan);
+                let root = is_orphan.then(|| self.root_incarnation(node, parent)).flatten();
+                for earlier in self.parent_incarnation(node, parent).into_iter().chain(root) {
+                    let (last_revision, _) = limits.entry(earlier).or_insert_with(|| {
+                        open.push(earlier);
+                        (inherited(earlier, parent, start), start)
+                    });
+                    *last_revision = parent.revision.max(*last_revision);
+                }
             }
         }
         let mut shares: Vec<Share> = Vec::new();
