@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::world::World;
 use disk::MemoryDisk;
-use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
 use proto::raftpb::MessageType;
 use replica::{Config, Input, Replica, Start};
 
@@ -166,6 +166,41 @@ fn leader_with_hanging_database_hands_over() {
     assert!(!world.node(old).replica.is_leader());
     let new = world.leader().expect("another leader");
     world.must_put(new, "after", "1");
+}
+
+#[test]
+fn leader_stays_while_a_snapshot_waits_for_a_compaction_that_advances() {
+    let mut world = World::new(3, 36, |config| {
+        (config.snapshot_count, config.catch_up_entries) = (50, 20);
+    });
+    let leader = world.elect();
+    world.cut.insert(others(&world, leader)[0]);
+    for n in 0..410 {
+        world.must_put(leader, "k", &n.to_string());
+    }
+    world.ticks(2);
+    world.slow.insert(leader);
+    let compaction = InternalRaftRequest {
+        compaction: Some(CompactionRequest {
+            revision: 400,
+            physical: false,
+        }),
+        ..InternalRaftRequest::default()
+    };
+    world.propose(leader, compaction);
+    world.pump();
+    // The first step reads only the index.
+    world.commit(leader);
+    world.cut.clear();
+    world.ticks(2 * TIMEOUT);
+
+    // The second step reads its records, but does not end.
+    let step = world.node(leader).commits.pop_front().expect("a step");
+    let _unfinished = step.run().unwrap();
+    world.ticks(2 * TIMEOUT);
+    assert_eq!((world.leader(), world.snapshots_sent), (Some(leader), 0));
+    world.ticks(2 * TIMEOUT);
+    assert!(!world.node(leader).replica.is_leader(), "the step hangs now");
 }
 
 #[test]
