@@ -15,7 +15,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use self::read_ahead::ReadAhead;
+use self::read_ahead::BlockLoader;
 use crate::{Disk, File, LockKind, Open, cached};
 
 /// The file system of the operating system.
@@ -46,7 +46,7 @@ fn or_working_dir(dir: &Path) -> &Path {
 pub struct RealFile {
     file: fs::File,
     /// `None` while the system reads ahead.
-    read_ahead: Option<ReadAhead>,
+    read_ahead: Option<BlockLoader>,
 }
 
 impl Disk for RealDisk {
@@ -129,7 +129,7 @@ impl File for RealFile {
     }
 
     fn limit_read_ahead(&mut self) {
-        self.read_ahead = system::disable_read_ahead(&self.file).then(ReadAhead::new);
+        self.read_ahead = system::disable_read_ahead(&self.file).then(BlockLoader::new);
     }
 
     fn evict(&self, offset: u64, len: u64) {

@@ -54,16 +54,18 @@ pub fn disable_read_ahead(file: &File) -> bool {
 
 /// Starts to read a range into the page cache.
 pub fn load(file: &File, offset: u64, len: u64) {
-    if let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) {
-        posix_fadvise(file, offset, len, PosixFadviseAdvice::POSIX_FADV_WILLNEED).ok();
-    }
+    advise(file, offset, len, PosixFadviseAdvice::POSIX_FADV_WILLNEED);
 }
 
 pub fn evict(file: &File, offset: u64, len: u64) {
     let start = offset - offset % FOLIO_BYTES_MAX;
     let len = (offset + len).next_multiple_of(FOLIO_BYTES_MAX) - start;
-    if let (Ok(start), Ok(len)) = (start.try_into(), len.try_into()) {
-        posix_fadvise(file, start, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED).ok();
+    advise(file, start, len, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+}
+
+fn advise(file: &File, offset: u64, len: u64, advice: PosixFadviseAdvice) {
+    if let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) {
+        posix_fadvise(file, offset, len, advice).ok();
     }
 }
 

@@ -20,14 +20,14 @@ const BLOCK_BYTES: u64 = 256 << 10;
 const REMEMBERED_MISSES: u64 = 1024;
 
 #[derive(Debug)]
-pub struct ReadAhead {
+pub struct BlockLoader {
     /// The blocks in which a read has had to wait, each in the slot for its number.
     missed: Mutex<Vec<Option<u64>>>,
 }
 
-impl ReadAhead {
-    pub fn new() -> ReadAhead {
-        ReadAhead {
+impl BlockLoader {
+    pub fn new() -> BlockLoader {
+        BlockLoader {
             missed: Mutex::new(vec![None; REMEMBERED_MISSES as usize]),
         }
     }
@@ -62,8 +62,8 @@ mod tests {
 
     #[test]
     fn loads_blocks_only_near_earlier_misses() {
-        let ahead = ReadAhead::new();
-        let loads = [0, 7, 7, 8, 500, 500 + REMEMBERED_MISSES, 500].map(|block| ahead.record_miss(block));
+        let loader = BlockLoader::new();
+        let loads = [0, 7, 7, 8, 500, 500 + REMEMBERED_MISSES, 500].map(|block| loader.record_miss(block));
         assert_eq!(loads, [false, false, true, true, false, false, false]);
     }
 
