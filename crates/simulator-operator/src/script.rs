@@ -49,13 +49,14 @@
 //! edit-object PLURAL NAME {...}  a merge patch               until-count PLURAL COUNT
 //! abandon-reader BACKUP        creates the pod of `kubectl quorate history`, which gets no query
 //! within SECONDS LINE          the line must finish in this time, unless a fault was injected
+//! replaces-cas SECRET LINE     after the line, the Secret has none of the CAs that it had before
 //! unannotate PLURAL NAME KEY   removes an annotation
 //! preview NAME {spec} STEP ... END     the plan for a changed spec, which must write nothing
 //! ```
 //! Claims of storage class `local` are bound to one node, those of class `zonal` to one zone, and those of class `none` never.
 //! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader` and `pending` select members too.
 
-use crate::api::object::{Key, text, uid};
+use crate::api::object::{Key, secret_data, text, uid};
 use crate::api::resources::Kind;
 use crate::api::store::DeleteOptions;
 use crate::checks::{Invariant, Violation, placement, repair};
@@ -68,6 +69,7 @@ use crate::kubernetes::{drain, zones};
 use crate::operators::OperatorDeployment;
 use crate::previews;
 use crate::world::{State, World};
+use quorate::certificates::pem_blocks;
 use quorate::operator::controller::backups::pod;
 use quorate::system::clock;
 use serde_json::{Value, json};
@@ -181,6 +183,15 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
                 ));
             }
         }
+        ["replaces-cas", secret, rest @ ..] => {
+            let before = ca_bundle(world, secret)?;
+            Box::pin(execute(&rest.join(" "), world, operators)).await?;
+            let after = ca_bundle(world, secret)?;
+            if pem_blocks(&before).into_iter().any(|ca| after.contains(ca.trim())) {
+                let message = format!("{line}: an earlier CA is still trusted");
+                return Err(Violation::new(Invariant::Converges, message));
+            }
+        }
         ["until-count", plural, count] => {
             let kind = Kind::from_plural(plural).ok_or_else(|| script_error(format!("{line}: unknown resource")))?;
             let count: usize = parse(count).map_err(script_error)?;
@@ -250,6 +261,13 @@ async fn wait_for(world: &World, condition: &str, holds: impl Fn(&State) -> bool
         clock::sleep(Duration::from_secs(1)).await;
     }
     Ok(())
+}
+
+fn ca_bundle(world: &World, secret: &str) -> Result<String, Violation> {
+    let key = Key::new("secrets", NAMESPACE, secret);
+    let secret = world.lock().store.get(&key);
+    let bundle = secret.and_then(|secret| secret_data(&secret)?.remove("ca.crt"));
+    bundle.ok_or_else(|| script_error(format!("{key} has no ca.crt")))
 }
 
 async fn wait_for_status(world: &World, name: &str, text: &str) -> Result<(), Violation> {
