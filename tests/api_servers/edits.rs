@@ -10,6 +10,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use quorate::api::decode::Decoded;
+use quorate::api::keys::SURVEY;
 use quorate::api::{EtcdBackup, EtcdCluster, convert, crds};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -70,6 +71,17 @@ fn initial_specs(kind: &str) -> Vec<Value> {
         for pointer in ["/endpoints", "/external/endpoints", "/bootstrap/adopt/endpoints"] {
             if let Some(endpoints) = spec.pointer_mut(pointer) {
                 *endpoints = json!(["https://127.0.0.1:0"]);
+            }
+        }
+        // Other namespaces would be missing, or shared by all objects.
+        for client in spec
+            .get_mut("clients")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+        {
+            if let Some(Value::Object(secret)) = client.get_mut("secret") {
+                secret.remove("namespace");
             }
         }
         if kind == "EtcdBackup" {
@@ -192,6 +204,9 @@ impl<'a> Subject<'a> {
             for object in api.list(&ListParams::default()).await.unwrap() {
                 if kind == "PersistentVolumeClaim" {
                     random.push((object.name_any(), "MEMBER"));
+                }
+                if let Some(survey) = object.labels().get(SURVEY) {
+                    random.extend([(object.name_any(), "SURVEY-POD"), (survey.clone(), "SURVEY")]);
                 }
                 if let Some(prefix) = object.name_any().strip_suffix("-peers").filter(|_| kind == "Service") {
                     random.push((prefix.to_owned(), "PREFIX"));
