@@ -187,6 +187,12 @@ fn has_changed(last: &Defragmentation, report: &MemberReport) -> bool {
     })
 }
 
+/// Whether the operator has compacted since, or the data has halved, as it does if a compaction was still running then.
+fn was_space_freed_since(last: &Defragmentation, report: &MemberReport, journal: &Journal) -> bool {
+    journal.compacted.is_some_and(|(_, at)| at > last.at)
+        || (last.content).is_some_and(|before| report.db_in_use_bytes < before.in_use_bytes / 2)
+}
+
 /// Compacts before the quota is reached, if automatic compaction is enabled; [`defragment`] then frees the space.
 fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let compacts = view.spec.options.auto_compaction != AutoCompaction::Off;
@@ -290,14 +296,18 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             || ((used(a) >= rule.quota_above_percent || full(a)) && free >= rule.min_reclaim_bytes)
     };
     // With a schedule, the thresholds are checked only at its ticks, unless writes are about to be refused. Without
-    // one, limit the rate for members that did not shrink as expected.
-    let rested = |m: &Member| last(m).is_none_or(|d| view.now.since(d.at) >= NOSPACE_THROTTLE);
+    // one, limit the rate for members that did not shrink as expected. Near the quota, space that was freed since does
+    // not wait: NOSPACE is disarmed as soon as writes fit, which can be before all members have shrunk.
+    let rested = |d: &Defragmentation, a: &MemberReport| {
+        view.now.since(d.at) >= NOSPACE_THROTTLE
+            || (used(a) >= rule.quota_above_percent && was_space_freed_since(d, a, journal))
+    };
     let due = |m: &Member, a: &MemberReport| {
         requested(m)
             || if rule.scheduled && !full(a) {
                 ticked(m) && (rule.all || worth(a))
             } else {
-                worth(a) && rested(m) && last(m).is_none_or(|d| has_changed(d, a))
+                worth(a) && last(m).is_none_or(|d| rested(d, a) && has_changed(d, a))
             }
     };
     let member = next_member(view, due)?;
