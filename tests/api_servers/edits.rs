@@ -199,7 +199,12 @@ impl<'a> Subject<'a> {
         let owner = self.api.get(NAME).await.unwrap();
         let mut random = vec![(self.namespace.clone(), "NAMESPACE"), (owner.uid().unwrap(), "UID")];
         let mut texts = Vec::new();
+        // An edited cluster keeps its previous NetworkPolicy if the API server rejects a selector. The status must say so.
+        let is_policy_rejected = owner.data["status"].to_string().contains("check spec.networkPolicy.");
         for (api_version, kind) in OWNED {
+            if kind == "NetworkPolicy" && is_policy_rejected {
+                continue;
+            }
             let api = self.plane.api(api_version, kind, &self.namespace);
             for object in api.list(&ListParams::default()).await.unwrap() {
                 if kind == "PersistentVolumeClaim" {

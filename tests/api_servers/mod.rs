@@ -5,6 +5,7 @@ mod control_plane;
 mod edits;
 mod installation;
 mod isolation;
+mod network;
 mod policies;
 mod range_stream;
 mod schema_values;

@@ -50,7 +50,6 @@ use api_client::watched::Watched;
 pub use coordination::releases::ManagedElsewhere;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements, Service};
-use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, Patch};
 use kube::{Client, Resource, ResourceExt};
@@ -317,17 +316,8 @@ impl KubernetesRuntime {
                     .map(drop)
             }
             Ensure::NoDisruptionBudget => self.remove::<PodDisruptionBudget>(render.names.own()).await,
-            Ensure::NetworkPolicy { external_peers } => {
-                self.apply(&render.network_policy(*external_peers)).await?;
-                match render.jobs_policy(*external_peers) {
-                    Some(policy) => self.apply(&policy).await,
-                    None => self.remove::<NetworkPolicy>(&render.names.jobs_policy()).await,
-                }
-            }
-            Ensure::NoNetworkPolicy => {
-                self.remove::<NetworkPolicy>(render.names.own()).await?;
-                self.remove::<NetworkPolicy>(&render.names.jobs_policy()).await
-            }
+            Ensure::NetworkPolicy { external_peers } => self.ensure_network_policies(*external_peers).await,
+            Ensure::NoNetworkPolicy => self.remove_network_policies().await,
         }
     }
 }

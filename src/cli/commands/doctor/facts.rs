@@ -50,8 +50,10 @@ pub(crate) struct Facts {
 pub(crate) struct Managed {
     /// The local backend, whose members listen on loopback.
     pub local: bool,
-    /// Whether the cluster has a NetworkPolicy.
+    /// Whether the spec asks for a NetworkPolicy.
     pub network_policy: bool,
+    /// Whether the operator reports that it cannot apply a NetworkPolicy.
+    pub is_policy_refused: bool,
     /// Type of the client Service.
     pub service: String,
     /// The condition `Spread`, unless it is true.

@@ -21,6 +21,7 @@ use crate::cli::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
 use crate::operator::reconciler::credentials::authentication;
+use crate::planner::Ensure;
 use crate::system::environment::timestamp_of;
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
@@ -123,6 +124,10 @@ fn managed(known: &KnownCluster) -> Managed {
         Some(object) => Managed {
             local: false,
             network_policy: object.spec.network_policy.enabled,
+            is_policy_refused: known.status.problems().any(|found| {
+                let subject = format!("{}: ", Ensure::NoNetworkPolicy.object());
+                found.kind == ConditionType::PlatformReady && found.message.contains(&subject)
+            }),
             service: serde_json::to_value(object.spec.service.client.kind)
                 .ok()
                 .and_then(|kind| kind.as_str().map(str::to_owned))

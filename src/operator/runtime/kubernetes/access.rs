@@ -4,5 +4,6 @@ pub(super) mod adopted_services;
 pub(super) mod certificates;
 pub(super) mod clients;
 pub(super) mod copies;
+mod network_policies;
 pub(super) mod ordinal_names;
 pub(super) mod passwords;

@@ -156,6 +156,11 @@ pub(super) fn config_maps_encrypted(facts: &Facts) -> Finding {
 pub(super) fn reachable(facts: &Facts) -> Finding {
     let check = "port 2379 is closed to all but its clients";
     if let Some(managed) = &facts.managed {
+        if managed.network_policy && managed.is_policy_refused {
+            let seen = "the operator cannot apply a NetworkPolicy".to_owned();
+            let fix = "correct what the condition PlatformReady names";
+            return finding(Section::Security, check, Verdict::Fail, seen, fix);
+        }
         let (good, seen) = if managed.local {
             (true, "members listen on loopback".to_owned())
         } else {

@@ -142,13 +142,18 @@ fn managed_cluster_is_checked_by_its_manifest() {
     facts.managed = Some(Managed {
         local: false,
         network_policy: true,
+        is_policy_refused: false,
         service: "ClusterIP".to_owned(),
         spread_problem: None,
     });
     assert_eq!(not_passed(&facts), Vec::new());
+    facts.managed.as_mut().unwrap().is_policy_refused = true;
+    let [finding] = not_passed(&facts).try_into().expect("one finding");
+    assert!(finding.remedy.contains("PlatformReady"), "{finding:?}");
     facts.managed = Some(Managed {
         local: false,
         network_policy: false,
+        is_policy_refused: false,
         service: "LoadBalancer".to_owned(),
         spread_problem: None,
     });

@@ -6,7 +6,7 @@
 
 use super::names::{CLIENT_PORT, JOB_OF, METRICS_PORT, PEER_PORT};
 use super::render::Render;
-use crate::api::etcd_cluster::{Egress, EgressTarget};
+use crate::api::etcd_cluster::{ClientSelector, Egress, EgressTarget};
 use crate::api::keys::BACKUP_LABEL;
 use crate::backup::jobs::pod::REPORT_PORT;
 use crate::planner::access::SecretFormat;
@@ -88,6 +88,11 @@ fn to_store(store: &EgressTarget) -> NetworkPolicyEgressRule {
 impl Render {
     /// Who may connect to members. `external_peers`: external members, whose addresses are unknown.
     pub fn network_policy(&self, external_peers: bool) -> NetworkPolicy {
+        self.network_policy_for(&self.spec().network_policy.client_selectors, external_peers)
+    }
+
+    /// Like [`Render::network_policy`], with `others` in place of the spec's `clientSelectors`.
+    pub(crate) fn network_policy_for(&self, others: &[ClientSelector], external_peers: bool) -> NetworkPolicy {
         let mut clients = vec![pods(LabelSelector::default())];
         clients.extend(self.settings.operator_namespace.as_deref().map(namespace));
         let mut peers = vec![pods(self.selector())];
@@ -107,8 +112,7 @@ impl Render {
             .iter()
             .filter_map(|client| client.secret.namespace.as_deref());
         clients.extend(with_secret.collect::<BTreeSet<_>>().into_iter().map(namespace));
-        let others = self.spec().network_policy.client_selectors.iter();
-        if others.len() == 0 {
+        if others.is_empty() {
             let is_used = |format: &SecretFormat| {
                 self.desired
                     .clients
@@ -118,7 +122,7 @@ impl Render {
             let formats = [SecretFormat::HyperShift, SecretFormat::Kamaji];
             clients.extend(formats.into_iter().filter(is_used).filter_map(api_servers));
         }
-        clients.extend(others.map(|client| NetworkPolicyPeer {
+        clients.extend(others.iter().map(|client| NetworkPolicyPeer {
             namespace_selector: Some(client.namespace_selector.clone()),
             pod_selector: client.pod_selector.clone(),
             ip_block: None,
