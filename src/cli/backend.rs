@@ -90,6 +90,8 @@ pub trait Backend: Send + Sync {
     /// The CA certificates of the Kubernetes API server, in DER.
     fn api_server_cas(&self) -> &[Vec<u8>];
     async fn alerting(&self) -> Alerting;
+    /// Who can connect to the members' client port.
+    async fn client_port(&self, cluster: &KnownCluster) -> ClientPort;
     /// Adds the objects, records and logs of the clusters and of their operator.
     async fn add_to_report(&self, archive: &mut report::Archive, clusters: &[KnownCluster]) -> anyhow::Result<()>;
 
@@ -297,6 +299,22 @@ pub struct ManifestPlan {
     pub backups: Vec<BackupPlan>,
     /// Local clusters that are not in the manifest. They keep running.
     pub not_in_manifest: Vec<String>,
+}
+
+/// Who can connect to the client port of a cluster's members. On Kubernetes, that is what its NetworkPolicy admits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClientPort {
+    /// The members of a local cluster.
+    Loopback,
+    /// The policy admits only selected pods, including those that the spec selects.
+    Selected,
+    /// The policy admits only selected pods, but lacks a selector of the spec.
+    OutdatedPolicy,
+    /// The policy admits all addresses.
+    Everyone,
+    NoPolicy,
+    /// Why the policy could not be read.
+    Unseen(String),
 }
 
 /// Alert rules for elections and disk latency.

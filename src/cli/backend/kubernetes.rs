@@ -1,6 +1,7 @@
 //! Clusters on Kubernetes, as seen through the API server.
 
 mod alerting;
+mod client_port;
 mod cluster_dns;
 mod connect;
 mod events;
@@ -16,13 +17,14 @@ pub use forward::Forward;
 
 use super::report::Archive;
 use super::{
-    Alerting, Backend, ClusterEvent, Creation, DatabaseSize, HistoryStore, KnownCluster, ManifestPlan,
+    Alerting, Backend, ClientPort, ClusterEvent, Creation, DatabaseSize, HistoryStore, KnownCluster, ManifestPlan,
     MemberConnections, MemberEndpoint, Operator, Processes,
 };
 use crate::api::decode::Decoded;
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::certificates::CertificateAuthority;
+use crate::cli::describe;
 use crate::operator::reconciler::certificates::Side;
 use crate::operator::reconciler::preview::{ClusterPlan, preview};
 use crate::operator::reconciler::runtime::Observer;
@@ -271,6 +273,11 @@ impl Backend for Kubernetes {
 
     async fn alerting(&self) -> Alerting {
         alerting::rules(&self.client).await
+    }
+
+    async fn client_port(&self, cluster: &KnownCluster) -> ClientPort {
+        let read = client_port::read(&self.client, self.namespace(cluster), cluster).await;
+        read.unwrap_or_else(|error| ClientPort::Unseen(describe::error(error)))
     }
 
     async fn add_to_report(&self, archive: &mut Archive, clusters: &[KnownCluster]) -> anyhow::Result<()> {

@@ -5,8 +5,8 @@ mod report;
 
 use super::report::Archive;
 use super::{
-    Alerting, Backend, BackupPlan, ClusterEvent, Creation, HistoryStore, KnownCluster, ManifestPlan, MemberConnections,
-    MemberEndpoint, Operator, Processes,
+    Alerting, Backend, BackupPlan, ClientPort, ClusterEvent, Creation, HistoryStore, KnownCluster, ManifestPlan,
+    MemberConnections, MemberEndpoint, Operator, Processes,
 };
 use crate::api::EtcdBackup;
 use crate::api::etcd_cluster::EtcdClusterSpec;
@@ -196,6 +196,10 @@ impl Backend for Local {
 
     async fn alerting(&self) -> Alerting {
         Alerting::Unknown
+    }
+
+    async fn client_port(&self, _: &KnownCluster) -> ClientPort {
+        ClientPort::Loopback
     }
 
     async fn add_to_report(&self, archive: &mut Archive, clusters: &[KnownCluster]) -> anyhow::Result<()> {

@@ -3,7 +3,7 @@
 //! Invariant: missing data is `None`, `Unknown` or an error text, never a default value.
 
 use crate::api::etcd_backup::Verify;
-use crate::cli::backend::Alerting;
+use crate::cli::backend::{Alerting, ClientPort};
 use crate::cli::commands::exposition::Samples;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
 use std::collections::BTreeMap;
@@ -46,16 +46,11 @@ pub(crate) struct Facts {
 }
 
 /// Settings of a cluster that Quorate runs.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct Managed {
-    /// The local backend, whose members listen on loopback.
-    pub local: bool,
-    /// Whether the spec asks for a NetworkPolicy.
-    pub network_policy: bool,
-    /// Whether the operator reports that it cannot apply a NetworkPolicy.
-    pub is_policy_refused: bool,
-    /// Type of the client Service.
-    pub service: String,
+    pub client_port: ClientPort,
+    /// How the spec leaves the client port open, if it does.
+    pub opened_by_spec: Option<String>,
     /// The condition `Spread`, unless it is true.
     pub spread_problem: Option<crate::api::status::Condition>,
 }

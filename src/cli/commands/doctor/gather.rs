@@ -8,11 +8,12 @@ use super::Options;
 use super::facts::{AnonymousAccess, Backups, CertificateFacts, Facts, Managed, MemberFacts, Policy, Stored};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
+use crate::api::etcd_cluster::{EtcdClusterSpec, ServiceKind};
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::Condition;
 use crate::api::status::ConditionType;
 use crate::cli::backend::fetch::HttpResponse;
-use crate::cli::backend::{KnownCluster, MemberConnections, MemberEndpoint};
+use crate::cli::backend::{Backend, KnownCluster, MemberConnections, MemberEndpoint};
 use crate::cli::commands::Selection;
 use crate::cli::commands::exposition::Samples;
 use crate::cli::commands::status::now;
@@ -21,7 +22,6 @@ use crate::cli::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
 use crate::operator::reconciler::credentials::authentication;
-use crate::planner::Ensure;
 use crate::system::environment::timestamp_of;
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
@@ -49,7 +49,9 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             let backend = selection.backend().await?;
             let known = backend.one(options.cluster.as_deref()).await?;
             facts.name.clone_from(&known.name);
-            facts.managed = (!known.is_external()).then(|| managed(&known));
+            if !known.is_external() {
+                facts.managed = Some(managed(backend.as_ref(), &known).await);
+            }
             facts.backups = backups(&backend.backups(&known).await?);
             let problem = |kind: ConditionType| {
                 known
@@ -115,31 +117,24 @@ fn print_problems(facts: &Facts) {
     }
 }
 
-fn managed(known: &KnownCluster) -> Managed {
-    match &known.object {
-        None => Managed {
-            local: true,
-            ..Managed::default()
-        },
-        Some(object) => Managed {
-            local: false,
-            network_policy: object.spec.network_policy.enabled,
-            is_policy_refused: known.status.problems().any(|found| {
-                let subject = format!("{}: ", Ensure::NoNetworkPolicy.object());
-                found.kind == ConditionType::PlatformReady && found.message.contains(&subject)
-            }),
-            service: serde_json::to_value(object.spec.service.client.kind)
-                .ok()
-                .and_then(|kind| kind.as_str().map(str::to_owned))
-                .unwrap_or_default(),
-            spread_problem: known
-                .status
-                .conditions
-                .iter()
-                .find(|condition| condition.kind == ConditionType::Spread && !condition.is_true())
-                .cloned(),
-        },
+async fn managed(backend: &dyn Backend, known: &KnownCluster) -> Managed {
+    let is_spread_problem = |condition: &&Condition| condition.kind == ConditionType::Spread && !condition.is_true();
+    Managed {
+        client_port: backend.client_port(known).await,
+        opened_by_spec: known.object.as_ref().and_then(|object| opened_by(&object.spec)),
+        spread_problem: known.status.conditions.iter().find(is_spread_problem).cloned(),
     }
+}
+
+fn opened_by(spec: &EtcdClusterSpec) -> Option<String> {
+    let policy = if spec.network_policy.enabled {
+        "a NetworkPolicy"
+    } else {
+        "no NetworkPolicy"
+    };
+    let service = spec.service.client.kind;
+    let is_open = !spec.network_policy.enabled || service != ServiceKind::ClusterIP;
+    is_open.then(|| format!("{policy}, Service of type {service:?}"))
 }
 
 fn backups(objects: &[EtcdBackup]) -> Backups {

@@ -1,10 +1,10 @@
 //! Checks of the guide's security checklist.
 
-use super::super::facts::{AnonymousAccess, Facts, Stored};
+use super::super::facts::{AnonymousAccess, Facts, Managed, Stored};
 use super::super::{Finding, Section, Verdict};
 use super::{NO_FLAGS, finding, joined, pass_if, plain, published_flags, remedy, serves_plain_text, tuning, unseen};
 use crate::api::etcd_backup::Verify;
-use crate::cli::backend::Alerting;
+use crate::cli::backend::{Alerting, ClientPort};
 use std::collections::BTreeSet;
 
 pub(super) fn client_tls(facts: &Facts) -> Finding {
@@ -153,29 +153,39 @@ pub(super) fn config_maps_encrypted(facts: &Facts) -> Finding {
     )
 }
 
+/// The verdict, what was seen, and the remedy.
+fn managed_client_port(managed: &Managed) -> (Verdict, String, &'static str) {
+    let not_applied = |seen: &str| {
+        let fix = "check that the operator runs, and correct what the condition PlatformReady names";
+        (Verdict::Fail, seen.to_owned(), fix)
+    };
+    match (&managed.client_port, &managed.opened_by_spec) {
+        (ClientPort::Loopback, _) => (Verdict::Pass, "members listen on loopback".to_owned(), ""),
+        (_, Some(seen)) => {
+            let fix = "set spec.networkPolicy.enabled to true and spec.service.client.type to ClusterIP";
+            (Verdict::Fail, seen.clone(), fix)
+        }
+        (ClientPort::Selected, None) => (
+            Verdict::Pass,
+            "a NetworkPolicy, Service of type ClusterIP".to_owned(),
+            "",
+        ),
+        (ClientPort::OutdatedPolicy, None) => not_applied("the NetworkPolicy lacks spec.networkPolicy.clientSelectors"),
+        (ClientPort::Everyone, None) => not_applied("the NetworkPolicy admits all addresses"),
+        (ClientPort::NoPolicy, None) => not_applied("the NetworkPolicy does not exist"),
+        (ClientPort::Unseen(why), None) => (
+            Verdict::Unseen,
+            format!("the NetworkPolicy could not be read: {why}"),
+            "run doctor as a user who may get NetworkPolicies",
+        ),
+    }
+}
+
 pub(super) fn reachable(facts: &Facts) -> Finding {
     let check = "port 2379 is closed to all but its clients";
     if let Some(managed) = &facts.managed {
-        if managed.network_policy && managed.is_policy_refused {
-            let seen = "the operator cannot apply a NetworkPolicy".to_owned();
-            let fix = "correct what the condition PlatformReady names";
-            return finding(Section::Security, check, Verdict::Fail, seen, fix);
-        }
-        let (good, seen) = if managed.local {
-            (true, "members listen on loopback".to_owned())
-        } else {
-            let policy = if managed.network_policy {
-                "a NetworkPolicy"
-            } else {
-                "no NetworkPolicy"
-            };
-            (
-                managed.network_policy && managed.service == "ClusterIP",
-                format!("{policy}, Service of type {}", managed.service),
-            )
-        };
-        let fix = "set spec.networkPolicy.enabled to true and spec.service.client.type to ClusterIP";
-        return finding(Section::Security, check, pass_if(good), seen, fix);
+        let (verdict, seen, fix) = managed_client_port(managed);
+        return finding(Section::Security, check, verdict, seen, fix);
     }
     let is_any_address = |url: &str| {
         let host = url.split_once("://").map_or(url, |(_, rest)| rest);

@@ -4,7 +4,7 @@ use super::super::facts::*;
 use super::super::{Finding, Section, Verdict};
 use super::judge;
 use crate::api::etcd_backup::Verify;
-use crate::cli::backend::Alerting;
+use crate::cli::backend::{Alerting, ClientPort};
 use crate::cli::commands::doctor::facts::Policy;
 use crate::cli::commands::exposition::Samples;
 use crate::etcd_client::{Alarm, HashKv, Listed, Status};
@@ -136,40 +136,45 @@ fn healthy_cluster_passes_all_checks() {
 }
 
 #[test]
-fn managed_cluster_is_checked_by_its_manifest() {
-    let mut facts = healthy();
-    facts.shares_kubernetes_ca = None;
-    facts.managed = Some(Managed {
-        local: false,
-        network_policy: true,
-        is_policy_refused: false,
-        service: "ClusterIP".to_owned(),
-        spread_problem: None,
-    });
-    assert_eq!(not_passed(&facts), Vec::new());
-    facts.managed.as_mut().unwrap().is_policy_refused = true;
-    let [finding] = not_passed(&facts).try_into().expect("one finding");
-    assert!(finding.remedy.contains("PlatformReady"), "{finding:?}");
-    facts.managed = Some(Managed {
-        local: false,
-        network_policy: false,
-        is_policy_refused: false,
-        service: "LoadBalancer".to_owned(),
-        spread_problem: None,
-    });
-    let [finding] = not_passed(&facts).try_into().expect("one finding");
-    assert!(finding.remedy.contains("spec.networkPolicy.enabled"), "{finding:?}");
-    facts.managed = Some(Managed {
-        network_policy: true,
-        service: "ClusterIP".to_owned(),
-        spread_problem: Some(crate::api::status::Condition {
-            status: "False".into(),
-            message: "n2 runs a, b".into(),
-            ..Default::default()
-        }),
-        ..Managed::default()
-    });
-    let [finding] = not_passed(&facts).try_into().expect("one finding");
+fn managed_cluster_is_checked_by_its_manifest_and_its_policy() {
+    let findings = |client_port, opened_by_spec: Option<&str>, spread_problem| {
+        not_passed(&Facts {
+            shares_kubernetes_ca: None,
+            managed: Some(Managed {
+                client_port,
+                opened_by_spec: opened_by_spec.map(str::to_owned),
+                spread_problem,
+            }),
+            ..healthy()
+        })
+    };
+    let (open, unseen) = (Some("no NetworkPolicy"), ClientPort::Unseen("forbidden".to_owned()));
+    assert_eq!(findings(ClientPort::Selected, None, None), Vec::new());
+    assert_eq!(findings(ClientPort::Loopback, open, None), Vec::new());
+    for (client_port, opened_by_spec, verdict, remedy) in [
+        (ClientPort::NoPolicy, None, Verdict::Fail, "PlatformReady"),
+        (ClientPort::Everyone, None, Verdict::Fail, "PlatformReady"),
+        (ClientPort::OutdatedPolicy, None, Verdict::Fail, "PlatformReady"),
+        (unseen.clone(), None, Verdict::Unseen, "get NetworkPolicies"),
+        (ClientPort::NoPolicy, open, Verdict::Fail, "spec.networkPolicy.enabled"),
+        (unseen, open, Verdict::Fail, "spec.networkPolicy.enabled"),
+    ] {
+        let [finding] = findings(client_port, opened_by_spec, None)
+            .try_into()
+            .expect("one finding");
+        assert!(
+            finding.verdict == verdict && finding.remedy.contains(remedy),
+            "{finding:?}"
+        );
+    }
+    let spread = crate::api::status::Condition {
+        status: "False".into(),
+        message: "n2 runs a, b".into(),
+        ..Default::default()
+    };
+    let [finding] = findings(ClientPort::Selected, None, Some(spread))
+        .try_into()
+        .expect("one finding");
     assert!(finding.seen.contains("n2 runs a, b"), "{finding:?}");
 }
 
