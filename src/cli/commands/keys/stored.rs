@@ -139,7 +139,7 @@ impl Stored {
         }
         'resolve: loop {
             out.set_len(0)?;
-            let History { reads, unread } = self.resolve(span, &Request::State(target), out).await?;
+            let History { reads, caveats, unread } = self.resolve(span, &Request::State(target), out).await?;
             for read in reads {
                 let store = self.stores.iter_mut().find(|store| store.known.id == read.store);
                 let store = store.context("the resolver has named an unknown store")?;
@@ -162,6 +162,7 @@ impl Stored {
                 }
                 continue 'resolve;
             }
+            caveats.iter().for_each(|caveat| eprintln!("warning: {caveat}"));
             unread.iter().for_each(|store| eprintln!("warning: {store}"));
             return Ok(());
         }

@@ -87,7 +87,7 @@ impl Chooser<'_> {
                 warnings: warnings.clone(),
                 plan: *plan,
             };
-            if request == Request::LATEST {
+            if let Request::State(_) = request {
                 chosen
                     .warnings
                     .extend(resolution.caveats.iter().map(ToString::to_string));

@@ -1,6 +1,9 @@
 //! Chooses the stored objects from which the history of a cluster is read. The inventories must list their parts.
 
-use super::{Choice, Note, Part, Refusal, RefusalCause, Request, Resolver, Route, Source, Subject, Survivor, Unread};
+use super::{
+    Caveat, Choice, Note, Part, Refusal, RefusalCause, Request, Resolution, Resolver, Route, Source, Subject, Survivor,
+    Unread,
+};
 use crate::data::continuous::{Target, Window};
 use crate::prelude::*;
 use crate::{ClusterId, Timestamp};
@@ -19,6 +22,8 @@ pub struct Read {
 pub struct History {
     /// Oldest first.
     pub reads: Vec<Read>,
+    /// Why the state may not be the requested one.
+    pub caveats: Vec<Caveat>,
     pub unread: Vec<Unread>,
 }
 
@@ -39,8 +44,14 @@ pub fn state(
 ) -> Result<History, Refusal> {
     let resolver = Resolver::new(subject, sources);
     let unread = resolver.unread(None);
-    let refusal = match super::resolve(subject, sources, observed, &Request::State(target)).map(|found| found.choice) {
-        Ok(Choice::Backup(plan)) => {
+    let refusal = match super::resolve(subject, sources, observed, &Request::State(target)) {
+        Ok(Resolution {
+            choice: Choice::Backup(plan),
+            mut caveats,
+            ..
+        }) => {
+            // Reading a state discards no descendant.
+            caveats.retain(|caveat| !matches!(caveat, Caveat::Descendant { .. }));
             let read = Read {
                 store: plan.store,
                 cluster_id: plan.cluster_id,
@@ -48,10 +59,11 @@ pub fn state(
             };
             return Ok(History {
                 reads: vec![read],
+                caveats,
                 unread,
             });
         }
-        Ok(Choice::Survivor) => resolver.refuse(RefusalCause::NoUsableBackup),
+        Ok(_) => resolver.refuse(RefusalCause::NoUsableBackup),
         Err(refusal) => refusal,
     };
     let owned = owned_parts(&resolver).map_err(|cause| resolver.refuse(cause))?;
@@ -62,6 +74,7 @@ pub fn state(
     let read = nearest(owned, target, &refusal.cause).ok_or(refusal)?;
     Ok(History {
         reads: vec![read],
+        caveats: Vec::new(),
         unread,
     })
 }
@@ -211,6 +224,7 @@ pub fn changes(
     }
     Ok(History {
         reads,
+        caveats: Vec::new(),
         unread: resolver.unread(None),
     })
 }

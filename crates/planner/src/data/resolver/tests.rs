@@ -141,6 +141,12 @@ fn only_revisions_exclude_a_target_in_the_origin() {
         let request = Request::State(Target::Revision(last));
         check(&known(0xc, "z"), &[Some(&store)], &request, expected);
     }
+    // The history has the same warning as a restore.
+    let store = [branch(0xa, "x", None, 9, (1, 90)), own];
+    let state = with_sources(&[Some(&store)], |sources| {
+        history::state(&known(0xc, "z"), sources, None, Target::Revision(9))
+    });
+    assert_eq!(state.unwrap().caveats, [Caveat::OriginContinued]);
 }
 
 #[test]
