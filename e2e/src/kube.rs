@@ -395,8 +395,8 @@ impl Suite {
             Case::Certificates => self.repeat_on_main(certificates::renewal).await,
 
             Case::AllVolumesDeleted => backup::all_volumes_deleted(k8s).await,
-            Case::ApiserverRestore => apiserver::restore(k8s, apiserver::Cause::VolumesDeleted).await,
-            Case::ApiserverRollback => apiserver::restore(k8s, apiserver::Cause::Request).await,
+            Case::ApiserverRestore => apiserver::restore(k8s, apiserver::RestoreCause::VolumesDeleted).await,
+            Case::ApiserverRollback => apiserver::restore(k8s, apiserver::RestoreCause::Request).await,
             Case::BackupNamesakes => second_failure::namesakes(k8s).await,
             Case::DamagedBackup => second_failure::damaged_backup(k8s).await,
             Case::Sidecars => admission::sidecars(k8s).await,

@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use crate::command_line::{self, Invocation, ParseResult};
-use client::{Client, Config, ConfigError, Failure, TlsOptions};
+use client::{CallError, Client, Config, ConfigError, TlsOptions};
 use json::Json;
 use print::Printer;
 
@@ -65,8 +65,8 @@ impl Exit {
     }
 }
 
-impl From<Failure> for Exit {
-    fn from(failure: Failure) -> Exit {
+impl From<CallError> for Exit {
+    fn from(failure: CallError) -> Exit {
         Exit::new(ERROR, failure)
     }
 }

@@ -16,7 +16,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     retained: BTreeMap<u64, RetainedLog>,
-    failures: BTreeMap<u64, Failure>,
+    failures: BTreeMap<u64, FailedTransfer>,
 }
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ struct RetainedLog {
 }
 
 #[derive(Debug, Default)]
-struct Failure {
+struct FailedTransfer {
     backoff: Duration,
     retry_at: Option<Uptime>,
 }

@@ -44,7 +44,7 @@ fn is_of_kind(fault: &Fault, kinds: &str) -> bool {
 }
 
 #[derive(Debug, Clone)]
-pub struct Failure {
+pub struct FailedRun {
     /// With the seed and the fault that reproduce it.
     pub script: Script,
     pub violations: Vec<Violation>,
@@ -78,7 +78,7 @@ pub struct ScenarioStats {
 #[derive(Debug, Clone, Default)]
 pub struct CampaignReport {
     pub scenarios: Vec<ScenarioStats>,
-    pub failures: Vec<Failure>,
+    pub failures: Vec<FailedRun>,
 }
 
 impl CampaignReport {
@@ -185,7 +185,7 @@ struct Scenario<'a> {
 }
 
 /// Runs a scenario without a fault, to find out which faults are possible.
-fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &Mutex<Vec<Failure>>) -> Scenario<'a> {
+fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &Mutex<Vec<FailedRun>>) -> Scenario<'a> {
     let start = Instant::now();
     let idle_check = match config.every {
         1 => IdleCheck::Long,
@@ -206,7 +206,7 @@ fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &Mutex<Vec
         ..ScenarioStats::default()
     };
     if !baseline.violations.is_empty() {
-        failures.lock().unwrap_or_else(PoisonError::into_inner).push(Failure {
+        failures.lock().unwrap_or_else(PoisonError::into_inner).push(FailedRun {
             script: script.clone(),
             violations: baseline.violations,
         });
@@ -218,7 +218,7 @@ fn prepare<'a>(script: &'a Script, config: &CampaignConfig, failures: &Mutex<Vec
 pub fn explore(
     scripts: &[Script],
     config: &CampaignConfig,
-    mut progress: impl FnMut(&ScenarioStats, &[Failure]),
+    mut progress: impl FnMut(&ScenarioStats, &[FailedRun]),
 ) -> CampaignReport {
     let start = Instant::now();
     let is_selected = |script: &&Script| config.filter.as_ref().is_none_or(|filter| script.name.contains(filter));
@@ -248,7 +248,7 @@ pub fn explore(
         left = left.saturating_sub(1);
         let stats = run_faults(scenario, deadline, config, &mut report.failures);
         let failures = report.failures.iter();
-        let failures: Vec<Failure> = failures
+        let failures: Vec<FailedRun> = failures
             .filter(|failure| failure.script.name == stats.name)
             .cloned()
             .collect();
@@ -270,7 +270,7 @@ fn run_faults(
     scenario: Scenario<'_>,
     deadline: Option<Instant>,
     config: &CampaignConfig,
-    failures: &mut Vec<Failure>,
+    failures: &mut Vec<FailedRun>,
 ) -> ScenarioStats {
     let start = Instant::now();
     let Scenario { script, stats, faults } = scenario;
@@ -295,7 +295,7 @@ fn run_faults(
             stats.failed += 1;
             let mut script = script.clone();
             script.fault = fault.to_string();
-            failures.push(Failure {
+            failures.push(FailedRun {
                 script,
                 violations: outcome.violations,
             });

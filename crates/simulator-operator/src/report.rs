@@ -1,6 +1,6 @@
 //! The printed tables of a campaign.
 
-use crate::campaign::{CampaignReport, Failure, ScenarioStats};
+use crate::campaign::{CampaignReport, FailedRun, ScenarioStats};
 
 pub const HEADER: &str = "\
 # Each scenario without a fault, and with every possible fault, one at a time. Printed by `make simulate-operator`.
@@ -59,7 +59,7 @@ pub fn footer(report: &CampaignReport) -> String {
     row(&total) + &failures
 }
 
-pub fn failure(failure: &Failure) -> String {
+pub fn failure(failure: &FailedRun) -> String {
     let violations = failure.violations.iter().take(3);
     let violations: Vec<String> = violations.map(ToString::to_string).collect();
     let (name, fault) = (&failure.script.name, &failure.script.fault);

@@ -62,7 +62,7 @@ const COMPACT_BEHIND: i64 = 25;
 const DEFRAGMENT_EVERY: i64 = 170;
 const STUCK_TIMEOUT: Duration = Duration::from_secs(30);
 
-enum Failure {
+enum LoadError {
     /// Acknowledged data is missing or damaged.
     Lost(String),
     /// The disk decides whether this is an error: it may be gone.
@@ -70,9 +70,9 @@ enum Failure {
     Stuck(String),
 }
 
-impl From<Fatal> for Failure {
-    fn from(fatal: Fatal) -> Failure {
-        Failure::Io(fatal.to_string())
+impl From<Fatal> for LoadError {
+    fn from(fatal: Fatal) -> LoadError {
+        LoadError::Io(fatal.to_string())
     }
 }
 
@@ -88,7 +88,7 @@ fn main() -> ExitCode {
     if is_disk_gone(&arguments.dir) {
         return ExitCode::from(4);
     }
-    let (Failure::Lost(reason) | Failure::Io(reason) | Failure::Stuck(reason)) = failure;
+    let (LoadError::Lost(reason) | LoadError::Io(reason) | LoadError::Stuck(reason)) = failure;
     eprintln!("storage-load: {}: {reason}", arguments.dir.display());
     ExitCode::from(3)
 }
@@ -204,17 +204,17 @@ fn start_threads(mut writer: LogWriter<RealDisk>) -> (Sender<PersistJob>, Sender
     (log, database, reports)
 }
 
-fn run(arguments: &Arguments) -> Result<(), Failure> {
+fn run(arguments: &Arguments) -> Result<(), LoadError> {
     let started = Instant::now();
     RealDisk
         .create_dir_all(&arguments.dir)
         .and_then(|()| RealDisk.sync_dir(arguments.dir.parent().unwrap_or(&arguments.dir)))
-        .map_err(|error| Failure::Io(error.to_string()))?;
+        .map_err(|error| LoadError::Io(error.to_string()))?;
     let config = config(&arguments.dir, arguments.seed);
     let (replica, writer) =
-        Replica::open(RealDisk, config, started.elapsed()).map_err(|error| Failure::Io(error.to_string()))?;
+        Replica::open(RealDisk, config, started.elapsed()).map_err(|error| LoadError::Io(error.to_string()))?;
     if let Some(problem) = check_file(&replica.state().snapshot()).first() {
-        return Err(Failure::Lost(format!("the database is damaged: {problem:?}")));
+        return Err(LoadError::Lost(format!("the database is damaged: {problem:?}")));
     }
     let (log, database, reports) = start_threads(writer);
     let mut load = Load {
@@ -247,7 +247,7 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
-    fn run(&mut self, reports: &Reports) -> Result<(), Failure> {
+    fn run(&mut self, reports: &Reports) -> Result<(), LoadError> {
         let mut last_tick = Instant::now();
         let mut read_requested = false;
         loop {
@@ -279,22 +279,22 @@ impl Load<'_> {
             match reports.recv_timeout(timeout) {
                 Ok(report) => self.feed(report?)?,
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Err(Failure::Stuck("the threads have ended".into())),
+                Err(RecvTimeoutError::Disconnected) => return Err(LoadError::Stuck("the threads have ended".into())),
             }
             for report in reports.try_iter() {
                 self.feed(report?)?;
             }
             if self.last_result.elapsed() > STUCK_TIMEOUT {
-                return Err(Failure::Stuck(format!("no result for {} s", STUCK_TIMEOUT.as_secs())));
+                return Err(LoadError::Stuck(format!("no result for {} s", STUCK_TIMEOUT.as_secs())));
             }
         }
     }
 
-    fn feed(&mut self, input: Input<RealDisk>) -> Result<(), Failure> {
+    fn feed(&mut self, input: Input<RealDisk>) -> Result<(), LoadError> {
         Ok(self.replica.feed(input, self.started.elapsed())?)
     }
 
-    fn write(&mut self) -> Result<(), Failure> {
+    fn write(&mut self) -> Result<(), LoadError> {
         while let Some(revision) = self.next
             && self.waiting.len() < IN_FLIGHT
         {
@@ -310,7 +310,7 @@ impl Load<'_> {
         Ok(())
     }
 
-    fn propose(&mut self, mut request: InternalRaftRequest, revision: Option<i64>) -> Result<(), Failure> {
+    fn propose(&mut self, mut request: InternalRaftRequest, revision: Option<i64>) -> Result<(), LoadError> {
         let id = self.replica.ids().next();
         request.header = Some(RequestHeader {
             id,
@@ -323,7 +323,7 @@ impl Load<'_> {
         )))
     }
 
-    fn handle_output(&mut self, output: Output<RealDisk>) -> Result<(), Failure> {
+    fn handle_output(&mut self, output: Output<RealDisk>) -> Result<(), LoadError> {
         match output {
             Output::Persist(job) => self.log.send(job).unwrap_or_default(),
             Output::Database(job) => self.database.send(job).unwrap_or_default(),
@@ -331,7 +331,7 @@ impl Load<'_> {
                 job.run();
                 self.feed(Input::Prefetched)?;
             }
-            Output::Defragmented(result) => result.map_err(Failure::Io)?,
+            Output::Defragmented(result) => result.map_err(LoadError::Io)?,
             Output::ReadsReady(_) if self.next.is_none() => {
                 let revision = check(&self.replica, self.arguments)?;
                 print_line(&format!("opened {revision} {}", self.replica.term()));
@@ -352,15 +352,15 @@ impl Load<'_> {
         Ok(())
     }
 
-    fn handle_result(&mut self, id: u64, result: Result<Response, state_machine::Error>) -> Result<(), Failure> {
+    fn handle_result(&mut self, id: u64, result: Result<Response, state_machine::Error>) -> Result<(), LoadError> {
         let revision = match self.waiting.iter().position(|(waiting, _)| *waiting == id) {
             // A request of an earlier run that was still in the log.
             None => return Ok(()),
             Some(0) => self.waiting.pop_front().and_then(|(_, revision)| revision),
-            Some(n) => return Err(Failure::Stuck(format!("{n} requests before {id:x} have no result"))),
+            Some(n) => return Err(LoadError::Stuck(format!("{n} requests before {id:x} have no result"))),
         };
         match (result, revision) {
-            (Err(error), Some(revision)) => Err(Failure::Lost(format!("revision {revision}: {error}"))),
+            (Err(error), Some(revision)) => Err(LoadError::Lost(format!("revision {revision}: {error}"))),
             (Ok(_), Some(revision)) => {
                 self.acknowledged = Some(revision);
                 Ok(())
@@ -372,18 +372,18 @@ impl Load<'_> {
 }
 
 /// Compares the content with that of the model at the same revision, which is returned.
-fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, Failure> {
+fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, LoadError> {
     let reader = replica.state().reader();
     let view = reader.view();
     let revision = view.current_revision();
     if revision < arguments.acknowledged {
-        return Err(Failure::Lost(format!(
+        return Err(LoadError::Lost(format!(
             "revision {} was acknowledged, but the last one is {revision}",
             arguments.acknowledged
         )));
     }
     if replica.term() < arguments.term {
-        return Err(Failure::Lost(format!(
+        return Err(LoadError::Lost(format!(
             "the term went back from {} to {}",
             arguments.term,
             replica.term()
@@ -400,7 +400,7 @@ fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, Fail
     };
     let found = view
         .range(&everything)
-        .map_err(|error| Failure::Io(error.to_string()))?;
+        .map_err(|error| LoadError::Io(error.to_string()))?;
     let expected = model.range_at(b"\0", b"\0", revision);
     if found.kvs != expected {
         let difference = found
@@ -408,7 +408,7 @@ fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, Fail
             .iter()
             .zip(&expected)
             .find(|(found, expected)| found != expected);
-        return Err(Failure::Lost(format!(
+        return Err(LoadError::Lost(format!(
             "{} keys at revision {revision}, expected {}; {difference:?}",
             found.kvs.len(),
             expected.len()
@@ -418,7 +418,7 @@ fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, Fail
     let compacted = view.compact_revision();
     let due = (arguments.acknowledged - 1) / COMPACT_EVERY * COMPACT_EVERY - COMPACT_BEHIND;
     if compacted < due.max(-1) || compacted > revision {
-        return Err(Failure::Lost(format!(
+        return Err(LoadError::Lost(format!(
             "compacted to {compacted}, expected {due} to {revision}"
         )));
     }

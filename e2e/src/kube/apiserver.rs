@@ -152,7 +152,7 @@ fn name_and_data(map: &ConfigMap) -> (String, Option<BTreeMap<String, String>>) 
 }
 
 /// Why a cluster is restored.
-pub enum Cause {
+pub enum RestoreCause {
     VolumesDeleted,
     /// The user rolls the running cluster back.
     Request,
@@ -160,7 +160,7 @@ pub enum Cause {
 
 /// The store is restored from a backup. An informer that was started before ends up with exactly the objects in the backup, and no
 /// revision is reused.
-pub async fn restore(k8s: &Kubernetes, cause: Cause) -> anyhow::Result<String> {
+pub async fn restore(k8s: &Kubernetes, cause: RestoreCause) -> anyhow::Result<String> {
     let s3 = S3Server::start(k8s).await?;
     let cluster = Cluster::create(k8s, "e2e-apiserver", "db", RESTORED_AUTOMATICALLY, 3).await?;
     let namespace = cluster.namespace.as_str();
@@ -199,8 +199,8 @@ pub async fn restore(k8s: &Kubernetes, cause: Cause) -> anyhow::Result<String> {
 
     let start = Instant::now();
     match cause {
-        Cause::VolumesDeleted => delete_all_members(&cluster).await?,
-        Cause::Request => {
+        RestoreCause::VolumesDeleted => delete_all_members(&cluster).await?,
+        RestoreCause::Request => {
             let arguments = ["restore", "db", "--backup", "last", "--in-place", "--yes"];
             Plugin::new(&cluster)?.run(&arguments).await?.success()?;
         }

@@ -6,7 +6,7 @@ use proto::authpb::{Permission, UserAddOptions};
 use proto::etcdserverpb as pb;
 use proto::range::prefix_end;
 
-use super::client::{Client, Failure, Policy};
+use super::client::{CallError, Client, Policy};
 use super::print::{self, HeaderResponse, Printer};
 use super::{Exit, Session, prompt};
 use crate::command_line::Invocation;
@@ -33,7 +33,7 @@ pub(super) async fn auth(run: &mut Session, command: &str) -> Result<(), Exit> {
         }
         "enable" => {
             let enable = || client.call("/etcdserverpb.Auth/AuthEnable", Policy::Once, &ENABLE, deadline);
-            let first: Result<pb::AuthEnableResponse, Failure> = enable().await;
+            let first: Result<pb::AuthEnableResponse, CallError> = enable().await;
             match first {
                 Ok(_) => {}
                 Err(failure) if failure.is("etcdserver: root user does not have root role") => {
@@ -59,7 +59,7 @@ pub(super) async fn auth(run: &mut Session, command: &str) -> Result<(), Exit> {
 const ENABLE: pb::AuthEnableRequest = pb::AuthEnableRequest {};
 
 /// Creates the role `root` and grants it to the user `root`.
-async fn grant_root_role(client: &Client, deadline: Option<std::time::Instant>) -> Result<(), Failure> {
+async fn grant_root_role(client: &Client, deadline: Option<std::time::Instant>) -> Result<(), CallError> {
     let root = || "root".to_owned();
     let request = pb::AuthRoleAddRequest { name: root() };
     let _added: pb::AuthRoleAddResponse = client
@@ -236,7 +236,7 @@ async fn user_get(run: &mut Session, name: String) -> Result<(), Exit> {
     Ok(())
 }
 
-async fn role_get(client: &Client, role: &str) -> Result<pb::AuthRoleGetResponse, Failure> {
+async fn role_get(client: &Client, role: &str) -> Result<pb::AuthRoleGetResponse, CallError> {
     let request = pb::AuthRoleGetRequest { role: role.to_owned() };
     client
         .call("/etcdserverpb.Auth/RoleGet", Policy::Repeatable, &request, None)

@@ -9,7 +9,7 @@ use proto::etcdserverpb as pb;
 use proto::range::prefix_end;
 use tokio::task::JoinSet;
 
-use super::client::{Client, Failure, Policy};
+use super::client::{CallError, Client, Policy};
 use super::session::{put_key, range, revision};
 use super::{BAD_FEATURE, ERROR, Exit, INVALID_INPUT, Session, connect};
 use crate::gotext::quote;
@@ -86,7 +86,7 @@ fn key(prefix: &str, number: u64, length: usize) -> Vec<u8> {
 async fn put(client: &Client, key: Vec<u8>, value: &[u8], report: &mut Report) {
     let request = put_key(&key, value, 0);
     let start = Instant::now();
-    let response: Result<pb::PutResponse, Failure> =
+    let response: Result<pb::PutResponse, CallError> =
         client.call("/etcdserverpb.KV/Put", Policy::Once, &request, None).await;
     match response {
         Ok(_) => report.seconds.push(start.elapsed().as_secs_f64()),
@@ -110,7 +110,7 @@ async fn check_prefix_is_empty(client: &Client, prefix: &str, hint: &str) -> Res
 }
 
 /// Deletes the keys written by the check, and compacts their history if requested.
-async fn clean_up(run: &Session, client: &Client, prefix: &str) -> Result<(), Failure> {
+async fn clean_up(run: &Session, client: &Client, prefix: &str) -> Result<(), CallError> {
     let deadline = || Some(Instant::now() + Duration::from_secs(30));
     let request = pb::DeleteRangeRequest {
         key: prefix.as_bytes().to_vec().into(),

@@ -5,8 +5,8 @@
 //!   executed, unless a learner rejects them.
 //! - Errors have the same text as those of etcd's client, because scripts search for it.
 
+mod call_error;
 mod dial;
-mod failure;
 mod stream;
 mod tls;
 
@@ -23,7 +23,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-pub(super) use failure::Failure;
+pub(super) use call_error::CallError;
 pub(super) use stream::WatchStream;
 pub(super) use tls::TlsOptions;
 
@@ -66,7 +66,7 @@ pub(super) enum Policy {
 impl Policy {
     /// Whether a failed call is sent again, to another endpoint. A learner has not executed it (etcd
     /// client/v3/retry_interceptor.go, isSafeRetry).
-    fn retries(self, failure: &Failure, endpoints: usize) -> bool {
+    fn retries(self, failure: &CallError, endpoints: usize) -> bool {
         match self {
             _ if failure.is(LEARNER) => endpoints > 1,
             Policy::Repeatable => failure.code() == Some(Code::Unavailable),
@@ -112,7 +112,7 @@ pub(super) enum ConfigError {
     /// An invalid flag or file.
     Arguments(String),
     /// Authentication failed or no endpoint can be reached.
-    Connection(Failure),
+    Connection(CallError),
 }
 
 impl Client {
@@ -122,17 +122,17 @@ impl Client {
         let made = made.map_err(ConfigError::Arguments)?;
         if config.endpoints.is_empty() {
             let text = "etcdclient: no available endpoints";
-            return Err(ConfigError::Connection(Failure::Other(text.into())));
+            return Err(ConfigError::Connection(CallError::Other(text.into())));
         }
         if !config.token.is_empty() && config.user.is_some() {
             let text = "username/password or token is allowed, but not both";
-            return Err(ConfigError::Connection(Failure::Other(text.into())));
+            return Err(ConfigError::Connection(CallError::Other(text.into())));
         }
         let (send, receive) = (config.request_bytes_max, config.response_bytes_max);
         if receive > 0 && send > receive {
             let text =
                 format!("gRPC message recv limit ({receive} bytes) must be greater than send limit ({send} bytes)");
-            return Err(ConfigError::Connection(Failure::Other(text)));
+            return Err(ConfigError::Connection(CallError::Other(text)));
         }
         let dial = DialOptions {
             tls: made.map(Arc::new),
@@ -166,7 +166,7 @@ impl Client {
     }
 
     /// Authenticates the user, if there is one. Does nothing if authentication is disabled in the cluster.
-    async fn sign_in(&self) -> Result<(), Failure> {
+    async fn sign_in(&self) -> Result<(), CallError> {
         let Some((name, password)) = self.shared.config.user.clone() else {
             return Ok(());
         };
@@ -177,7 +177,7 @@ impl Client {
         let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
         let request = pb::AuthenticateRequest { name, password };
         let method = "/etcdserverpb.Auth/Authenticate";
-        let response: Result<pb::AuthenticateResponse, Failure> =
+        let response: Result<pb::AuthenticateResponse, CallError> =
             self.send(method, Policy::Once, &request, deadline).await;
         let token = match response {
             Ok(response) => response.token,
@@ -316,14 +316,14 @@ impl Client {
     /// Sends a request and returns the response. If the token is no longer valid, authenticates again and retries.
     ///
     /// # Errors
-    /// The error returned by the server, or [`Failure::Deadline`].
+    /// The error returned by the server, or [`CallError::Deadline`].
     pub async fn call<Q, R>(
         &self,
         method: &'static str,
         policy: Policy,
         request: &Q,
         deadline: Option<Instant>,
-    ) -> Result<R, Failure>
+    ) -> Result<R, CallError>
     where
         Q: Message + Default + Clone + 'static,
         R: Message + Default + 'static,
@@ -351,7 +351,7 @@ impl Client {
         policy: Policy,
         request: &Q,
         deadline: Option<Instant>,
-    ) -> Result<R, Failure>
+    ) -> Result<R, CallError>
     where
         Q: Message + Default + Clone + 'static,
         R: Message + Default + 'static,
@@ -363,7 +363,7 @@ impl Client {
                 let text = format!("rpc error: code = DeadlineExceeded desc = latest balancer error: {reason}");
                 let no_peer = "Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}";
                 self.warn("retrying of unary invoker failed", method, no_peer, attempt, &text);
-                Failure::Deadline
+                CallError::Deadline
             })?;
             let limit = match self.shared.config.request_bytes_max {
                 0 => REQUEST_BYTES_MAX,
@@ -380,7 +380,7 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
-            let failure = Failure::of(status, deadline);
+            let failure = CallError::of(status, deadline);
             self.warn(
                 "retrying of unary invoker failed",
                 method,
@@ -438,11 +438,11 @@ mod tests {
 
     #[test]
     fn writes_are_retried_only_if_a_learner_rejected_them() {
-        let unavailable = Failure::Status {
+        let unavailable = CallError::Status {
             code: Code::Unavailable,
             message: "etcdserver: no leader".into(),
         };
-        let learner = Failure::Status {
+        let learner = CallError::Status {
             code: Code::FailedPrecondition,
             message: LEARNER.into(),
         };

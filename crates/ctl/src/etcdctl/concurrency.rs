@@ -14,7 +14,7 @@ use proto::range::prefix_end;
 use tokio::process::Command as Process;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::client::{Client, Failure, Policy};
+use super::client::{CallError, Client, Policy};
 use super::print::{self, Printer};
 use super::session::{
     LeaseSession, by_creation, created_at, get_key, op, put_key, range, revision, transact, wait_deletes,
@@ -43,7 +43,7 @@ async fn create_key(
     prefix: &[u8],
     lease: i64,
     value: &[u8],
-) -> Result<(Vec<u8>, i64, pb::TxnResponse), Failure> {
+) -> Result<(Vec<u8>, i64, pb::TxnResponse), CallError> {
     let key = [prefix, format!("{lease:x}").as_bytes()].concat();
     let owner = by_creation(prefix, SortOrder::Ascend, 0);
     let request = pb::TxnRequest {
@@ -68,7 +68,7 @@ async fn create_key(
     Ok((key, create_revision, response))
 }
 
-async fn remove(client: &Client, key: &[u8]) -> Result<(), Failure> {
+async fn remove(client: &Client, key: &[u8]) -> Result<(), CallError> {
     let request = pb::DeleteRangeRequest {
         key: key.to_vec().into(),
         ..Default::default()
@@ -97,7 +97,7 @@ pub(super) async fn lock(run: &mut Session) -> Result<(), Exit> {
     if owner.is_some_and(|owner| owner != create_revision) {
         let waited = tokio::select! {
             waited = wait_deletes(&client, &prefix, create_revision - 1) => waited,
-            () = interrupted() => Err(Failure::Other("context canceled".into())),
+            () = interrupted() => Err(CallError::Other("context canceled".into())),
         };
         if let Err(failure) = waited {
             // If the key cannot be deleted now, it is deleted when the lease expires.
@@ -237,7 +237,7 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
     };
     let waited = tokio::select! {
         waited = wait_deletes(client, prefix, create_revision - 1) => waited,
-        () = interrupted() => Err(Failure::Other("context canceled".into())),
+        () = interrupted() => Err(CallError::Other("context canceled".into())),
     };
     if let Err(failure) = waited {
         // If the key cannot be deleted now, it is deleted when the lease expires.

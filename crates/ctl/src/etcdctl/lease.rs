@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::etcdserverpb as pb;
 use tokio::time::Instant;
 
-use super::client::{Client, Failure, Policy};
+use super::client::{CallError, Client, Policy};
 use super::print::{self, Format, Printer};
 use super::{BAD_CONNECTION, ERROR, Exit, Session};
 use crate::gotext::parse_int;
@@ -85,7 +85,7 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
 }
 
 async fn keep_alive(client: &Client, printer: Printer, id: i64, once: bool) -> Result<(), Exit> {
-    let bad = |failure: Failure| Exit::new(BAD_CONNECTION, failure);
+    let bad = |failure: CallError| Exit::new(BAD_CONNECTION, failure);
     let mut renewal = Renewal::new(client, id, Instant::now() + FIRST_ANSWER);
     while let Some(response) = renewal.next().await.map_err(bad)? {
         printer.print(&print::KeepAlive(response))?;
@@ -126,7 +126,7 @@ impl Renewal {
     ///
     /// # Errors
     /// The error returned by the server, unless it can be retried.
-    pub async fn next(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, CallError> {
         loop {
             let sent = Instant::now();
             let asked = async {

@@ -11,7 +11,7 @@ use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
 use proto::range::prefix_end;
 
-use super::client::{Client, Config, Failure, Policy, TlsOptions};
+use super::client::{CallError, Client, Config, Policy, TlsOptions};
 use super::session::{op, put_key, range, revision, transact};
 use super::{ERROR, Exit, Session, connect, prompt};
 
@@ -121,7 +121,7 @@ fn destination(run: &Session, source: &Config) -> Result<Config, Exit> {
 }
 
 /// Copies all existing keys and returns their revision.
-async fn copy_existing(source: &Client, to: &Client, prefixes: &Prefixes, total: &AtomicU64) -> Result<i64, Failure> {
+async fn copy_existing(source: &Client, to: &Client, prefixes: &Prefixes, total: &AtomicU64) -> Result<i64, CallError> {
     let (mut key, range_end) = prefixes.range();
     let mut at = 0;
     loop {
@@ -156,7 +156,7 @@ async fn copy_changes(
     from_revision: i64,
     max_ops: usize,
     total: &AtomicU64,
-) -> Result<(), Failure> {
+) -> Result<(), CallError> {
     let (key, range_end) = prefixes.range();
     let mut stream = source.watch(pb::WatchCreateRequest {
         key,
@@ -167,7 +167,7 @@ async fn copy_changes(
     while let Some(response) = stream.next().await? {
         if response.compact_revision != 0 {
             let text = "etcdserver: mvcc: required revision has been compacted";
-            return Err(Failure::Other(text.into()));
+            return Err(CallError::Other(text.into()));
         }
         let mut ops: Vec<pb::RequestOp> = Vec::new();
         let mut last = 0;
@@ -194,7 +194,7 @@ async fn copy_changes(
     Ok(())
 }
 
-async fn commit(to: &Client, success: Vec<pb::RequestOp>) -> Result<(), Failure> {
+async fn commit(to: &Client, success: Vec<pb::RequestOp>) -> Result<(), CallError> {
     let request = pb::TxnRequest {
         success,
         ..Default::default()

@@ -11,7 +11,7 @@ use proto::range::prefix_end;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::client::{Client, Failure, Policy};
+use super::client::{CallError, Client, Policy};
 use super::lease::Renewal;
 
 /// A lease that is renewed in the background.
@@ -26,7 +26,7 @@ impl LeaseSession {
     ///
     /// # Errors
     /// The error returned by the server.
-    pub async fn start(client: &Client, ttl: i64) -> Result<LeaseSession, Failure> {
+    pub async fn start(client: &Client, ttl: i64) -> Result<LeaseSession, CallError> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let method = "/etcdserverpb.Lease/LeaseGrant";
         let sent = Instant::now();
@@ -98,13 +98,13 @@ pub(super) fn by_creation(prefix: &[u8], order: SortOrder, max_create_revision: 
     }
 }
 
-pub(super) async fn range(client: &Client, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Failure> {
+pub(super) async fn range(client: &Client, request: &pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
     client
         .call("/etcdserverpb.KV/Range", Policy::Repeatable, request, None)
         .await
 }
 
-pub(super) async fn transact(client: &Client, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Failure> {
+pub(super) async fn transact(client: &Client, request: &pb::TxnRequest) -> Result<pb::TxnResponse, CallError> {
     client.call("/etcdserverpb.KV/Txn", Policy::Once, request, None).await
 }
 
@@ -117,7 +117,7 @@ pub(super) fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
 ///
 /// # Errors
 /// The error returned by the server.
-pub(super) async fn wait_deletes(client: &Client, prefix: &[u8], up_to: i64) -> Result<(), Failure> {
+pub(super) async fn wait_deletes(client: &Client, prefix: &[u8], up_to: i64) -> Result<(), CallError> {
     loop {
         let last = range(client, &by_creation(prefix, SortOrder::Descend, up_to)).await?;
         let Some(kv) = last.kvs.first() else { return Ok(()) };
@@ -128,11 +128,11 @@ pub(super) async fn wait_deletes(client: &Client, prefix: &[u8], up_to: i64) -> 
         });
         'deleted: loop {
             let Some(response) = stream.next().await? else {
-                return Err(Failure::Other("lost watcher waiting for delete".into()));
+                return Err(CallError::Other("lost watcher waiting for delete".into()));
             };
             if response.canceled {
                 let text = "etcdserver: mvcc: required revision has been compacted";
-                return Err(Failure::Other(text.into()));
+                return Err(CallError::Other(text.into()));
             }
             if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
                 break 'deleted;

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use proto::etcdserverpb as pb;
 
-use super::client::Failure;
+use super::client::CallError;
 use super::json::Json;
 use super::{BAD_FEATURE, ERROR, Exit, INTERRUPTED, Session, connect, log};
 use crate::gotext;
@@ -88,7 +88,7 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
     let start = Instant::now();
     let method = "/etcdserverpb.Maintenance/Snapshot";
     let request = pb::SnapshotRequest {};
-    let broken = |failure: Failure| failed(failure.to_string());
+    let broken = |failure: CallError| failed(failure.to_string());
     let mut chunks = client
         .server_stream::<_, pb::SnapshotResponse>(method, &request, deadline)
         .await

@@ -8,7 +8,7 @@ use proto::range::prefix_end;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command as Process;
 
-use super::client::{Client, Failure, WatchStream};
+use super::client::{CallError, Client, WatchStream};
 use super::print::{self, Printer};
 use super::{BAD_ARGUMENTS, ERROR, Exit, INTERRUPTED, INVALID_INPUT, Session, commands, txn};
 use crate::command_line::{self, Command, Invocation};
@@ -146,7 +146,7 @@ fn cancel_reason(response: &pb::WatchResponse) -> String {
     }
     match response.cancel_reason.as_str() {
         "" => "etcdserver: mvcc: required revision is a future revision".into(),
-        reason => Failure::precondition(reason).to_string(),
+        reason => CallError::precondition(reason).to_string(),
     }
 }
 

@@ -2,7 +2,7 @@
 //! statistics, a scenario by its name, or every fault of every scenario.
 
 use clap::{Parser, Subcommand};
-use simulator_operator::campaign::{CampaignConfig, Failure, RandomRuns, explore, scenarios};
+use simulator_operator::campaign::{CampaignConfig, FailedRun, RandomRuns, explore, scenarios};
 use simulator_operator::checks::Violation;
 use simulator_operator::faults::Fault;
 use simulator_operator::run::{IdleCheck, run};
@@ -213,7 +213,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
                     if !outcome.violations.is_empty() {
                         stats.failed_seeds.push(seed);
                         let violations = outcome.violations;
-                        let failure = Failure { script, violations };
+                        let failure = FailedRun { script, violations };
                         print!("# seed {seed}\n{}", report::failure(&failure));
                     }
                     if stats.runs.is_multiple_of(PROGRESS_RUNS) {

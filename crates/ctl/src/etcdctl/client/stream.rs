@@ -14,7 +14,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::{Client, Failure};
+use super::{CallError, Client};
 
 /// Delay before a broken watch is opened again.
 const REOPEN_WAIT: Duration = Duration::from_millis(100);
@@ -29,17 +29,17 @@ impl<R> ResponseStream<R> {
     /// Returns the next message, or `None` at the end.
     ///
     /// # Errors
-    /// The error returned by the server, or [`Failure::Deadline`].
-    pub async fn next(&mut self) -> Result<Option<R>, Failure> {
+    /// The error returned by the server, or [`CallError::Deadline`].
+    pub async fn next(&mut self) -> Result<Option<R>, CallError> {
         let next = self.stream.message();
         let next = match self.deadline {
             Some(deadline) => match tokio::time::timeout_at(deadline.into(), next).await {
                 Ok(next) => next,
-                Err(_) => return Err(Failure::Deadline),
+                Err(_) => return Err(CallError::Deadline),
             },
             None => next.await,
         };
-        next.map_err(|status| Failure::of(status, self.deadline))
+        next.map_err(|status| CallError::of(status, self.deadline))
     }
 }
 
@@ -47,18 +47,18 @@ impl Client {
     /// Starts a call that returns a stream of responses.
     ///
     /// # Errors
-    /// The error returned by the server, or [`Failure::Deadline`].
+    /// The error returned by the server, or [`CallError::Deadline`].
     pub async fn server_stream<Q, R>(
         &self,
         method: &'static str,
         request: &Q,
         deadline: Option<Instant>,
-    ) -> Result<ResponseStream<R>, Failure>
+    ) -> Result<ResponseStream<R>, CallError>
     where
         Q: Message + Default + Clone + 'static,
         R: Message + Default + 'static,
     {
-        let (_, connection) = self.connection(deadline).await.map_err(|_| Failure::Deadline)?;
+        let (_, connection) = self.connection(deadline).await.map_err(|_| CallError::Deadline)?;
         let mut grpc = self.grpc(&connection);
         let codec: ProstCodec<Q, R> = ProstCodec::default();
         let message = self.add_metadata(Request::new(request.clone()));
@@ -71,11 +71,11 @@ impl Client {
         let started = match deadline {
             Some(deadline) => match tokio::time::timeout_at(deadline.into(), start).await {
                 Ok(started) => started,
-                Err(_) => return Err(Failure::Deadline),
+                Err(_) => return Err(CallError::Deadline),
             },
             None => start.await,
         };
-        let stream = started.map_err(|status| Failure::of(status, deadline))?.into_inner();
+        let stream = started.map_err(|status| CallError::of(status, deadline))?.into_inner();
         Ok(ResponseStream { stream, deadline })
     }
 
@@ -84,12 +84,12 @@ impl Client {
         method: &'static str,
         receiver: mpsc::UnboundedReceiver<Q>,
         require_leader: bool,
-    ) -> Result<Streaming<R>, Failure>
+    ) -> Result<Streaming<R>, CallError>
     where
         Q: Message + Default + 'static,
         R: Message + Default + 'static,
     {
-        let (index, connection) = self.connection(None).await.map_err(|_| Failure::Deadline)?;
+        let (index, connection) = self.connection(None).await.map_err(|_| CallError::Deadline)?;
         let mut grpc = self.grpc(&connection);
         let codec: ProstCodec<Q, R> = ProstCodec::default();
         let mut message = self.add_metadata(Request::new(UnboundedReceiverStream::new(receiver)));
@@ -107,7 +107,7 @@ impl Client {
         match start.await {
             Ok(response) => Ok(response.into_inner()),
             Err(status) => {
-                let failure = Failure::of(status, None);
+                let failure = CallError::of(status, None);
                 if failure.code() == Some(Code::Unavailable) {
                     self.drop_connection(index);
                 }
@@ -129,7 +129,7 @@ impl Client {
             mpsc::UnboundedSender<pb::LeaseKeepAliveRequest>,
             ResponseStream<pb::LeaseKeepAliveResponse>,
         ),
-        Failure,
+        CallError,
     > {
         let (sender, receiver) = mpsc::unbounded_channel();
         // The server opens its stream together with the first response. Sending cannot fail, because the receiver
@@ -194,7 +194,7 @@ impl WatchStream {
     ///
     /// # Errors
     /// The error returned by the server, unless it can be retried.
-    pub async fn open(&mut self) -> Result<(), Failure> {
+    pub async fn open(&mut self) -> Result<(), CallError> {
         while self.stream.is_none() {
             let (sender, receiver) = mpsc::unbounded_channel();
             let create = pb::WatchCreateRequest {
@@ -217,7 +217,7 @@ impl WatchStream {
         Ok(())
     }
 
-    async fn check_retry(&mut self, failure: Failure) -> Result<(), Failure> {
+    async fn check_retry(&mut self, failure: CallError) -> Result<(), CallError> {
         self.stream = None;
         self.fragments = None;
         if failure.is("etcdserver: invalid auth token") {
@@ -233,7 +233,7 @@ impl WatchStream {
     ///
     /// # Errors
     /// The error returned by the server, unless it can be retried.
-    pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Failure> {
+    pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, CallError> {
         loop {
             if self.finished {
                 return Ok(None);
@@ -248,7 +248,7 @@ impl WatchStream {
                     continue;
                 }
                 Err(status) => {
-                    let failure = Failure::of(status, None);
+                    let failure = CallError::of(status, None);
                     if failure.code() == Some(Code::Unavailable) {
                         self.client.current().take();
                     }

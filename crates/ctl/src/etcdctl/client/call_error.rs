@@ -6,7 +6,7 @@ use std::time::Instant;
 use tonic::{Code, Status};
 
 #[derive(Debug, Clone)]
-pub(crate) enum Failure {
+pub(crate) enum CallError {
     /// An error returned by the server or the transport.
     Status {
         code: Code,
@@ -30,30 +30,30 @@ const UNKNOWN_TO_THE_CLIENT: &[&str] = &[
     "etcdserver: context deadline exceeded",
 ];
 
-impl Failure {
+impl CallError {
     /// Converts the status of a failed call.
-    pub(super) fn of(status: Status, deadline: Option<Instant>) -> Failure {
+    pub(super) fn of(status: Status, deadline: Option<Instant>) -> CallError {
         let late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         let from_transport = std::error::Error::source(&status).is_some();
         let (mut code, mut message) = (status.code(), status.message().to_owned());
         if late && (code == Code::DeadlineExceeded || code == Code::Cancelled || from_transport) {
-            return Failure::Deadline;
+            return CallError::Deadline;
         }
         if deadline.is_some() && from_transport && tls::describe(&status).contains("Timeout expired") {
             // The transport has the same timeout, and its timer may fire slightly earlier.
-            return Failure::Deadline;
+            return CallError::Deadline;
         }
         if from_transport {
             // A broken connection: gRPC always returns `Unavailable`, tonic several codes.
             code = Code::Unavailable;
             message = tls::describe(&status);
         }
-        Failure::Status { code, message }
+        CallError::Status { code, message }
     }
 
     /// The error of a watch that was cancelled by the server.
-    pub(crate) fn precondition(message: &str) -> Failure {
-        Failure::Status {
+    pub(crate) fn precondition(message: &str) -> CallError {
+        CallError::Status {
             code: Code::FailedPrecondition,
             message: message.to_owned(),
         }
@@ -61,36 +61,36 @@ impl Failure {
 
     pub(crate) fn code(&self) -> Option<Code> {
         match self {
-            Failure::Status { code, .. } => Some(*code),
-            Failure::Deadline => Some(Code::DeadlineExceeded),
-            Failure::Other(_) => None,
+            CallError::Status { code, .. } => Some(*code),
+            CallError::Deadline => Some(Code::DeadlineExceeded),
+            CallError::Other(_) => None,
         }
     }
 
     /// Whether this is the given error of etcd.
     pub(crate) fn is(&self, text: &str) -> bool {
-        matches!(self, Failure::Status { message, .. } if message == text)
+        matches!(self, CallError::Status { message, .. } if message == text)
     }
 
     /// The error as gRPC prints it.
     pub(super) fn rpc_text(&self) -> String {
         match self {
-            Failure::Status { code, message } => format!("rpc error: code = {} desc = {message}", code_name(*code)),
-            Failure::Deadline => "rpc error: code = DeadlineExceeded desc = context deadline exceeded".into(),
-            Failure::Other(text) => text.clone(),
+            CallError::Status { code, message } => format!("rpc error: code = {} desc = {message}", code_name(*code)),
+            CallError::Deadline => "rpc error: code = DeadlineExceeded desc = context deadline exceeded".into(),
+            CallError::Other(text) => text.clone(),
         }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Status { message, .. }
+            CallError::Status { message, .. }
                 if message.starts_with(OWN) && !UNKNOWN_TO_THE_CLIENT.contains(&message.as_str()) =>
             {
                 f.write_str(message)
             }
-            Failure::Deadline => f.write_str("context deadline exceeded"),
+            CallError::Deadline => f.write_str("context deadline exceeded"),
             other => f.write_str(&other.rpc_text()),
         }
     }
@@ -141,11 +141,11 @@ mod tests {
                 "rpc error: code = Canceled desc = etcdserver: request canceled",
             ),
         ] {
-            let failure = Failure::of(Status::new(code, message), None);
+            let failure = CallError::of(Status::new(code, message), None);
             assert_eq!(failure.to_string(), text);
         }
         let past = Some(Instant::now());
-        let late = Failure::of(Status::deadline_exceeded("x"), past);
+        let late = CallError::of(Status::deadline_exceeded("x"), past);
         assert_eq!(late.to_string(), "context deadline exceeded");
     }
 }
