@@ -307,6 +307,29 @@ fn repairs_tail_with_unwritten_sectors() {
     assert_eq!(fs::metadata(broken).unwrap().len(), bytes.len() as u64);
 }
 
+/// A small write is followed by zeros, which hide the remains of an incomplete write. A large one is not.
+#[test]
+fn large_write_is_not_followed_by_remains_of_incomplete_write() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("wal");
+    let mut wal = Wal::create_sized(&RealDisk, &dir, b"meta", 2 << 20).unwrap();
+    wal.save(&state(1, 1), &[entry(1, 1, 100)]).unwrap();
+    wal.save(&HardState::default(), &[entry(2, 1, 900_000)]).unwrap();
+    wal.close().unwrap();
+    // Only the start of the last write is missing, so the log seems to end before it and needs no repair.
+    let path = &files(&dir)[0];
+    let mut bytes = fs::read(path).unwrap();
+    let (from, _) = *records(&bytes).last().unwrap();
+    bytes[from..from.next_multiple_of(512) + 512].fill(0);
+    fs::write(path, &bytes).unwrap();
+
+    let (mut wal, _) = Wal::open(&RealDisk, &dir, &start()).unwrap();
+    wal.save(&state(2, 1), &[entry(2, 2, 600_000)]).unwrap();
+    wal.close().unwrap();
+    let (_, contents) = Wal::open(&RealDisk, &dir, &start()).unwrap();
+    assert_eq!(contents.entries, [entry(1, 1, 100), entry(2, 2, 600_000)]);
+}
+
 #[test]
 fn repairs_write_interrupted_at_any_byte() {
     let temp = tempfile::tempdir().unwrap();
