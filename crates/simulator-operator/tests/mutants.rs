@@ -21,7 +21,7 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::ActOnUnconfirmedCache, "scale", "stale"),
     (Bug::AddMembersAsVoters, "volume-lost", ""),
     (Bug::AddMemberBeforeLastJoined, "scale", ""),
-    (Bug::RollBeforeLastRecovered, "config-roll", ""),
+    (Bug::RollBeforeLastRecovered, "roll-waits", ""),
     (Bug::AllowOneDisruptionTooMany, "scale", ""),
     (Bug::WriteWithoutLease, "create-tls", "pause"),
     (Bug::WriteUnchangedStatus, "create", ""),
