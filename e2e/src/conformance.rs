@@ -20,8 +20,13 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use workspace::{Outcome, Workspace};
 
-/// These tests allow a delay of 150 ms under a load that needs all processors, so they run alone.
-const MEASURES_LATENCY: &str = "TestWatchDelay";
+/// Prefixes of the tests that need all processors to meet their own time limits.
+const RUN_ALONE: [&str; 3] = [
+    // These allow a delay of 150 ms under load.
+    "TestWatchDelay",
+    "TestCtlV3AuthCertCNWithWithConcurrentOperation",
+    "TestCtlV3AuthFromKeyPerm",
+];
 
 /// A package of etcd's tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -180,7 +185,8 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let skip = |name: &String| options.skip.iter().any(|skip| name.starts_with(skip.as_str()));
     let selected = |name: &String| !skip(name) && !exceptions::is_excluded(name);
     for name in names.into_iter().filter(selected) {
-        let needed = if name.starts_with(MEASURES_LATENCY) { jobs } else { 1 };
+        let runs_alone = RUN_ALONE.iter().any(|prefix| name.starts_with(prefix));
+        let needed = if runs_alone { jobs } else { 1 };
         let slot = Arc::clone(&slots).acquire_many_owned(u32::try_from(needed)?).await?;
         if options.budget.is_some_and(|budget| start.elapsed() > budget) {
             break;
