@@ -501,7 +501,7 @@ fn log_event(layout: &Layout, event: &Event, print: bool) {
 
 /// Stops all members of all clusters in a directory that no operator manages. Returns their names.
 pub async fn stop_directory(directory: &Path, programs: &Programs) -> Result<Vec<String>, lock::Error> {
-    let _lock = lock::Lock::take(directory)?;
+    let _lock = lock::Lock::take(directory).await?;
     let mut stopped = Vec::new();
     let entries = std::fs::read_dir(directory).map_err(files::failed("list", directory))?;
     for entry in entries

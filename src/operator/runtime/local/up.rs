@@ -60,7 +60,7 @@ pub enum Error {
 
 /// Runs until `stop` is set, then stops all members.
 pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<(), Error> {
-    let _lock = lock::Lock::take(&options.directory)?;
+    let _lock = lock::Lock::take(&options.directory).await?;
     let directory = std::fs::canonicalize(&options.directory).map_err(files::failed("find", &options.directory))?;
     let mut good = Manifests::read(&options.file)?;
     let mut last = Ok(good.clone());
