@@ -22,8 +22,7 @@ use workspace::{Outcome, Workspace};
 
 /// Prefixes of the tests that need all processors to meet their own time limits.
 const RUN_ALONE: [&str; 3] = [
-    // These allow a delay of 150 ms under load.
-    "TestWatchDelay",
+    "TestWatchDelay", // Allows a delay of 150 ms under load.
     "TestCtlV3AuthCertCNWithWithConcurrentOperation",
     "TestCtlV3AuthFromKeyPerm",
 ];

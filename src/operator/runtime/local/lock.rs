@@ -11,7 +11,7 @@ use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Others than an operator hold the lock for a moment: [`holder`], and a child that a killed operator was just starting.
+/// The lock can be held for a moment without an operator: by [`holder`], or by a child that a killed operator was just starting.
 const WAIT_FOR_RELEASE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
