@@ -83,6 +83,9 @@ pub struct Config {
     pub fast_renewals: bool,
     /// `--snapshot-count`: entries between two `.snap` files.
     pub snapshot_count: u64,
+    /// A `.snap` file is also written after entries of this size. Otherwise large values would let the log outgrow the
+    /// database, on the disk and in the memory of the next start. Set by tests only.
+    pub snapshot_bytes: u64,
     /// `--snapshot-catchup-entries`: entries kept in memory for slow followers.
     pub catch_up_entries: u64,
     /// Size at which the log starts a new segment. Set by tests only.
@@ -135,6 +138,7 @@ impl Default for Config {
             pre_vote: true,
             fast_renewals: true,
             snapshot_count: 10_000,
+            snapshot_bytes: 2 * wal::SEGMENT_BYTES,
             catch_up_entries: 5_000,
             segment_bytes: wal::SEGMENT_BYTES,
             commit_interval: Duration::from_secs(5),

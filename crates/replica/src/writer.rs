@@ -60,6 +60,8 @@ pub struct LogWriter<D: Disk> {
     wal: Wal<D>,
     snapshotter: Snapshotter<D>,
     segments_max: usize,
+    /// As of the last sync.
+    segments_in_use: usize,
     snapshots_max: usize,
     observer: Option<Arc<dyn Observer>>,
     /// Index of the newest snapshot that was recorded.
@@ -74,6 +76,7 @@ impl<D: Disk> LogWriter<D> {
     pub(crate) fn new(wal: Wal<D>, snapshotter: Snapshotter<D>, config: &Config) -> LogWriter<D> {
         let all_if_zero = |most: usize| if most == 0 { usize::MAX } else { most };
         LogWriter {
+            segments_in_use: wal.segments_in_use(),
             wal,
             snapshotter,
             segments_max: all_if_zero(config.log_segments_max),
@@ -154,6 +157,12 @@ impl<D: Disk> LogWriter<D> {
             // Until the next database commit, only this commit index tells a restore which entries to replay.
             self.wal.write_pending()?;
         }
+
+        // A new segment takes the place of an obsolete one at once, so that the log has a fixed size.
+        if std::mem::replace(&mut self.segments_in_use, self.wal.segments_in_use()) < self.segments_in_use {
+            self.wal.purge(self.segments_max)?;
+        }
+
         self.written = 0;
         Ok(PersistReport {
             jobs: std::mem::take(jobs),

@@ -271,3 +271,19 @@ fn new_member_starts_on_a_small_disk() {
     };
     Replica::open(disk, config, std::time::Duration::ZERO).unwrap();
 }
+
+#[test]
+fn log_of_large_values_keeps_its_size() {
+    let mut world = World::new(1, 37, |config| {
+        (config.segment_bytes, config.snapshot_bytes) = (16_000, 32_000);
+    });
+    let leader = world.elect();
+    for _ in 0..100 {
+        world.must_put(leader, "k", &"v".repeat(4000));
+    }
+
+    let config = world.config(leader, replica::Start::Resume);
+    let names = disk::Disk::list(&world.nodes[&leader].disk, &config.wal_dir()).unwrap();
+    let segments = names.iter().filter(|name| name.ends_with(".wal")).count();
+    assert!(segments <= config.log_segments_max, "{names:?}");
+}

@@ -372,6 +372,11 @@ impl<D: Disk> Wal<D> {
         Ok(removed)
     }
 
+    /// The number of segments that have not been released.
+    pub fn segments_in_use(&self) -> usize {
+        self.segments.len()
+    }
+
     /// Syncs pending records and removes the preallocated segment.
     pub fn close(mut self) -> Result<(), Error> {
         self.sync()?;

@@ -70,6 +70,7 @@ impl<D: Disk> Replica<D> {
             }
             if !self.state.is_applying() {
                 self.apply_queue[0].entries.next();
+                self.snapshots.applied_bytes += entry.data.len() as u64;
             }
             // The last step of a long entry ends the round too, so that a commit can start before the next one.
             left = if continues || self.state.is_applying() {

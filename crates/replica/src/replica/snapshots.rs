@@ -35,6 +35,8 @@ pub(super) struct Snapshots {
     defragmentation: Defragmentation,
     /// Index of the last `.snap` file, own or received.
     own_index: u64,
+    /// The size of the entries that were applied since then.
+    pub applied_bytes: u64,
     /// Write a `.snap` file before it is due.
     pub force: bool,
     memory_index: u64,
@@ -83,6 +85,7 @@ impl Snapshots {
             committing: false,
             defragmentation: Defragmentation::Idle,
             own_index: snapshot_index,
+            applied_bytes: 0,
             force: false,
             requested: false,
             memory_index: applied,
@@ -105,7 +108,12 @@ impl<D: Disk> Replica<D> {
         if self.snapshots.committing || self.snapshots.pending.is_some() || self.state.is_applying() {
             return Ok(());
         }
-        let record = self.snapshots.force || self.applied() - self.snapshots.own_index > self.config.snapshot_count;
+        let record = self.snapshots.force
+            || self.applied() - self.snapshots.own_index > self.config.snapshot_count
+            || self.snapshots.applied_bytes > self.config.snapshot_bytes;
+        if record {
+            self.snapshots.applied_bytes = 0;
+        }
         if record && mutant::planted(Bug::RecordSnapshotBeforeDatabaseCommit) {
             self.snapshots.own_index = self.applied();
             self.snapshots.force = false;
@@ -389,6 +397,7 @@ impl<D: Disk> Replica<D> {
         snapshots.to_send.clear();
         snapshots.compactions.clear();
         (snapshots.own_index, snapshots.memory_index) = (index, index);
+        snapshots.applied_bytes = 0;
         self.outputs.push_back(Output::Restored);
         self.outputs.push_back(Output::ClusterChanged);
         self.respond(responses)?;
