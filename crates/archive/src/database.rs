@@ -13,7 +13,7 @@ use proto::leasepb::Lease;
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::io::Write;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
 const KEYS: &[u8] = b"key";
@@ -122,14 +122,38 @@ impl Snapshot {
 
     /// Passes all changes up to a revision to the sink.
     pub fn read(&self, until: i64, sink: &mut dyn Sink) -> Result<(), Error> {
-        self.for_each(KEYS, &mut |position, record| {
+        self.read_and_release(until, sink, &mut drop)
+    }
+
+    /// Like [`Snapshot::read`]. `release` gets the parts of the file that this call will not read again.
+    pub fn read_and_release(
+        &self,
+        until: i64,
+        sink: &mut dyn Sink,
+        release: &mut dyn FnMut(Range<u64>),
+    ) -> Result<(), Error> {
+        let read = self.db.read()?;
+        let Some(bucket) = read.bucket(KEYS)? else {
+            return Ok(());
+        };
+
+        let mut cursor = bucket.cursor();
+        let mut pair = cursor.first()?;
+        while let Some((position, record)) = pair {
             let change = Change::from_record(&position, record)?;
             if change.revision <= until {
-                sink.add(change)
-            } else {
-                Ok(())
+                sink.add(change)?;
             }
-        })
+
+            let leaf = cursor.leaf_extent();
+            pair = cursor.next()?;
+            if leaf != cursor.leaf_extent()
+                && let Some(finished) = leaf
+            {
+                release(finished);
+            }
+        }
+        Ok(())
     }
 
     fn for_each(&self, bucket: &[u8], visit: &mut dyn FnMut(Bytes, Bytes) -> Result<(), Error>) -> Result<(), Error> {

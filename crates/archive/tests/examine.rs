@@ -1,5 +1,6 @@
 //! Compares the one-pass examination of a snapshot with what the server's store computes from the same file.
 
+use archive::Hasher;
 use archive::database::Snapshot;
 use bolt::{Db, Options};
 use disk::RealDisk;
@@ -10,6 +11,7 @@ use rand::{RngExt, SeedableRng};
 use state_machine::backend::{self, Backend};
 use state_machine::mvcc::{Revision, Store};
 use std::collections::BTreeSet;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Writes a random history with a compaction that may be unfinished. Returns the last revision and the number of keys.
@@ -95,4 +97,29 @@ fn damaged_page_fails_the_examination() {
     std::fs::write(&path, file).unwrap();
     let error = examine().unwrap_err().to_string();
     assert!(error.contains("does not match its checksum"), "{error}");
+}
+
+#[test]
+fn released_parts_of_a_snapshot_are_not_read_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut released = 0;
+    for seed in 0..40 {
+        let path = directory.path().join(seed.to_string());
+        write_history(&path, &mut StdRng::seed_from_u64(seed));
+        let (mut expected, mut found) = (Hasher::new(-1), Hasher::new(-1));
+        Snapshot::open(&path).unwrap().read(i64::MAX, &mut expected).unwrap();
+
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        let mut erase = |extent: std::ops::Range<u64>| {
+            let zeros = vec![0; (extent.end - extent.start) as usize];
+            file.write_all_at(&zeros, extent.start).unwrap();
+            released += zeros.len();
+        };
+        Snapshot::open(&path)
+            .unwrap()
+            .read_and_release(i64::MAX, &mut found, &mut erase)
+            .unwrap();
+        assert_eq!(found.finish(), expected.finish(), "seed {seed}");
+    }
+    assert!(released > 1 << 20, "{released} bytes were released");
 }

@@ -3,7 +3,7 @@
 //! Invariant: keys are strictly ascending (or descending when moving backward) regardless of the file contents, so
 //! every scan ends. A leaf that breaks the order is an error, and so is an empty one below a branch.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 use disk::Disk;
@@ -247,6 +247,17 @@ impl<'tx, D: Disk> Cursor<'tx, D> {
             (Some(overlay), Some(position)) => self.merged(overlay, Direction::Backward, Bound::Excluded(position)),
             (Some(_), None) => Ok(None),
         }
+    }
+
+    /// The bytes of the file that hold the current leaf. `None` without a position, and in a bucket of only one leaf,
+    /// which may be a part of another page.
+    pub fn leaf_extent(&self) -> Option<Range<u64>> {
+        let cursor = self.tree.as_ref()?;
+        let [_, .., (leaf, _)] = cursor.stack.as_slice() else {
+            return None;
+        };
+        let shared = cursor.tree.shared;
+        Some(shared.offset(leaf.id)..shared.offset(leaf.id + leaf.span()))
     }
 
     fn stored(

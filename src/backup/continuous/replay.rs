@@ -2,6 +2,8 @@
 //!
 //! Invariant: an unusable segment or snapshot is noted as a defect. Only a segment with the same revisions takes its place.
 
+mod holes;
+
 use super::{failure, read_segment};
 use crate::backup::Error;
 use crate::backup::artifact::worker::blocking;
@@ -12,16 +14,22 @@ use crate::backup::snapshot::structure;
 use crate::backup::storage::location::StoreLocation;
 use crate::planner::resolver::{self, Defect, Route};
 use archive::database::{Snapshot, SnapshotWriter};
-use archive::replay::Survivors;
+use archive::replay::{Cursor, Survivors};
 use archive::{Hasher, Segment, Sink, Timeline};
 use futures_util::StreamExt;
-use std::path::Path;
+use holes::Holes;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Segments that are downloaded ahead.
 const PREFETCH: usize = 3;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Where [`Replay::write`] keeps the snapshot from which it writes the file `into`.
+pub fn base_path(into: &Path) -> PathBuf {
+    into.with_added_extension("base")
+}
 
 pub struct Replay {
     pub listing: Listing,
@@ -81,10 +89,21 @@ impl Replay {
         route: &Route,
         mut sink: S,
     ) -> Result<Option<S>, Error> {
-        let (until, location, source) = (route.revision, self.listing.location.clone(), Arc::clone(snapshot));
+        let (until, source) = (route.revision, Arc::clone(snapshot));
         let read = blocking(move || source.read(until, &mut sink).map(|()| sink)).await;
-        let mut sink = read.map_err(failure(location.store.uri(&route.snapshot.key)))?;
-        let (mut cursor, mut reported) = (snapshot.end, Instant::now());
+        let sink = read.map_err(failure(self.listing.location.store.uri(&route.snapshot.key)))?;
+        self.feed_segments(snapshot.end, route, sink).await
+    }
+
+    /// Passes the changes after `start`, which is the end of the route's snapshot, to the sink.
+    async fn feed_segments<S: Sink + 'static>(
+        &mut self,
+        start: Cursor,
+        route: &Route,
+        mut sink: S,
+    ) -> Result<Option<S>, Error> {
+        let (until, location) = (route.revision, self.listing.location.clone());
+        let (mut cursor, mut reported) = (start, Instant::now());
         'listing: while cursor.revision < until {
             let timeline = self.timeline(route);
             let Some(timeline) = timeline.filter(|timeline| timeline.reach(cursor.revision) >= until) else {
@@ -108,7 +127,7 @@ impl Replay {
                         continue 'listing;
                     }
                 };
-                let (id, is_first) = (timeline.id, cursor.revision == snapshot.end.revision);
+                let (id, is_first) = (timeline.id, cursor.revision == start.revision);
                 let read = blocking(move || {
                     cursor
                         .read(&file, (id, &segment), until, &mut sink)
@@ -147,11 +166,11 @@ impl Replay {
 
     /// Writes and verifies the state at the end of a route. `None` if a part turns out to be unusable.
     pub async fn write(&mut self, route: &Route, into: &Path) -> Result<Option<Arc<Snapshot>>, Error> {
-        let scratch =
-            tempfile::TempPath::try_from_path(into.with_added_extension("base")).map_err(Error::unwritable(into))?;
+        let scratch = tempfile::TempPath::try_from_path(base_path(into)).map_err(Error::unwritable(into))?;
         let Some(snapshot) = self.download(&route.snapshot, &scratch).await? else {
             return Ok(None);
         };
+
         let timeline = self.timeline(route);
         let compacted = timeline.map_or(0, |timeline| timeline.compacted(route.revision));
         let mut compaction = None;
@@ -165,10 +184,21 @@ impl Replay {
                 return Ok(None);
             }
         }
+
         tokio::fs::remove_file(into).await.ok();
         let failed = || failure(into.display().to_string());
-        let writer = SnapshotWriter::create(into, &snapshot, compaction).map_err(failed())?;
-        let Some(writer) = self.feed(&snapshot, route, writer).await? else {
+        let mut writer = SnapshotWriter::create(into, &snapshot, compaction).map_err(failed())?;
+        let (start, until) = (snapshot.end, route.revision);
+        // A volume need not have room for two databases. The base shrinks while it is copied, and is deleted before the
+        // segments are added.
+        let copy = move || {
+            let mut holes = Holes::if_room_is_short(&scratch);
+            snapshot.read_and_release(until, &mut writer, &mut |extent| holes.add(extent))?;
+            Ok(writer)
+        };
+        let writer = blocking(copy).await.map_err(failed())?;
+
+        let Some(writer) = self.feed_segments(start, route, writer).await? else {
             return Ok(None);
         };
         blocking(move || writer.finish()).await.map_err(failed())?;
