@@ -243,7 +243,6 @@ async fn unreachable_disks(programs: &Programs) -> anyhow::Result<String> {
         &[
             &format!("record the start of recovery {}", plan.hash),
             &format!("read the last log entry of {survivor}"),
-            &format!("copy the data of {survivor}"),
             &format!("recover the cluster from {survivor}"),
             &format!("retire {}", others[0]),
             &format!("retire {}", others[1]),

@@ -289,10 +289,6 @@ impl World {
                         revision: 0,
                     });
                 }
-                Step::CopyVolume { member } => {
-                    let index = index(&member.name);
-                    members[index].copied = Some(Timestamp(self.now));
-                }
                 Step::RecoverQuorum {
                     survivor: member,
                     above_revision,

@@ -7,5 +7,6 @@ pub(crate) mod maintenance;
 pub(crate) mod recovery;
 pub mod resolver;
 pub(crate) mod restorable;
+pub mod room;
 pub mod survey;
 pub mod verification;

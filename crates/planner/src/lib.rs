@@ -44,7 +44,7 @@ mod model;
 // The public modules.
 pub use actions::{resources, step};
 pub use changes::{fleet, revocation, update};
-pub use data::{backup, continuous, resolver, survey, verification};
+pub use data::{backup, continuous, resolver, room, survey, verification};
 pub use input::{access, journal, limits, settings, spec, state};
 pub use members::{migration, replacement};
 pub use report::{cause, credentials, estimate, forecast, reason, status};
@@ -173,6 +173,8 @@ pub enum BackgroundTask {
     Backup(backup::Request),
     /// Compare the data of these members, given by name and id. The result returns in [`ClusterState::comparison`].
     Compare { members: Vec<(String, MemberId)> },
+    /// Delete the copy that a recovery of an earlier release has left on the volume of a member.
+    RemoveCopy(MemberRef),
     /// Delete a retired volume whose retention has expired.
     PurgeVolume {
         /// Name of the removed member.
@@ -306,6 +308,7 @@ fn background(
         .map(BackgroundTask::Backup);
     backups
         .chain(retention::volumes_to_purge(view))
+        .chain(retention::copies_to_remove(view))
         .chain(verification::task(view, next))
         .collect()
 }

@@ -89,7 +89,6 @@ struct SimMember {
     inspected: bool,
     /// The entries at the end of its log that it has appended as the leader of an earlier term.
     uncommitted: u64,
-    copied: Option<Timestamp>,
     /// The pod has been waiting for a node or an image since then.
     pending: Option<Timestamp>,
     /// Unreachable for the operator and for the members outside the partition.
@@ -157,6 +156,7 @@ struct World {
     rejected: Option<crate::input::state::Rejected>,
     /// Recoveries fail after they have started to change data.
     interrupt_recovery: bool,
+    fail_restores: bool,
     /// Volumes cannot be expanded.
     no_expansion: bool,
     /// Volumes accept a new size, but do not grow.
@@ -216,6 +216,7 @@ impl World {
             stall_learners: false,
             rejected: None,
             interrupt_recovery: false,
+            fail_restores: false,
             no_expansion: false,
             volumes_stay: false,
             trace: Vec::new(),
@@ -487,6 +488,10 @@ impl World {
                     self.retired.retain(|(r, _)| r.name != *name || r.volume != *volume);
                 }
                 BackgroundTask::Backup(action) => self.apply_backup(action),
+                BackgroundTask::RemoveCopy(member) => {
+                    let owners = self.members.iter_mut().filter(|m| m.name == member.name);
+                    owners.for_each(|m| m.volume.has_leftover_copy = false);
+                }
                 BackgroundTask::Compare { .. } => {}
             }
         }

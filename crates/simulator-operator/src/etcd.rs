@@ -25,8 +25,6 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Default)]
 pub struct Volume {
     pub data: Option<DataDir>,
-    /// A copy that a recovery took of the data.
-    pub copy: Option<DataDir>,
     /// The recovery that produced the data.
     pub recovery: String,
     /// What the job that has restored or recovered the data has reported.

@@ -60,6 +60,8 @@ pub struct Kubernetes {
     pub recorders_blocked: bool,
     /// The store accepts only pods with this ServiceAccount.
     pub store_account: Option<String>,
+    /// The claim size and the memory limit without which a recovery or a restore fails.
+    pub job_needs: Option<[String; 2]>,
     /// etcd version by image, where it is not the default.
     pub image_versions: BTreeMap<String, String>,
 }

@@ -45,6 +45,7 @@
 //! fail-lists [PLURAL]          lists of the resource time out; without a resource, none
 //! jobs hang|resume|partition   jobs do not finish; they do again; their nodes become unreachable
 //! recorders block|admit       a firewall refuses the connections to recorders; it admits them again
+//! jobs-need SIZE MEMORY        recoveries and restores fail with another claim size or memory limit
 //! store-account NAME           the only ServiceAccount that the store accepts
 //! edit-object PLURAL NAME {...}  a merge patch               until-count PLURAL COUNT
 //! abandon-reader BACKUP        creates the pod of `kubectl quorate history`, which gets no query
@@ -431,6 +432,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         }
         ["reject-pods", part @ ..] => state.store.admission.rejected = part.first().map(|part| (*part).to_owned()),
         ["fail-lists", plural @ ..] => state.store.unlistable = plural.first().map(|plural| (*plural).to_owned()),
+        ["jobs-need", size, memory] => state.kubernetes.job_needs = Some([*size, *memory].map(str::to_owned)),
         ["store-account", name] => state.kubernetes.store_account = Some((*name).to_owned()),
         ["jobs", how @ ("hang" | "resume")] => state.kubernetes.jobs_hang = *how == "hang",
         ["recorders", how @ ("block" | "admit")] => state.kubernetes.recorders_blocked = *how == "block",
@@ -590,7 +592,7 @@ fn wipe(state: &mut State, key: &Key, pod: &Value) {
 
 fn wipe_volume(etcd: &mut Etcd, process: &Process) {
     if let Some(volume) = etcd.volumes.get_mut(&process.volume) {
-        (volume.data, volume.copy) = (None, None);
+        volume.data = None;
     }
 }
 

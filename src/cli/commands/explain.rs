@@ -9,7 +9,7 @@ use crate::api::status::{
     Activity, ClusterPhase, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
 };
 use crate::cli::describe::age;
-use crate::cli::describe::conditions::{notice, problem, problems_beside_plan};
+use crate::cli::describe::conditions::{notice, problem, problems_beside_plan, stalled_restore};
 use crate::planner::Timestamp;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
@@ -98,6 +98,14 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
 /// What happens next, and what somebody has to do: the lines that `status` and `explain` share. `approve` is how to approve the
 /// pending recovery.
 pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Format) -> String {
+    if let Some(stall) = stalled_restore(status) {
+        let plan = status
+            .recovery
+            .iter()
+            .map(|recovery| format!("  plan: {}\n", recovery.plan));
+        return format!("  stalled: {}\n{}", stall.message, plan.collect::<String>());
+    }
+
     if let Some(recovery) = &status.recovery {
         let mut text = recovery_lines(
             recovery,

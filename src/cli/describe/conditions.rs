@@ -2,7 +2,7 @@
 
 use crate::api::EtcdCluster;
 use crate::api::quantity::Quantity;
-use crate::api::status::{Condition, ConditionReason, ConditionType, EtcdClusterStatus};
+use crate::api::status::{ClusterPhase, Condition, ConditionReason, ConditionType, EtcdClusterStatus};
 pub use crate::planner::status::problem::describe as problem;
 
 /// The problems in their order. Of several conditions with one message, only the first is returned.
@@ -22,7 +22,20 @@ pub fn problems_beside_plan(status: &EtcdClusterStatus) -> impl Iterator<Item = 
         .plan
         .as_ref()
         .map(|plan| plan.blocked_by.as_ref().unwrap_or(&plan.next_action));
-    problems(status).filter(move |condition| !plan.is_some_and(|plan| plan.ends_with(&problem(*condition))))
+    let stall = stalled_restore(status);
+    problems(status).filter(move |condition| {
+        let text = problem(*condition);
+        !plan.is_some_and(|plan| plan.ends_with(&text)) && !stall.is_some_and(|stall| stall.message.contains(&text))
+    })
+}
+
+/// The condition `Stalled`, if the operator keeps retrying a recovery or a bootstrap. It takes the place of the plan.
+pub fn stalled_restore(status: &EtcdClusterStatus) -> Option<&Condition> {
+    let is_recovering = status.recovery.as_ref().is_some_and(|recovery| recovery.acting);
+    let is_restoring = is_recovering || status.phase() == Some(ClusterPhase::Bootstrapping);
+    let is_retrying = status.plan.as_ref().is_some_and(|plan| plan.blocked_by.is_none());
+    let stalled = status.condition(ConditionType::Stalled).filter(|found| found.is_true());
+    stalled.filter(|found| is_restoring && is_retrying && found.reason != ConditionReason::SpecRefused)
 }
 
 /// A change that will become a problem for clients.

@@ -9,7 +9,7 @@ use crate::api::schedule::{Schedule, parse_rfc3339};
 use crate::api::status::ConditionType;
 use crate::api::status::{Activity, ClusterPhase, EtcdClusterStatus, MemberRole, MemberStatus};
 use crate::cli::backend::ClusterEvent;
-use crate::cli::describe::conditions::{problem, problems};
+use crate::cli::describe::conditions::{problem, problems, stalled_restore};
 use crate::etcd_client::usage::Usage;
 use crate::operator::reconciler::preview::{ClusterPlan, Ending};
 use crate::planner::Timestamp;
@@ -224,7 +224,8 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
             .any(|member| member.alarms.iter().any(|raised| raised == alarm))
     };
     let is_blocked = status.plan.as_ref().is_some_and(|plan| plan.blocked_by.is_some());
-    let is_recovering = status.recovery.as_ref().is_some_and(|recovery| recovery.acting);
+    let is_recovering =
+        status.recovery.as_ref().is_some_and(|recovery| recovery.acting) && stalled_restore(status).is_none();
     let healthy = format!(
         "{} of {} voting members are healthy",
         status.ready_replicas, status.replicas
@@ -368,6 +369,7 @@ fn writes_fail(status: &EtcdClusterStatus) -> bool {
 pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[String]) -> Vec<Task> {
     let mut tasks = Vec::new();
     let blocked = status.plan.as_ref().and_then(|plan| plan.blocked_by.as_deref());
+    let blocked = blocked.or(stalled_restore(status).map(|stall| stall.message.as_str()));
     match (&status.recovery, blocked) {
         (Some(recovery), Some(_)) if !recovery.acting => {
             let first = match status.phase() {

@@ -1,41 +1,44 @@
-//! Work on the data directory of a stopped member: inspect, copy, recover, restore. The local runtime calls it directly, and
+//! Work on the data directory of a stopped member: inspect, recover, restore. The local runtime calls it directly, and
 //! on Kubernetes it runs in a pod that mounts the member's volume.
 //!
 //! ```text
 //! ROOT/data            the member's data directory
 //!      data.after      the new data directory while it is being made; data.after.mark names its recovery once it is complete
 //!      data.before     the previous data directory while it is being replaced
+//!      snapshot.db     the file that becomes the database in data.after
+//!      recovered-HASH.json  the revisions of a recovery, once the database has the whole log
 //!      recovered       the recovery that made `data`
 //!      restored.json   what `data` was restored from
 //! ```
 //! Invariants:
 //! 1. Every operation can be interrupted and repeated: a directory is complete before it is renamed into place.
-//! 2. Only a recovery changes existing data, and only after it was copied.
+//! 2. Only a recovery changes existing data. No operation keeps two databases on a volume.
 //! 3. Revisions never go back. A recovered or restored key space starts above every revision that was ever seen, with its
 //!    history marked as compacted, so that watchers get a compaction error instead of stale events.
 
+mod copies;
+mod recovery;
+
 use super::REVISION_MARGIN;
-use super::etcd::error_contains;
 use super::volume::{LogRecord, SalvageRecord};
+use crate::backup::continuous::replay;
 use crate::backup::recovery::restore::Fetched;
-use crate::etcd_client::Connections;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::resolver::Defect;
 use crate::planner::{ClusterId, MemberId};
 use crate::system::files;
-use crate::system::process::{self, Program, Programs};
+use crate::system::process::{Program, Programs};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A recovered member serves alone within this time, however much of its log it has to apply.
-const SERVES_ALONE: Duration = Duration::from_secs(300);
+pub use copies::Copies;
+pub use recovery::{PrivatePorts, Recovered};
+
 const PROVENANCE: &str = "restored.json";
-/// Time to close its files.
-const STOP_GRACE: Duration = Duration::from_secs(30);
+const NEW_DATA: &str = "data.after";
+const SNAPSHOT: &str = "snapshot.db";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -82,13 +85,6 @@ pub struct RevisionFloor {
     pub above: Option<i64>,
     /// The increment that the owner asked for; replaces the computed one.
     pub bump: Option<u64>,
-}
-
-/// Loopback ports that no client knows.
-#[derive(Debug, Clone, Copy)]
-pub struct PrivatePorts {
-    pub client: u16,
-    pub peer: u16,
 }
 
 /// Whose data a directory holds, as `etcdutl inspect --identity` prints it.
@@ -156,80 +152,13 @@ impl DataDir {
         Ok(record)
     }
 
-    /// Copies the data into `copies`, under the time in milliseconds behind `prefix`.
-    pub async fn copy(&self, copies: PathBuf, prefix: &str) -> Result<(), Error> {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let to = copies.join(format!("{prefix}{}", since.as_millis()));
-        let partial = copies.join(format!(".{prefix}partial"));
-        let data = self.data();
-        let copy = move || {
-            files::remove(&partial)?;
-            files::copy_tree(&data, &partial)?;
-            files::rename(&partial, &to)
-        };
-        match tokio::task::spawn_blocking(copy).await {
-            Ok(copied) => Ok(copied?),
-            Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
-        }
-    }
-
-    /// Makes this the only member of a new cluster that holds everything in its log. `hash` identifies the recovery, which is
-    /// done once.
-    ///
-    /// First the server itself commits the log, on ports that no client knows. Then the database becomes a cluster with a new
-    /// id, which refuses a previous member that comes back.
-    pub async fn recover(
-        &self,
-        member: &NewMember,
-        above_revision: i64,
-        hash: &str,
-        ports: PrivatePorts,
-    ) -> Result<Option<Recovered>, Error> {
-        let (data, before, after) = (self.data(), self.file("data.before"), self.file("data.after"));
-        let (complete, done) = (self.file("data.after.mark"), self.file("recovered"));
-        let is_marked =
-            |file: &Path| -> Result<bool, Error> { Ok(files::read(file)?.is_some_and(|text| text == hash.as_bytes())) };
-        // It has the hash in its name, so that the result of an earlier recovery is never read.
-        let result = self.file(&format!("recovered-{hash}.json"));
-        if is_marked(&done)? {
-            return Ok(files::read_json(&result)?);
-        }
-        if !is_marked(&complete)? || (!after.exists() && !data.exists()) {
-            if !data.exists() && before.exists() {
-                files::rename(&before, &data)?;
-            }
-            files::remove(&complete)?;
-            files::remove(&after)?;
-            let applied = self.commit_log(member, ports).await?;
-            let database = data.join("member").join("snap").join("db");
-            // On a slow disk, the member may have stopped before its last database commit.
-            self.replay_log(&database, Some(&database)).await?;
-            let floor = RevisionFloor {
-                above: Some(above_revision),
-                bump: None,
-            };
-            let revision = self
-                .create_data(&database, Trust::SkipHashCheck, &after, member, floor)
-                .await?;
-            let recovered = Recovered {
-                revision: revision.max(applied).max(1),
-                start_revision: revision.saturating_add(floor.bump_from(revision)),
-            };
-            files::write_json(&result, &recovered)?;
-            files::write(&complete, hash.as_bytes())?;
-        }
-        if after.exists() {
-            if data.exists() {
-                files::remove(&before)?;
-                files::rename(&data, &before)?;
-            }
-            files::rename(&after, &data)?;
-        }
-        files::write(&done, hash.as_bytes())?;
-        files::remove(&complete)?;
-        // The previous data is among the copies.
-        files::remove(&before)?;
-        Ok(files::read_json(&result)?)
+    /// Frees the room that an interrupted restore has taken. Returns the path for the snapshot file.
+    pub fn prepare_restore(&self) -> Result<PathBuf, Error> {
+        let snapshot = self.file(SNAPSHOT);
+        files::remove(&self.file(NEW_DATA))?;
+        files::remove(&snapshot)?;
+        files::remove(&replay::base_path(&snapshot))?;
+        Ok(snapshot)
     }
 
     /// Creates `data` from a snapshot file, and removes the file. Returns `None` for an empty start.
@@ -241,23 +170,24 @@ impl DataDir {
         floor: RevisionFloor,
         skip_hash_check: bool,
     ) -> Result<Option<Provenance>, Error> {
-        let after = self.file("data.after");
+        let after = self.file(NEW_DATA);
         files::remove(&after)?;
         let floor = RevisionFloor {
             above: floor.above.max(fetched.highest_revision),
             bump: if fetched.is_empty { Some(0) } else { floor.bump },
         };
-        let trust = match fetched.verified_revision {
-            // Upstream's tool cannot take over a file.
-            Some(revision) if self.programs.etcdutl == self.programs.inspector => Trust::Verified { revision },
-            _ if skip_hash_check => Trust::SkipHashCheck,
-            _ => Trust::Unverified,
-        };
+
         if skip_hash_check && fetched.verified_revision.is_none() {
             let uncertain = self.replay_log(snapshot, fetched.original.as_deref()).await?;
             fetched.add_remarks(&uncertain);
         }
-        let revision = self.create_data(snapshot, trust, &after, member, floor).await?;
+        let revision = match fetched.verified_revision {
+            Some(revision) => revision,
+            None => self.verify(snapshot).await?,
+        };
+        self.create_data(snapshot, member, floor.bump_from(revision), skip_hash_check)
+            .await?;
+
         let provenance = (!fetched.is_empty).then(|| Provenance {
             revision: fetched.provenance.revision.max(revision),
             start_revision: revision.saturating_add(floor.bump_from(revision)),
@@ -303,65 +233,27 @@ impl DataDir {
         Ok(files::read_json(&self.file(PROVENANCE))?.flatten())
     }
 
-    /// Runs the member alone until it has committed its log, then stops it.
-    /// Returns the revision that the member then reports, or 0 if it requires a login for that. A compaction may have removed the last
-    /// record, so the database alone can show a lower one.
-    async fn commit_log(&self, member: &NewMember, ports: PrivatePorts) -> Result<i64, Error> {
-        let client = format!("http://127.0.0.1:{}", ports.client);
-        let arguments = [
-            format!("--name={}", member.name),
-            format!("--data-dir={}", self.data().display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls=http://127.0.0.1:{}", ports.peer),
-            format!("--initial-advertise-peer-urls={}", member.peer_url),
-            format!("--initial-cluster={}={}", member.name, member.peer_url),
-            "--initial-cluster-state=existing".to_owned(),
-            "--force-new-cluster=true".to_owned(),
-        ];
-        // The same files as a running member's: an operator that takes over finds the process by them.
-        let (log, pid) = (self.file("log"), self.file("pid"));
-        let (process, _) = process::start(&self.programs.server, &arguments, &log, &pid, Arc::default())?;
-        let db_bytes = std::fs::metadata(self.data().join("member/snap/db")).map_or(0, |file| file.len());
-        let served = serves(
-            &process,
-            &client,
-            crate::system::clock::scaled_to_size(SERVES_ALONE, db_bytes),
-        )
-        .await;
-        let status = async { Connections::new().member(&client).await?.status().await };
-        let revision = if served.is_ok() {
-            status.await.map_or(0, |status| status.revision)
-        } else {
-            0
-        };
-        process.stop(STOP_GRACE).await;
-        served.map(|()| revision).map_err(|why| Error::ServesNotAlone {
-            name: member.name.clone(),
-            why: format!("{why}; last log lines: {}", process::last_lines(&log, 3).join(" | ")),
-        })
+    /// Checks every page of a database, and the hash at its end if it has one. Returns the revision of its last record.
+    async fn verify(&self, database: &Path) -> Result<i64, Error> {
+        let arguments = ["snapshot".to_owned(), "status".to_owned(), text(database)];
+        Ok(json::<SnapshotStatus>(&self.programs.etcdutl, &arguments)
+            .await?
+            .revision)
     }
 
-    /// Creates a data directory of a cluster with one member from a database. Returns the database's revision.
+    /// Turns a verified database into the new data directory, for a cluster with one member.
     async fn create_data(
         &self,
         database: &Path,
-        trust: Trust,
-        into: &Path,
         member: &NewMember,
-        floor: RevisionFloor,
-    ) -> Result<i64, Error> {
-        let status = ["snapshot".to_owned(), "status".to_owned(), text(database)];
-        let revision = match trust {
-            Trust::Verified { revision } => revision,
-            _ => json::<SnapshotStatus>(&self.programs.etcdutl, &status).await?.revision,
-        };
-        let bump = floor.bump_from(revision);
+        bump: i64,
+        skip_hash_check: bool,
+    ) -> Result<(), Error> {
         let mut arguments = vec![
             "snapshot".to_owned(),
             "restore".to_owned(),
             text(database),
-            format!("--data-dir={}", into.display()),
+            format!("--data-dir={}", self.file(NEW_DATA).display()),
             format!("--name={}", member.name),
             format!("--initial-cluster={}={}", member.name, member.peer_url),
             format!("--initial-advertise-peer-urls={}", member.peer_url),
@@ -371,36 +263,15 @@ impl DataDir {
             arguments.push(format!("--bump-revision={bump}"));
             arguments.push("--mark-compacted=true".to_owned());
         }
-        match trust {
-            Trust::Unverified => {}
-            Trust::SkipHashCheck => arguments.push("--skip-hash-check=true".to_owned()),
-            Trust::Verified { .. } => arguments.push("--move-verified".to_owned()),
+        if skip_hash_check {
+            arguments.push("--skip-hash-check=true".to_owned());
         }
-        run(&self.programs.etcdutl, &arguments).await?;
-        Ok(revision)
+        // Upstream's tool cannot take over a file, so it makes a copy.
+        if self.programs.etcdutl == self.programs.inspector {
+            arguments.push("--move-verified".to_owned());
+        }
+        run(&self.programs.etcdutl, &arguments).await.map(drop)
     }
-}
-
-/// What is known about a file that becomes a member's data.
-#[derive(Clone, Copy)]
-enum Trust {
-    Unverified,
-    /// It need not end with a hash.
-    SkipHashCheck,
-    /// It has passed all checks, so it is moved instead of being read and copied.
-    Verified {
-        revision: i64,
-    },
-}
-
-/// The result of a recovery from a survivor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Recovered {
-    /// The revision of the survivor, after its whole log was applied.
-    pub revision: i64,
-    /// The revision at which the cluster continues.
-    pub start_revision: i64,
 }
 
 impl RevisionFloor {
@@ -409,41 +280,6 @@ impl RevisionFloor {
         match self.bump {
             Some(bump) => i64::try_from(bump).unwrap_or(i64::MAX),
             None => self.above.unwrap_or(0).saturating_sub(revision).max(0) + REVISION_MARGIN,
-        }
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum NotServing {
-    #[error("it exited")]
-    Exited,
-    #[error(transparent)]
-    NoResponse(crate::etcd_client::Error),
-}
-
-/// Waits until the member confirms a read, which it does once it has applied its log.
-async fn serves(process: &process::Process, client: &str, timeout: Duration) -> Result<(), NotServing> {
-    let connections = Connections::new();
-    let end = tokio::time::Instant::now() + timeout;
-    loop {
-        let response = match connections.member(client).await {
-            Ok(member) => member.linearizable().await,
-            Err(error) => Err(error),
-        };
-        match response {
-            Ok(()) => return Ok(()),
-            // With etcd's auth enabled, the permission check comes after the confirmed read.
-            Err(error)
-                if error_contains(&error, "user name is empty") || error_contains(&error, "permission denied") =>
-            {
-                return Ok(());
-            }
-            Err(_) if !process.alive() => return Err(NotServing::Exited),
-            Err(error) if tokio::time::Instant::now() > end => return Err(NotServing::NoResponse(error)),
-            Err(_) => {
-                connections.forget(client);
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
         }
     }
 }

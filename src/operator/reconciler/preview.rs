@@ -151,6 +151,6 @@ fn describe(task: &BackgroundTask) -> Option<String> {
             Some(format!("take backup {name} of policy {policy}"))
         }
         BackgroundTask::Compare { .. } => None,
-        BackgroundTask::PurgeVolume { name, .. } => Some(format!("delete the retired volume of {name}")),
+        BackgroundTask::PurgeVolume { .. } | BackgroundTask::RemoveCopy(_) => Some(super::describe_due(task)),
     }
 }

@@ -83,13 +83,6 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             volume.state.salvage = Some(runtime.inspect_damage(&member.name).await?);
             runtime.save_volume(&member.name, volume.state).await
         }
-        Step::CopyVolume { member } => {
-            let mut volume = stopped_volume(runtime, member).await?;
-            let at = runtime.observer().now();
-            runtime.copy_data(&member.name).await?;
-            volume.state.copied = Some(at);
-            runtime.save_volume(&member.name, volume.state).await
-        }
         Step::RecoverQuorum {
             survivor,
             cluster_id,
@@ -332,6 +325,17 @@ async fn remove_member<R: MemberRuntime>(
     }
 }
 
+/// Deletes the copy that a recovery of an earlier release has left. Call it until the volume's state records that.
+pub async fn remove_leftover_copy<R: MemberRuntime>(runtime: &mut R, member: &MemberRef) -> Result<(), Error> {
+    let MemberVolume { mut state, .. } = volume(runtime, member)?;
+    match runtime.remove_copies(&member.name).await {
+        Err(Error::InProgress(_)) => return Ok(()),
+        result => result?,
+    }
+    state.has_no_copy = true;
+    runtime.save_volume(&member.name, state).await
+}
+
 /// Makes the survivor the only member of a new cluster that holds everything in its log.
 async fn recover_quorum<R: MemberRuntime>(
     runtime: &mut R,
@@ -345,11 +349,11 @@ async fn recover_quorum<R: MemberRuntime>(
     if state.recovered.as_deref() == Some(hash) {
         return Ok(());
     }
-    if state.copied.is_none() {
-        return Err(Error::refused(format!(
-            "the data of {survivor} has not been copied yet"
-        )));
+    // The data is changed in place, so it must be known to be intact.
+    if state.log.is_none() {
+        return Err(Error::refused(format!("the data of {survivor} has not been read yet")));
     }
+
     // If the recovery is abandoned halfway, no member may start on its partial data.
     state.recovering = Some(hash.to_owned());
     runtime.save_volume(survivor, state.clone()).await?;
@@ -362,6 +366,10 @@ async fn recover_quorum<R: MemberRuntime>(
             ..Provenance::default()
         });
     }
+
+    // If an earlier release has started this recovery, a job of that release may have finished it, and kept its copy.
+    state.has_no_copy = state.copied.is_none() && (state.has_no_copy || state.recovered.is_none());
+
     // The member has a new identity, which its next response reports.
     (state.member_id, state.cluster_id) = (None, None);
     state.invalidate_content();

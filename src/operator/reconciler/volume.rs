@@ -33,9 +33,12 @@ pub struct VolumeState {
     /// A process that resumed from its data found none.
     #[serde(default, skip_serializing_if = "is_false")]
     pub lost: bool,
-    /// When the current data was copied.
+    /// When an earlier release has copied the current data for a recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<Timestamp>,
+    /// No copy is left of the recovery in `recovered`. Earlier releases kept one beside the data.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub has_no_copy: bool,
     /// The end of the current write-ahead log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogRecord>,
@@ -78,6 +81,7 @@ impl VolumeState {
             wrote: false,
             lost: false,
             copied: None,
+            has_no_copy: false,
             log: None,
             recovered: None,
             recovering: None,
@@ -122,6 +126,7 @@ impl VolumeState {
             started: self.started,
             recovered: self.recovered.clone(),
             recovering: self.recovering.clone(),
+            has_leftover_copy: self.recovered.is_some() && !self.has_no_copy,
             provenance: self.provenance.clone(),
             topology: Topology::Anywhere,
             size_bytes: 0,

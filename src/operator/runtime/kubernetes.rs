@@ -573,8 +573,8 @@ impl MemberRuntime for KubernetesRuntime {
         self.salvage(member).await
     }
 
-    async fn copy_data(&mut self, member: &str) -> Result<(), Error> {
-        self.copy(member).await
+    async fn remove_copies(&mut self, member: &str) -> Result<(), Error> {
+        self.run_copy_removal(member).await
     }
 
     async fn recover_data(

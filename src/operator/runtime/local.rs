@@ -178,6 +178,13 @@ impl Runtime for LocalRuntime {
     }
 
     async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
+        // A copy that did not fit has filled the disk, so that no record could be written.
+        if state.journal.recovery.is_some() {
+            for member in &state.members {
+                self.copies(&member.name).remove_partial()?;
+            }
+        }
+
         for (name, record) in std::mem::take(&mut self.observer.exits) {
             self.put_process_record(&name, &record)?;
         }
@@ -383,9 +390,8 @@ impl MemberRuntime for LocalRuntime {
             .await?)
     }
 
-    async fn copy_data(&mut self, member: &str) -> Result<(), Error> {
-        let copies = self.observer.layout.copies();
-        Ok(self.data_dir(member).copy(copies, &format!("{member}-")).await?)
+    async fn remove_copies(&mut self, member: &str) -> Result<(), Error> {
+        Ok(self.copies(member).remove()?)
     }
 
     async fn recover_data(

@@ -229,10 +229,6 @@ pub enum Step {
     InspectDamage {
         member: MemberRef,
     },
-    /// Copies the data of a stopped member (or snapshots its volume) before recovery changes it; refused while it runs.
-    CopyVolume {
-        member: MemberRef,
-    },
     /// Makes the survivor the only member, keeps its whole log and bumps its revisions. The survivor is left stopped.
     RecoverQuorum {
         survivor: MemberRef,
@@ -304,7 +300,6 @@ impl Step {
             Step::RetireMember { member } => format!("RetireMember {member}"),
             Step::InspectLog { member } => format!("InspectLog {member}"),
             Step::InspectDamage { member } => format!("InspectDamage {member}"),
-            Step::CopyVolume { member } => format!("CopyVolume {member}"),
             Step::RecoverQuorum { survivor, .. } => format!("RecoverQuorum {survivor}"),
             Step::Compact { .. } => "Compact".into(),
             Step::Defragment { member, .. } => format!("Defragment {member}"),
@@ -333,7 +328,6 @@ impl Step {
             Step::RetireMember { .. } => StepKind::RetireMember,
             Step::InspectLog { .. } => StepKind::InspectLog,
             Step::InspectDamage { .. } => StepKind::InspectDamage,
-            Step::CopyVolume { .. } => StepKind::CopyVolume,
             Step::RecoverQuorum { .. } => StepKind::RecoverQuorum,
             Step::Compact { .. } => StepKind::Compact,
             Step::Defragment { .. } => StepKind::Defragment,
@@ -397,7 +391,6 @@ impl fmt::Display for Step {
             Step::InspectDamage { member } => {
                 write!(f, "determine what can be salvaged from the damaged data of {member}")
             }
-            Step::CopyVolume { member } => write!(f, "copy the data of {member}"),
             Step::RecoverQuorum { survivor, .. } => write!(f, "recover the cluster from {survivor}"),
             Step::Compact { revision } => write!(f, "compact up to revision {revision}"),
             Step::Defragment { member, .. } => write!(f, "defragment {member}"),

@@ -28,8 +28,6 @@ pub enum StepKind {
     InspectLog,
     /// Damaged data is examined for a salvage.
     InspectDamage,
-    /// A survivor's data is copied before a recovery changes it.
-    CopyVolume,
     /// A survivor becomes the only member of the cluster.
     RecoverQuorum,
     /// The history is compacted.

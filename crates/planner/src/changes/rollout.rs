@@ -29,7 +29,7 @@ use crate::{Next, failure_backoff, safety};
 /// A running member is down only if it has not been healthy for this long.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 
-/// Volumes are expanded in place, without a restart or a quorum: a recovery needs space for copies next to the data.
+/// Volumes are expanded in place, without a restart or a quorum: a recovery fails on a volume that is full.
 pub(crate) fn expand_volumes(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     expand(view, journal, false)
 }

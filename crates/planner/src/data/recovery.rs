@@ -2,7 +2,7 @@
 //! potential data loss, and runs it automatically only if the loss of the missing members (or the completeness of the
 //! survivor) is proven. Otherwise the user has to acknowledge that plan.
 //!
-//! Once decided: stop all processes of the cluster, read the last log entry of every survivor, copy their data, make
+//! Once decided: stop all processes of the cluster, read the last log entry of every survivor, make
 //! the most complete survivor the only member with its whole log and bumped revisions, and start it. The membership
 //! decider then adds members on new volumes; old volumes are retired, not deleted.
 //!
@@ -13,19 +13,21 @@
 //! Invariants:
 //! - A cluster without quorum waits for at most `repair.after`. Then it has a plan, or a message with what is left to do.
 //! - A decision that has changed no data is withdrawn when the settings that it rests on change.
+//! - A decision that has changed a survivor gives way to another source only once that plan is decided.
 //! - An unreachable member is never counted as lost: silence proves nothing.
 //! - A decision is read back before it is carried out, and dropped if enough members return before a survivor was
 //!   changed.
 //! - If a recovery is abandoned after it changed a survivor, that survivor belongs to no cluster: it is replaced, never
 //!   started.
 //! - Survivors are compared by the term, then the index of their last log entry, as Raft compares candidates.
-//! - No survivor is changed before all survivors are copied.
+//! - Only one survivor is changed, and only after the logs and databases of all survivors were read.
 
 mod archived;
 mod execution;
 pub(crate) mod in_place;
 mod proposal;
 mod replacement;
+pub(crate) mod stall;
 pub(crate) mod stores;
 
 use crate::actions::resources::short_hash;
@@ -67,6 +69,21 @@ pub(crate) fn discard_partial_recoveries(state: &ClusterState) -> Option<Cluster
         }
     }
     Some(state)
+}
+
+/// Describes how to use the data of a survivor whose recovery was abandoned. No member starts on it, but it has all its keys.
+fn abandoned_survivor(view: &ClusterView<'_>) -> Option<String> {
+    let journal = &view.state.journal;
+    let open = journal.recovery.as_ref().map(|decision| &decision.hash);
+    let survivor = view.state.members.iter().find(|member| {
+        let is_abandoned = member.volume.recovering.is_some() && member.volume.recovering.as_ref() != open;
+        is_abandoned && !member.volume.deleted && journal.members.iter().any(|known| known.name == member.name)
+    })?;
+    Some(format!(
+        "restore data/member/snap/db from the volume of {} into a new cluster with bootstrap.restore and \
+         skipHashCheck, which may lose the last writes before the quorum was lost",
+        survivor.name
+    ))
 }
 
 /// Identifies the settings that the decision with this hash rests on.

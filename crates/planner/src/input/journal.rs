@@ -231,7 +231,7 @@ pub enum RecoverySource {
     /// Continue with the most complete surviving member.
     Survivor {
         name: String,
-        /// All survivors; they are copied and compared first.
+        /// All survivors; they are compared first.
         candidates: Vec<String>,
         stores: StoreCheck,
     },
@@ -420,7 +420,6 @@ impl Journal {
             | Step::RetireMember { .. }
             | Step::InspectLog { .. }
             | Step::InspectDamage { .. }
-            | Step::CopyVolume { .. }
             | Step::RecoverQuorum { .. }
             | Step::DisarmAlarm { .. }
             | Step::EnableDowngrade { .. }
@@ -504,7 +503,7 @@ impl Journal {
         self.failures.clear();
     }
 
-    pub(crate) fn has_failed_to_create(&self, member: &str) -> bool {
+    pub fn has_failed_to_create(&self, member: &str) -> bool {
         self.failure_on(StepKind::CreateMember, member).is_some()
     }
 

@@ -122,8 +122,6 @@ pub struct Member {
     pub report: Option<MemberReport>,
     /// Last log entry, read from the stopped data directory by [`Step::InspectLog`](crate::Step::InspectLog).
     pub log: Option<LogEnd>,
-    /// Time of the last [`Step::CopyVolume`](crate::Step::CopyVolume), if the data has not changed since.
-    pub copied: Option<Timestamp>,
     /// What [`Step::InspectDamage`](crate::Step::InspectDamage) has found in its damaged data.
     pub salvage: Option<Salvage>,
     /// Its process is running again after a crash, and the runtime restarted it without the planner.
@@ -179,6 +177,8 @@ pub struct Volume {
     /// Hash of the recovery that started to change the data. Recorded before the change, cleared when a member responds
     /// on this data.
     pub recovering: Option<String>,
+    /// An earlier release has recovered it, and has left a copy of the previous data.
+    pub has_leftover_copy: bool,
     /// Set if its data was restored.
     pub provenance: Option<crate::data::backup::Provenance>,
 }
@@ -532,6 +532,7 @@ impl Member {
                 is_terminating: false,
                 recovered: None,
                 recovering: None,
+                has_leftover_copy: false,
                 provenance: None,
             },
             process: Process::Absent,
@@ -548,7 +549,6 @@ impl Member {
             },
             report: None,
             log: None,
-            copied: None,
             salvage: None,
             last_crash: None,
             template: None,

@@ -111,7 +111,7 @@ pub(crate) fn reason_not_in_service(view: &ClusterView<'_>) -> Option<Reason> {
 
 /// Starts stopped members on their existing data.
 pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    // Recovery decides which members run: a survivor that is started too early would change while it is copied.
+    // Recovery decides which members run: a survivor that is started too early would change after its log was read.
     if journal.recovery.is_some() {
         return None;
     }

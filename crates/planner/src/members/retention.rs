@@ -1,4 +1,4 @@
-//! Decides when the volumes of removed members are deleted.
+//! Decides when the volumes of removed members, and leftover copies, are deleted.
 //!
 //! Invariants:
 //! - A volume with data is deleted only while the cluster is healthy, because any of them may be needed otherwise.
@@ -7,20 +7,44 @@
 use crate::prelude::*;
 
 use crate::BackgroundTask;
+use crate::data::room;
 use crate::input::journal::Shortage;
 use crate::input::spec::Reclaim;
-use crate::input::state::{Data, RetiredVolume};
+use crate::input::state::{Data, Member, RetiredVolume};
 use crate::input::view::ClusterView;
 
 /// At least this many retired volumes are kept during their retention, unless they fill a quota. Larger clusters keep one for each member.
 const KEPT_MIN: usize = 3;
 
+fn is_stable(view: &ClusterView<'_>) -> bool {
+    view.quorate && view.state.journal.recovery.is_none() && view.verification.difference.is_none() && !view.spec.paused
+}
+
+/// The copies from the recoveries of earlier releases. One is kept as long as a retired volume, unless its room is needed.
+pub(crate) fn copies_to_remove(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
+    // The copy may be what fills a disk, so such a member does not delay its removal.
+    let has_data = |member: &&Member| member.healthy() || member.disk_full;
+    if !is_stable(view) || view.voter_members().filter(has_data).count() < view.spec.replicas as usize {
+        return Vec::new();
+    }
+
+    let is_due = |member: &&Member| {
+        // The copy, the database, and a snapshot from the leader beside them.
+        let needed = member
+            .report
+            .as_ref()
+            .map_or(0, |report| 3 * room::needed_for(report.db_bytes));
+        let needs_room = member.disk_full || needed > room::volume_bytes(view, member);
+        let has_expired = member.health_for(view.now) >= view.spec.storage.retain_for;
+        member.volume.has_leftover_copy && (needs_room || has_expired)
+    };
+    let due = view.voter_members().filter(is_due);
+    due.map(|member| BackgroundTask::RemoveCopy(view.member_ref(member)))
+        .collect()
+}
+
 pub(crate) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
-    let is_stable = view.quorate
-        && view.state.journal.recovery.is_none()
-        && view.verification.difference.is_none()
-        && !view.spec.paused;
-    if !is_stable {
+    if !is_stable(view) {
         return Vec::new();
     }
     let is_removed = |volume: &&RetiredVolume| !view.list.iter().any(|listed| Some(listed.id) == volume.member_id);

@@ -275,7 +275,7 @@ impl<'a> Facts<'a> {
                 must(quorate, "no quorum confirms the member list");
                 must(self.listed(m).is_none(), "it is in the member list");
             }
-            Step::InspectLog { member } | Step::CopyVolume { member } => {
+            Step::InspectLog { member } => {
                 let Some(m) = self.member(member) else {
                     return must(false, "there is no such member");
                 };
@@ -292,10 +292,7 @@ impl<'a> Facts<'a> {
                     return must(false, "there is no such member");
                 };
                 must(recovering && !quorate, "no recovery is needed");
-                must(
-                    m.data == Data::Present && m.copied.is_some() && m.log.is_some(),
-                    "it was not copied and read first",
-                );
+                must(m.data == Data::Present && m.log.is_some(), "its log was not read first");
                 let visible = |m: &&Member| {
                     m.external_url.is_none() && m.may_run() && !matches!(m.process, Process::Unknown { .. })
                 };

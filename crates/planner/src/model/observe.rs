@@ -106,7 +106,6 @@ impl World {
             },
             report,
             log,
-            copied: m.copied,
             salvage: m.salvage.clone(),
             last_crash: None,
             template: m.template.clone(),

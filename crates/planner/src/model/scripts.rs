@@ -27,7 +27,8 @@
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - `unschedulable spec`: members with the settings of the current spec wait for a node
 //! - Switches, `on` or `off`: `unschedulable` (started members wait for a node), `stall-learners` (new learners never
-//!   catch up), `interrupt-recovery` (recoveries fail while they change data), `no-expansion` (of volumes), `volumes-stay` (they do not grow)
+//!   catch up), `interrupt-recovery` (recoveries fail while they change data), `fail-restores`, `no-expansion` (of volumes),
+//!   `volumes-stay` (they do not grow)
 //! - [`super::updates`] has the commands for updates
 //! - `policy NAME` adds a backup policy without a schedule; `no-backups on` lets its backups fail
 //! - `volume-size GIB` sets the size of all volumes; `backup NAME REVISION` adds a verified backup; `acknowledge`
@@ -39,7 +40,8 @@
 //! - `reconcile N` reconciles N times without output
 //! - `run [SECONDS]` reconciles until nothing has changed for that long (default 60) and prints every step, wait and
 //!   block
-//! - `status` prints phase, members and the conditions that differ from a healthy cluster
+//! - `status` prints phase, members and the conditions that differ from a healthy cluster; `condition TYPE..` prints only these
+//! - `leave-copy NAME..` adds the copy of an earlier release's recovery to volumes; `copies` prints which have one
 
 use crate::ClusterId;
 use crate::input::spec::Mode;
@@ -106,6 +108,17 @@ impl Script {
                     .members_differed = true
             }
             "trust" => self.each(rest, World::trust)?,
+            "condition" => {
+                let status = plan(&self.world.spec.clone(), &self.world.observe(), self.world.now).status;
+                for c in status.conditions.iter().filter(|c| rest.contains(&c.kind.name())) {
+                    let _ = writeln!(out, "{}={} {}: {}", c.kind, c.status, c.reason, c.message);
+                }
+            }
+            "leave-copy" => self.each(rest, |w, i| w.members[i].volume.has_leftover_copy = true)?,
+            "copies" => {
+                let members = self.world.members.iter().filter(|m| m.volume.has_leftover_copy);
+                let _ = writeln!(out, "copies: {:?}", Vec::from_iter(members.map(|m| &m.name)));
+            }
             "expel" => self.each(rest, super::World::expel)?,
             "service" => {
                 let (name, route) = (rest[0].into(), Route::OldMembers);
@@ -204,6 +217,7 @@ impl Script {
             }
             "stall-learners" => self.world.stall_learners = on,
             "interrupt-recovery" => self.world.interrupt_recovery = on,
+            "fail-restores" => self.world.fail_restores = on,
             "no-expansion" => self.world.no_expansion = on,
             "volumes-stay" => self.world.volumes_stay = on,
             "volume-size" => {

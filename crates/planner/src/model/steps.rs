@@ -29,6 +29,10 @@ fn provenance(parent: Option<ClusterId>, revision: i64) -> Provenance {
 impl World {
     pub(super) fn carry_out(&mut self, step: &Step) -> Result<(), String> {
         match step {
+            Step::CreateMember {
+                create: CreateMode::Restored { .. },
+                ..
+            } if self.fail_restores => return Err("no space left".into()),
             Step::Record { .. } | Step::Release { .. } => {}
             Step::CreateMember {
                 create: CreateMode::Restored { data, .. },
@@ -71,10 +75,6 @@ impl World {
                     complete: false,
                     problem: "pages are damaged".into(),
                 });
-            }
-            Step::CopyVolume { member } => {
-                let now = self.now;
-                self.find(member)?.copied = Some(now);
             }
             Step::RecoverQuorum { survivor, hash, .. } => self.recover_quorum(survivor, hash)?,
             Step::Compact { .. } => self.members.iter_mut().for_each(|m| m.database.used = m.database.live),
@@ -142,7 +142,6 @@ impl World {
             health: (HealthStatus::Unknown, self.now),
             inspected: false,
             uncommitted: 0,
-            copied: None,
             pending: None,
             partitioned: false,
             silent_until: self.now,
@@ -240,7 +239,6 @@ impl World {
         member.running = Some(now);
         member.exited = None;
         member.inspected = false;
-        member.copied = None;
         member.template = Some(template);
         Ok(())
     }

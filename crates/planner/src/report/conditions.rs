@@ -8,10 +8,11 @@ use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::{credentials, progress};
 use crate::changes::{revocation, rollout};
+use crate::data::recovery::stall;
 use crate::data::resolver::Caveat;
 use crate::data::restorable::{self, Assessment, Latest};
 use crate::data::verification::{self, Summary};
-use crate::data::{backup, commits};
+use crate::data::{backup, commits, room};
 use crate::input::view::ClusterView;
 use crate::members::placement::{self, Spread};
 use crate::members::{evictions, membership, migration, replacement};
@@ -95,17 +96,19 @@ pub(crate) fn conditions(
         && journal.recovery.is_none();
     let matches_spec = ready && membership::required_replacements(view).is_empty();
     let stuck = progress::is_overdue(view, journal, next, matches_spec);
+    let advice = stall::advice(view, journal).filter(|_| in_progress(next));
+    let is_stalled = needs_action(next) || (stuck && !matches_spec) || advice.is_some();
     let available = available(view, planned);
     let started = started(view, available.on == Some(true));
     let mut drafts = vec![
         readiness(view, ready, planned),
         progress(
             ConditionType::Reconciling,
-            !ready && in_progress(next) && !stuck,
+            !ready && in_progress(next) && !is_stalled,
             planned,
             stuck,
         ),
-        stalled(view, needs_action(next) || (stuck && !matches_spec), planned, stuck),
+        stalled(view, is_stalled, planned, stuck, advice),
         available,
         quorum_healthy(view),
         progressing(next, planned, stuck),
@@ -114,7 +117,7 @@ pub(crate) fn conditions(
         alarms_clear(view),
         data_verified(view),
         volume_gone(view),
-        storage_ready(quota_percent),
+        storage_ready(view, quota_percent),
         disk_full(view),
         platform_ready(view),
         credentials::certificates_valid(view),
@@ -315,7 +318,7 @@ fn progress(kind: ConditionType, on: bool, planned: Option<&Reason>, stuck: bool
 }
 
 /// A step may wait for something that the platform refuses, such as the Secret of a member.
-fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
+fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bool, advice: Option<String>) -> Draft {
     let mut draft = progress(ConditionType::Stalled, on, planned, stuck);
     if on && stuck {
         for problem in &view.state.problems {
@@ -323,6 +326,9 @@ fn stalled(view: &ClusterView<'_>, on: bool, planned: Option<&Reason>, stuck: bo
                 draft.message = format!("{}; {problem}", draft.message);
             }
         }
+    }
+    if let Some(advice) = advice {
+        draft.message = format!("{}. {advice}", draft.message);
     }
     draft
 }
@@ -402,18 +408,25 @@ fn volume_gone(view: &ClusterView<'_>) -> Draft {
     Draft::new(ConditionType::VolumeGone, !names.is_empty(), reason, names.join(", "))
 }
 
-fn storage_ready(quota_percent: u32) -> Draft {
-    let on = quota_percent < QUOTA_NEARLY_USED_PERCENT;
-    let reason = if on {
-        ConditionReason::SpaceLeft
-    } else {
+fn storage_ready(view: &ClusterView<'_>, quota_percent: u32) -> Draft {
+    let usage = format!("{quota_percent}% of the quota used");
+    let shortfall = room::shortfall(view);
+    let reason = if quota_percent >= QUOTA_NEARLY_USED_PERCENT {
         ConditionReason::QuotaNearlyUsed
+    } else if shortfall.is_some() {
+        ConditionReason::VolumeTooSmall
+    } else {
+        ConditionReason::SpaceLeft
+    };
+    let message = match shortfall {
+        Some(shortfall) => format!("{usage}; {shortfall}"),
+        None => usage,
     };
     Draft::new(
         ConditionType::StorageReady,
-        on,
+        reason == ConditionReason::SpaceLeft,
         reason,
-        format!("{quota_percent}% of the quota used"),
+        message,
     )
 }
 

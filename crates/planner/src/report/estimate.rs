@@ -24,7 +24,7 @@ pub(crate) fn duration(step: &Step, state: &ClusterState) -> Duration {
         } | Step::CreateMember {
             create: CreateMode::Restored { .. },
             ..
-        } | Step::CopyVolume { .. }
+        } | Step::RecoverQuorum { .. }
             | Step::Defragment { .. }
     );
     let copied = if copies { largest_database(state) / COPY_RATE } else { 0 };
@@ -40,7 +40,6 @@ pub(crate) fn duration(step: &Step, state: &ClusterState) -> Duration {
         | Step::RetireMember { .. }
         | Step::InspectLog { .. }
         | Step::InspectDamage { .. }
-        | Step::CopyVolume { .. }
         | Step::Compact { .. }
         | Step::Defragment { .. }
         | Step::DisarmAlarm { .. }

@@ -259,7 +259,6 @@ impl Expected<'_> {
                 self.state.members.retain(|m| !is_gone(m));
             }
             Step::RetireMember { member } => self.retire(member),
-            Step::CopyVolume { member } => self.change(member, |copied| copied.copied = Some(now)),
             Step::RecoverQuorum { survivor, hash, .. } => {
                 // The recovered cluster has a new id.
                 self.cluster = ClusterId(self.cluster.0 ^ 1);
@@ -360,7 +359,7 @@ impl Expected<'_> {
     fn comparison(&self, tasks: &[BackgroundTask]) -> Option<Comparison> {
         let members = tasks.iter().find_map(|task| match task {
             BackgroundTask::Compare { members } => Some(members),
-            BackgroundTask::Backup(_) | BackgroundTask::PurgeVolume { .. } => None,
+            BackgroundTask::Backup(_) | BackgroundTask::RemoveCopy(_) | BackgroundTask::PurgeVolume { .. } => None,
         })?;
         let known = &self.state.journal.verification;
         let intact = members.iter().map(|(_, id)| *id).filter(|id| !known.is_damaged(*id));

@@ -16,19 +16,19 @@ pub(crate) fn is_progress(step: &Step) -> bool {
     match step {
         Step::CreateMember { create, .. } => *create != CreateMode::Joiner,
         Step::RemoveMember { learner, .. } => !learner,
-        Step::Record { .. }
-        | Step::RestartMember { .. }
+        Step::RestartMember { .. }
         | Step::Promote { .. }
         | Step::InspectLog { .. }
         | Step::InspectDamage { .. }
-        | Step::CopyVolume { .. }
         | Step::RecoverQuorum { .. }
         | Step::EnableDowngrade { .. }
         | Step::CancelDowngrade { .. }
         | Step::RevokeCredentials { .. }
         | Step::PointService { .. }
         | Step::ExpandVolume { .. } => true,
-        Step::StartMember { .. }
+        // A plan may be decided and withdrawn again and again.
+        Step::Record { .. }
+        | Step::StartMember { .. }
         | Step::StopMember { .. }
         | Step::AddLearner { .. }
         | Step::MoveLeader { .. }

@@ -25,6 +25,12 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
     if required.is_some_and(|account| account != text(pod, "/spec/serviceAccountName")) {
         return Some(Err("the pod has no credentials for the store".to_owned()));
     }
+    if let [_, "recover" | "restore", ..] = arguments[..]
+        && let Some(error) = shortage(state, key, pod)
+    {
+        return Some(Err(error.to_owned()));
+    }
+
     match arguments.as_slice() {
         ["backup", ..] if arguments.contains(&"--remove") => Some(backup_jobs::remove(state, pod)),
         ["backup", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
@@ -73,6 +79,18 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
     }
 }
 
+/// What a job lacks of its claim size and its memory.
+fn shortage(state: &State, key: &Key, pod: &Value) -> Option<&'static str> {
+    let [size, memory] = state.kubernetes.job_needs.as_ref()?;
+    let claim = state
+        .store
+        .get(&Key::new("persistentvolumeclaims", &key.namespace, claim_of(pod)?))?;
+    if text(&claim, "/spec/resources/requests/storage") != size {
+        return Some("no space left on device");
+    }
+    (text(super::container(pod), "/resources/limits/memory") != memory).then_some("out of memory")
+}
+
 fn work_on_volume(etcd: &mut Etcd, id: &str, command: &str, pod: &Value) -> Result<String, String> {
     let volume = etcd.volumes.entry(id.to_owned()).or_default();
 
@@ -87,10 +105,7 @@ fn work_on_volume(etcd: &mut Etcd, id: &str, command: &str, pod: &Value) -> Resu
             let (term, index) = data.last_position();
             Ok(json!({"term": term, "index": index, "commit": index, "revision": data.revision()}).to_string())
         }
-        "copy" => {
-            volume.copy = Some(data);
-            Ok("/var/lib/etcd/copies/1".to_owned())
-        }
+        "remove-copies" => Ok(String::new()),
         "recover" => {
             mark.clone_into(&mut volume.recovery);
             let recovered = single_member_data(pod, &data, 0);
@@ -181,12 +196,16 @@ fn restore(
 fn check_recovery(etcd: &mut Etcd, owner: String, data: &DataDir) {
     let has_data = |id: &u64| {
         etcd.volumes.values().any(|volume| {
-            let data_of_member = volume.copy.as_ref().or(volume.data.as_ref());
+            let data_of_member = volume.data.as_ref();
             data_of_member.is_some_and(|found| found.member_id == *id && found.cluster_id == data.cluster_id)
         })
     };
     let voters = data.voters();
-    let intact = voters.iter().filter(|id| has_data(id)).count();
+    // The data of the survivor already has its new identity.
+    let intact = voters
+        .iter()
+        .filter(|id| **id == data.member_id || has_data(id))
+        .count();
     if intact > voters.len() / 2 && !etcd.data_loss_accepted.contains(&owner) {
         if intact - 1 <= voters.len() / 2 {
             return;

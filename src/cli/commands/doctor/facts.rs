@@ -51,6 +51,8 @@ pub(crate) struct Managed {
     pub client_port: ClientPort,
     /// How the spec leaves the client port open, if it does.
     pub opened_by_spec: Option<String>,
+    /// `spec.storage.size`, in bytes.
+    pub volume_bytes: Option<u64>,
     /// The condition `Spread`, unless it is true.
     pub spread_problem: Option<crate::api::status::Condition>,
 }

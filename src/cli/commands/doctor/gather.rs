@@ -121,6 +121,10 @@ async fn managed(backend: &dyn Backend, known: &KnownCluster) -> Managed {
     let is_spread_problem = |condition: &&Condition| condition.kind == ConditionType::Spread && !condition.is_true();
     Managed {
         client_port: backend.client_port(known).await,
+        volume_bytes: known
+            .object
+            .as_ref()
+            .and_then(|object| object.spec.storage.size.bytes().ok()),
         opened_by_spec: known.object.as_ref().and_then(|object| opened_by(&object.spec)),
         spread_problem: known.status.conditions.iter().find(is_spread_problem).cloned(),
     }

@@ -148,7 +148,6 @@ impl LocalObserver {
             health: Health::unhealthy(why, at),
             report: None,
             log: state.log.map(Into::into),
-            copied: state.copied,
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: None,
             is_resizable: false,

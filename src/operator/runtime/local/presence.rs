@@ -40,6 +40,12 @@ pub fn of_log(layout: &Layout, name: &str, own_disk: bool) -> Presence {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
         Err(error) => return inaccessible(&log, &error),
     }
+
+    // A recovery was interrupted between its two renames, and its next attempt finishes them.
+    if layout.of(name, "data.after.mark").exists() && layout.of(name, "data.after").is_dir() {
+        return Presence::Present;
+    }
+
     // There is no log. Find where the path ends, from the cluster's directory downward.
     let mut deepest = layout.root().to_owned();
     let below = log.strip_prefix(layout.root()).unwrap_or(&log).to_owned();

@@ -10,7 +10,7 @@
 //!               client.env status.yaml events.log login/ root/
 //!               members/<name>/        volume.json process.json pid log tls/ data/
 //!               retired/<name>/        the same of a removed member
-//!               copies/<name>-<time>/  data that was copied before a recovery
+//!               copies/<name>-<time>/  data that an earlier release copied before a recovery
 //! ```
 //! Invariants:
 //! 1. A volume's identity is stored beside its data and in cluster.json, so that a missing directory is detected.

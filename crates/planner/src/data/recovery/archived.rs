@@ -7,13 +7,13 @@
 //! - The comparison is recorded before the survivor is started. Once it may have served, nothing replaces its data.
 
 use super::execution::take;
-use super::{stores, withdraw};
+use super::stores;
 use crate::actions::resources::short_hash;
 use crate::actions::step::{RestoreData, Step};
 use crate::data::resolver::{Choice, Note, Resolution, Survivor};
 use crate::data::survey::{self, Answer};
 use crate::input::journal::{DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
-use crate::input::spec::{Engine, RecoveryPreference};
+use crate::input::spec::Engine;
 use crate::input::state::{ListedMember, Member};
 use crate::input::view::ClusterView;
 use crate::prelude::*;
@@ -196,9 +196,6 @@ pub(super) fn compare(
         return None;
     }
     let revision = recovered_revision(view, recovered)?;
-    if view.spec.recovery.from != RecoveryPreference::Survivor {
-        return Some(withdraw(journal, decision, "recovery.from has changed"));
-    }
     let addition = match addition(view, journal, &recovered.name, revision, Some(decision)) {
         Ok(addition) => addition,
         Err(pending) => return Some(survey::wait(pending)),

@@ -1,12 +1,12 @@
 //! Carries out a recovery that was decided and read back.
 
-use super::proposal::completeness;
-use super::{QuorumLoss, REQUEUE, archived, input_hash, stores, wait_for_members, withdraw};
+use super::proposal::{self, completeness};
+use super::{QuorumLoss, REQUEUE, archived, in_place, input_hash, stall, stores, wait_for_members, withdraw};
 use crate::Next;
 use crate::actions::step::{CreateMode, StartMode, Step};
 use crate::input::journal::Replacement;
 use crate::input::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
-use crate::input::spec::Engine;
+use crate::input::spec::{Engine, RecoveryPreference};
 use crate::input::state::NodeState;
 use crate::input::state::{Data, ListedMember, Member, Process};
 use crate::input::view::ClusterView;
@@ -74,11 +74,11 @@ fn resume_with_survivor(
     let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
     let is_available = |m: &Member| !changed(m) && (m.report.is_some() || !decision.hung.contains(&m.name));
     let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
-    // A survivor that cannot be recovered has been copied, and must not keep the user from choosing a backup.
-    let keeps_failing = journal.failures.iter().any(|failure| failure.count >= 3);
-    if decision.input_hash != input_hash(view, &decision.hash)
-        && (keeps_failing || !view.state.members.iter().any(changed))
-    {
+
+    // A withdrawal gives up a changed survivor. Only a rollback justifies that, and only if the recovery keeps failing.
+    let has_changed_data = view.state.members.iter().any(changed);
+    let yields_to_rollback = stall::keeps_failing(view, journal) && in_place::open_request(view, journal).is_some();
+    if decision.input_hash != input_hash(view, &decision.hash) && (yields_to_rollback || !has_changed_data) {
         return Some(withdraw(journal, decision, SPEC_CHANGED));
     }
     if survivors.is_empty() || unchanged >= view.quorum() {
@@ -86,6 +86,10 @@ fn resume_with_survivor(
         journal.quorum_lost_since = Some(view.now);
         return Some(wait_for_members(view, &loss));
     }
+    if let Some(other) = propose_other_source(view, journal) {
+        return Some(other);
+    }
+
     if let Some(stop) = next_stop(view, journal, decision, "") {
         return Some(take(stop, decision));
     }
@@ -93,10 +97,7 @@ fn resume_with_survivor(
         let member = view.member_ref(member);
         return Some(take(Step::InspectLog { member }, decision));
     }
-    if let Some((_, member)) = survivors.iter().find(|(_, m)| m.copied.is_none()) {
-        let member = view.member_ref(member);
-        return Some(take(Step::CopyVolume { member }, decision));
-    }
+
     survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((changed(m), completeness(journal, listed, m))));
     let (listed, survivor) = survivors.first()?;
     if let Some(updated) = dropped_tail(view, survivor, decision) {
@@ -119,6 +120,7 @@ fn resume_with_survivor(
         );
         return Some(take(Step::Record { what }, decision));
     }
+
     let step = Step::RecoverQuorum {
         survivor: view.member_ref(survivor),
         cluster_id: view.cluster_id(),
@@ -126,6 +128,13 @@ fn resume_with_survivor(
         hash: decision.hash.clone(),
     };
     Some(take(step, decision))
+}
+
+/// Proposes the source that the user has chosen in place of a changed survivor. The current decision stays until that plan
+/// is decided, so the user can still return to the survivor, for example if no backup is usable.
+fn propose_other_source(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let is_chosen = view.spec.recovery.from != RecoveryPreference::Survivor;
+    is_chosen.then(|| proposal::propose(view, journal, &QuorumLoss::new(view)))
 }
 
 /// Starts a survivor on which the recovery has completed, or restores what a store has beyond it.
@@ -136,6 +145,10 @@ fn resume_recovered(
     recovered: &Member,
     check: &StoreCheck,
 ) -> Next {
+    if let Some(other) = propose_other_source(view, journal) {
+        return other;
+    }
+
     match check {
         StoreCheck::Done => start_alone(view, journal, decision, recovered),
         StoreCheck::Due { accepted } => archived::compare(view, journal, decision, recovered, accepted)
@@ -259,7 +272,7 @@ fn dropped_tail(view: &ClusterView<'_>, survivor: &Member, decision: &RecoveryDe
 }
 
 /// The member that this recovery has completed on.
-fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDecision) -> Option<&'a Member> {
+pub(super) fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDecision) -> Option<&'a Member> {
     view.state
         .members
         .iter()

@@ -29,7 +29,7 @@ enum Stage {
 }
 
 /// The request, unless it is fulfilled or cannot be acted on now.
-fn open_request<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a RestoreRequest> {
+pub(super) fn open_request<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a RestoreRequest> {
     let spec = view.spec;
     let request = spec
         .restore

@@ -287,7 +287,7 @@ pub(super) fn completeness(
     })
 }
 
-fn revision(journal: &Journal, listed: &ListedMember, member: &Member) -> i64 {
+pub(super) fn revision(journal: &Journal, listed: &ListedMember, member: &Member) -> i64 {
     let known = || journal.members.iter().find(|k| k.id == listed.id).map(|k| k.revision);
     member
         .log

@@ -5,7 +5,7 @@
 //! - Only the latest state of this very cluster is ever restored without approval.
 
 use super::proposal::{Proposal, UNCONFIRMED, hash};
-use super::{QuorumLoss, stores};
+use super::{QuorumLoss, abandoned_survivor, stores};
 use crate::Next;
 use crate::actions::step::{RestoreData, Step};
 use crate::data::backup::Fingerprint;
@@ -24,10 +24,10 @@ const INSPECTIONS_MAX: u32 = 3;
 
 /// What can be read from a damaged member.
 #[derive(Clone, Copy)]
-struct Salvaged<'a> {
-    member: &'a Member,
-    salvage: &'a Salvage,
-    content: &'a Fingerprint,
+pub(super) struct Salvaged<'a> {
+    pub member: &'a Member,
+    pub salvage: &'a Salvage,
+    pub content: &'a Fingerprint,
 }
 
 /// The plan, or what has to happen before there is one.
@@ -113,6 +113,7 @@ fn without_data(
     refusal: Option<Refusal>,
     mut unusable: Vec<String>,
 ) -> Reason {
+    unusable.extend(abandoned_survivor(view).map(|how| format!("A recovery was abandoned: try to {how}")));
     let Some(refusal) = refusal else {
         return Reason::AllMembersLost { unusable };
     };
@@ -138,7 +139,7 @@ fn without_data(
 }
 
 /// The best data among the damaged members, and why that of others is of no use.
-fn best_salvage<'a>(
+pub(super) fn best_salvage<'a>(
     view: &ClusterView<'_>,
     journal: &Journal,
     damaged: &[&'a Member],
@@ -264,7 +265,7 @@ fn from_backup(
     Ok(Proposal::new(view, hash, from, plan, loss_bound, approval_reason))
 }
 
-fn salvage_loss(journal: &Journal, salvage: &Salvage, content: &Fingerprint) -> String {
+pub(super) fn salvage_loss(journal: &Journal, salvage: &Salvage, content: &Fingerprint) -> String {
     let (revision, high) = (content.revision, journal.revision_high_water);
     match (salvage.complete, salvage.consistent) {
         (true, _) => {

@@ -5,7 +5,7 @@
 //! - A recovery that leaves stored writes behind is never automatic, unless they are in an unreadable store and
 //!   `recovery.fromBackup` accepts such a loss.
 
-use super::{GRACE_PROVEN, QuorumLoss, in_place, lost_for};
+use super::{GRACE_PROVEN, QuorumLoss, in_place, lost_for, stall};
 use crate::actions::step::RestoreData;
 use crate::data::continuous::Target;
 use crate::data::resolver::{Caveat, Choice, Request, Resolution, RestorePlan, Subject, Survivor};
@@ -46,7 +46,10 @@ pub(crate) fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inqui
     }
     let is_needed = match &journal.recovery {
         Some(decision) if decision.request.is_some() => false,
+        // The status offers what the stores have.
+        Some(_) if stall::is_stalled(view, journal) => true,
         Some(decision) => match &decision.from {
+            RecoverySource::Survivor { .. } if view.spec.recovery.from != RecoveryPreference::Survivor => true,
             RecoverySource::Survivor {
                 stores: StoreCheck::Due { .. },
                 ..

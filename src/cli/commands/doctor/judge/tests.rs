@@ -136,12 +136,30 @@ fn healthy_cluster_passes_all_checks() {
 }
 
 #[test]
+fn volume_without_room_for_the_log_is_reported() {
+    let findings = |volume_bytes| {
+        not_passed(&Facts {
+            managed: Some(Managed {
+                client_port: ClientPort::Selected,
+                volume_bytes: Some(volume_bytes),
+                opened_by_spec: None,
+                spread_problem: None,
+            }),
+            ..healthy()
+        })
+    };
+    assert_eq!(findings(12 << 30), Vec::new());
+    assert!(format!("{:?}", findings(7 << 30)).contains("too small for the recovery"));
+}
+
+#[test]
 fn managed_cluster_is_checked_by_its_manifest_and_its_policy() {
     let findings = |client_port, opened_by_spec: Option<&str>, spread_problem| {
         not_passed(&Facts {
             shares_kubernetes_ca: None,
             managed: Some(Managed {
                 client_port,
+                volume_bytes: None,
                 opened_by_spec: opened_by_spec.map(str::to_owned),
                 spread_problem,
             }),

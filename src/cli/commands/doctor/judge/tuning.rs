@@ -4,6 +4,7 @@ use super::super::facts::Facts;
 use super::super::{Finding, Section, Verdict};
 use super::{NO_FLAGS, finding, joined, pass_if, published_flags, remedy, smallest_quota, statuses, unseen, worst};
 use crate::cli::commands::table::bytes;
+use crate::planner::room;
 use std::collections::BTreeSet;
 
 const GIB: u64 = 1 << 30;
@@ -90,6 +91,23 @@ pub(super) fn quota(facts: &Facts) -> Finding {
     let Some(quota) = smallest_quota(facts) else {
         return unseen(Section::Tuning, check, "no member reports it", fix);
     };
+
+    let volume = facts.managed.as_ref().and_then(|managed| managed.volume_bytes);
+    let needed = room::needed_for(quota);
+    if let Some(volume) = volume.filter(|volume| *volume < needed) {
+        let seen = format!(
+            "{}, but a volume of {} is too small for the recovery of a full database",
+            bytes(quota),
+            bytes(volume)
+        );
+        let fix = format!(
+            "set spec.storage.size to at least {}Mi and spec.options.quotaBackendBytes to {}Mi",
+            needed.div_ceil(1 << 20),
+            quota >> 20
+        );
+        return finding(Section::Tuning, check, Verdict::Warn, seen, &fix);
+    }
+
     let is_set = published_flags(facts).any(|flags| flags.get("quota-backend-bytes").is_some_and(|value| value != "0"));
     let verdict = match quota {
         QUOTA_GOOD.. => Verdict::Pass,

@@ -171,11 +171,16 @@ pub(crate) fn mount_damaged(job: &mut JobPod, member: &str, node: Option<&str>) 
     mount.read_only = Some(true);
     job.mounts.push((volume, mount));
     if let Some(node) = node {
-        let term = json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] });
-        let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
-        job.template.spec.get_or_insert_default().affinity =
-            serde_json::from_value(json!({ "nodeAffinity": required })).ok();
+        run_on_node(job, node);
     }
+}
+
+/// A volume that a pod uses can be mounted only on the node of that pod.
+pub(crate) fn run_on_node(job: &mut JobPod, node: &str) {
+    let term = json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] });
+    let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
+    job.template.spec.get_or_insert_default().affinity =
+        serde_json::from_value(json!({ "nodeAffinity": required })).ok();
 }
 
 fn claim_mount(name: &str, claim: &str, path: &str) -> Mount {

@@ -12,7 +12,7 @@ use crate::operator::reconciler::runtime::{Error, Observer};
 use crate::operator::reconciler::volume::LogRecord;
 use crate::operator::reconciler::volume::SalvageRecord;
 use crate::operator::runtime::kubernetes::jobs;
-use crate::operator::runtime::kubernetes::manifests::names::MEMBER;
+use crate::operator::runtime::kubernetes::manifests::names::{MEMBER, Names};
 use crate::operator::runtime::kubernetes::members::stale_pods;
 use crate::operator::runtime::kubernetes::observation::pods;
 use crate::operator::runtime::kubernetes::preflight::trial_pod;
@@ -74,9 +74,15 @@ impl KubernetesRuntime {
         })
     }
 
-    pub(crate) async fn copy(&self, member: &str) -> Result<(), Error> {
-        let job = self.observer.render.volume_job(member, "copy", Vec::new());
-        self.run_job(&job, EXCLUSIVE_TIME).await.map(drop)
+    /// The job runs beside the member, so it must not hold up the reconciliation.
+    pub(crate) async fn run_copy_removal(&self, member: &str) -> Result<(), Error> {
+        let Some(node) = self.node_of(member).await? else {
+            return Err(Error::InProgress(format!("pod {member} has no node")));
+        };
+        let mut job = self.observer.render.volume_job(member, "remove-copies", Vec::new());
+        job.resources = None;
+        cluster_pods::run_on_node(&mut job, &node);
+        self.run_job(&job, Duration::ZERO).await.map(drop)
     }
 
     pub(crate) async fn recover(
@@ -85,6 +91,12 @@ impl KubernetesRuntime {
         above_revision: i64,
         hash: &str,
     ) -> Result<Option<Recovered>, Error> {
+        // The copy job of an earlier release would fill the volume while the recovery runs.
+        if let Some(pod) = self.observer.find::<Pod>(&Names::work_pod(member, "copy")).await? {
+            jobs::delete(&self.api(), &pod, self.observer.now()).await?;
+            return Err(Error::InProgress(format!("pod {} is being deleted", pod.name_any())));
+        }
+
         let arguments = vec![
             format!("--name={member}"),
             format!("--peer-url={}", self.observer.render.peer_url(member)),
@@ -170,12 +182,13 @@ impl KubernetesRuntime {
         })
     }
 
+    async fn node_of(&self, member: &str) -> Result<Option<String>, Failure> {
+        let pod = self.observer.find::<Pod>(member).await?;
+        Ok(pod.and_then(|pod| pod.spec?.node_name))
+    }
+
     async fn mount_damaged(&self, job: &mut JobPod, member: &str) -> Result<(), Failure> {
-        let node = self
-            .observer
-            .find::<Pod>(member)
-            .await?
-            .and_then(|pod| pod.spec?.node_name);
+        let node = self.node_of(member).await?;
         cluster_pods::mount_damaged(job, member, node.as_deref());
         Ok(())
     }
@@ -221,7 +234,7 @@ impl KubernetesRuntime {
                 if now.since(pods::creation_time(&live)) > START_TIMEOUT {
                     return Err(Error::runtime(why));
                 }
-                if waited > POLL_TIME {
+                if waited > POLL_TIME.min(patience) {
                     return Err(Error::InProgress(why));
                 }
             } else if let Some(result) = progress.result() {

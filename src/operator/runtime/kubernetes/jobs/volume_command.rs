@@ -5,7 +5,7 @@ use crate::backup::jobs::pod;
 use crate::backup::recovery::restore;
 use crate::backup::recovery::survey::{self, message};
 use crate::backup::storage::location::{StoreContext, StoreLocation};
-use crate::operator::reconciler::data_dir::{self, DataDir, NewMember, PrivatePorts, RevisionFloor};
+use crate::operator::reconciler::data_dir::{self, Copies, DataDir, NewMember, PrivatePorts, RevisionFloor};
 use crate::planner::backup::Provenance;
 use crate::planner::cause::abridge;
 use crate::planner::resolver::Defect;
@@ -48,8 +48,8 @@ pub enum DataCommand {
     Inspect,
     /// Print what can be salvaged from damaged data.
     Salvage,
-    /// Copy the data.
-    Copy,
+    /// Delete the copies that earlier releases made for a recovery.
+    RemoveCopies,
     /// Make this member the only one of a new cluster that holds everything in its log.
     Recover {
         /// The member's name.
@@ -130,6 +130,11 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
         root: DAMAGED.into(),
         ..dir.clone()
     };
+    let copies = Copies {
+        directory: root.join("copies"),
+        prefix: String::new(),
+    };
+
     match command {
         DataCommand::Salvage => json(
             &damaged
@@ -137,13 +142,9 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                 .await?,
         ),
         DataCommand::Inspect => json(&dir.inspect().await?),
-        DataCommand::Copy => {
-            // An older copy belongs to the recovery that this data is the result of, and there may be no room for both.
-            let copies = root.join("copies");
-            files::remove(&copies)?;
-            files::make_directory(&copies)?;
-            dir.copy(copies, "").await?;
-            Ok("copied".to_owned())
+        DataCommand::RemoveCopies => {
+            copies.remove()?;
+            Ok("removed".to_owned())
         }
         DataCommand::Recover {
             name,
@@ -153,7 +154,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             mark,
         } => {
             let member = NewMember::new(name, peer_url, token);
-            json(&dir.recover(&member, *above_revision, mark, PORTS).await?)
+            json(&dir.recover(&member, *above_revision, mark, PORTS, &copies).await?)
         }
         DataCommand::Restore {
             name,
@@ -168,7 +169,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             if dir.data().exists() {
                 return json(&Restored::of(dir.provenance()?));
             }
-            let snapshot = root.join("snapshot.db");
+            let snapshot = dir.prepare_restore()?;
             let fetched = match parse("--data", data)? {
                 RestoreData::Backup(plan) => {
                     restore::execute(&open(location.as_deref().unwrap_or_default())?, &plan, &snapshot).await?

@@ -9,7 +9,7 @@
 //!    The quota `count/pods` counts it for as long as its node is down.
 
 use super::chores::Chore;
-use super::volumes::{classes, is_unbound};
+use super::volumes::{classes, is_unbound, requested_bytes};
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::manifests::names::WORK_GATE;
@@ -81,17 +81,24 @@ impl KubernetesObserver {
             .recovery
             .as_ref()
             .and_then(|decision| decision.from.replacement());
-        // The restore starts again with a claim of the corrected class.
+
+        // A restore starts again on a claim with the corrected class or size, unless its first attempt may still succeed.
+        // Unlike an expansion, that works with every class.
         let storage = &self.render.desired.storage;
-        let has_wrong_class = |claim: &PersistentVolumeClaim| is_unbound(claim) && !storage.accepts(&classes(claim));
+        let is_outdated = |claim: &PersistentVolumeClaim| {
+            let is_small = requested_bytes(claim).is_some_and(|bytes| bytes < storage.size_bytes);
+            let is_idle = is_unbound(claim) || journal.has_failed_to_create(&claim.name_any());
+            is_idle && (is_small || !storage.accepts(&classes(claim)))
+        };
         let is_decided = |name: &String| {
             let is_initial = journal
                 .bootstrap
                 .as_ref()
                 .is_some_and(|decision| decision.members.contains(name));
             (is_initial || replacement.is_some_and(|new| new.member == *name))
-                && !claims.get(name).is_some_and(has_wrong_class)
+                && !claims.get(name).is_some_and(is_outdated)
         };
+
         let mut abandoned = Vec::new();
         for (name, claim) in claims {
             let is_ours = claim.annotations().get(CLUSTER_UID) == Some(&self.render.desired.uid);
@@ -112,6 +119,7 @@ impl KubernetesObserver {
                 abandoned.push(Names::work_pod(name, "salvage"));
             }
         }
+
         for pod in pods
             .iter()
             .filter(|pod| self.is_ours(*pod) && pod.metadata.deletion_timestamp.is_none())

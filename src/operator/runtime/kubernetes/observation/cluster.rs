@@ -311,7 +311,6 @@ impl KubernetesObserver {
             health: Health::unhealthy(why, at),
             report: None,
             log: state.log.map(Into::into),
-            copied: state.copied,
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: pod.and_then(pods::last_crash),
             template: pod.and_then(|pod| pod.annotations().get(TEMPLATE)).cloned(),

@@ -1,0 +1,224 @@
+//! Makes a survivor the only member of a new cluster, without a second database on its volume.
+//!
+//! First the server commits the log. Then one transaction gives the database a new cluster id, so that it refuses a
+//! previous member that comes back. Last, a directory with a new log takes the place of the old one.
+//!
+//! Invariants:
+//! 1. The database changes only by commits, and always has a name in `data` or `data.after`. So no crash loses a key.
+//! 2. The revisions are recorded before the database gets its new identity. From then on, the old log is not used.
+//! 3. However often a recovery is retried, the cluster starts at the recorded revision.
+
+use super::{Copies, DataDir, Error, NEW_DATA, NewMember, RevisionFloor, SNAPSHOT};
+use crate::etcd_client::Connections;
+use crate::operator::reconciler::etcd::error_contains;
+use crate::system::{files, process};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A recovered member serves alone within this time, however much of its log it has to apply.
+const SERVES_ALONE: Duration = Duration::from_secs(300);
+/// The time that the member gets to close its files.
+const STOP_GRACE: Duration = Duration::from_secs(30);
+
+/// Loopback ports that no client knows.
+#[derive(Debug, Clone, Copy)]
+pub struct PrivatePorts {
+    pub client: u16,
+    pub peer: u16,
+}
+
+/// The result of a recovery from a survivor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Recovered {
+    /// The revision of the survivor, after its whole log was applied.
+    pub revision: i64,
+    /// The revision at which the cluster continues.
+    pub start_revision: i64,
+}
+
+impl DataDir {
+    /// Makes this the only member of a new cluster that holds everything in its log. `hash` identifies the recovery,
+    /// which is done once.
+    pub async fn recover(
+        &self,
+        member: &NewMember,
+        above_revision: i64,
+        hash: &str,
+        ports: PrivatePorts,
+        copies: &Copies,
+    ) -> Result<Option<Recovered>, Error> {
+        let (data, before, after) = (self.data(), self.file("data.before"), self.file(NEW_DATA));
+        let (complete, done) = (self.file("data.after.mark"), self.file("recovered"));
+        let is_marked =
+            |file: &Path| -> Result<bool, Error> { Ok(files::read(file)?.is_some_and(|text| text == hash.as_bytes())) };
+        // It has the hash in its name, so that the result of an earlier recovery is never read.
+        let result = self.file(&format!("recovered-{hash}.json"));
+
+        let has_new_data = is_marked(&done)? || (is_marked(&complete)? && (after.exists() || data.exists()));
+        if !has_new_data {
+            if !data.exists() && before.exists() {
+                files::rename(&before, &data)?;
+            }
+            files::remove(&complete)?;
+            self.make_room(copies).await?;
+            self.create_new_data(member, above_revision, ports, &result).await?;
+            files::write(&complete, hash.as_bytes())?;
+        }
+
+        if is_marked(&complete)? && after.exists() {
+            if data.exists() {
+                files::remove(&before)?;
+                files::rename(&data, &before)?;
+            }
+            files::rename(&after, &data)?;
+        }
+        files::write(&done, hash.as_bytes())?;
+
+        files::remove(&complete)?;
+        files::remove(&before)?;
+        Ok(files::read_json(&result)?)
+    }
+
+    fn database(&self) -> PathBuf {
+        self.data().join("member/snap/db")
+    }
+
+    /// Deletes what earlier attempts have left.
+    async fn make_room(&self, copies: &Copies) -> Result<(), Error> {
+        self.prepare_restore()?;
+        copies.remove_partial()?;
+
+        // A copy is dispensable only if the log and the database are still intact.
+        if copies.exist()? {
+            self.inspect().await?;
+            copies.remove()?;
+        }
+        Ok(())
+    }
+
+    /// Creates the new data directory around the survivor's database, and records the revisions in `result`.
+    async fn create_new_data(
+        &self,
+        member: &NewMember,
+        above_revision: i64,
+        ports: PrivatePorts,
+        result: &Path,
+    ) -> Result<(), Error> {
+        let database = self.database();
+        let recorded: Option<Recovered> = files::read_json(result)?;
+        let mut applied = 0;
+        if recorded.is_none() {
+            applied = self.commit_log(member, ports).await?;
+            // On a slow disk, the member may have stopped before its last database commit.
+            self.replay_log(&database, Some(&database)).await?;
+        }
+
+        let revision = self.verify(&database).await?;
+        let floor = RevisionFloor {
+            above: Some(above_revision),
+            bump: None,
+        };
+        let recovered = recorded.unwrap_or(Recovered {
+            revision: revision.max(applied).max(1),
+            start_revision: revision.saturating_add(floor.bump_from(revision)),
+        });
+        files::write_json(result, &recovered)?;
+
+        // The tool deletes its file if it fails, so it gets a second name. Not all file systems have hard links.
+        let link = self.file(SNAPSHOT);
+        if let Err(error) = std::fs::hard_link(&database, &link) {
+            tracing::warn!(%error, "cannot link the database, so it is copied");
+            tokio::fs::copy(&database, &link)
+                .await
+                .map_err(files::failed("copy", &database))?;
+        }
+        // An earlier attempt may have raised the revision already.
+        let bump = recovered.start_revision - revision;
+        self.create_data(&link, member, bump, true).await?;
+        Ok(files::remove(&link)?)
+    }
+
+    /// Runs the member alone until it has committed its log, then stops it.
+    /// Returns the revision that the member then reports, or 0 if it requires a login for that. A compaction may have removed the last
+    /// record, so the database alone can show a lower one.
+    async fn commit_log(&self, member: &NewMember, ports: PrivatePorts) -> Result<i64, Error> {
+        let client = format!("http://127.0.0.1:{}", ports.client);
+        let arguments = [
+            format!("--name={}", member.name),
+            format!("--data-dir={}", self.data().display()),
+            format!("--listen-client-urls={client}"),
+            format!("--advertise-client-urls={client}"),
+            format!("--listen-peer-urls=http://127.0.0.1:{}", ports.peer),
+            format!("--initial-advertise-peer-urls={}", member.peer_url),
+            format!("--initial-cluster={}={}", member.name, member.peer_url),
+            "--initial-cluster-state=existing".to_owned(),
+            "--force-new-cluster=true".to_owned(),
+            // With the default quota, a larger database would get the alarm NOSPACE, and pass it on to the new cluster.
+            "--quota-backend-bytes=-1".to_owned(),
+            // A snapshot frees the room of the old log. It also keeps a server from applying that log a second time,
+            // once the database has the index of the new one.
+            "--snapshot-count=1".to_owned(),
+            "--max-wals=1".to_owned(),
+        ];
+
+        // The same files as a running member's: an operator that takes over finds the process by them.
+        let (log, pid) = (self.file("log"), self.file("pid"));
+        let (process, _) = process::start(&self.programs.server, &arguments, &log, &pid, Arc::default())?;
+        let db_bytes = std::fs::metadata(self.database()).map_or(0, |file| file.len());
+        let served = serves(
+            &process,
+            &client,
+            crate::system::clock::scaled_to_size(SERVES_ALONE, db_bytes),
+        )
+        .await;
+        let status = async { Connections::new().member(&client).await?.status().await };
+        let revision = if served.is_ok() {
+            status.await.map_or(0, |status| status.revision)
+        } else {
+            0
+        };
+
+        process.stop(STOP_GRACE).await;
+        served.map(|()| revision).map_err(|why| Error::ServesNotAlone {
+            name: member.name.clone(),
+            why: format!("{why}; last log lines: {}", process::last_lines(&log, 3).join(" | ")),
+        })
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum NotServing {
+    #[error("it exited")]
+    Exited,
+    #[error(transparent)]
+    NoResponse(crate::etcd_client::Error),
+}
+
+/// Waits until the member confirms a read, which it does once it has applied its log.
+async fn serves(process: &process::Process, client: &str, timeout: Duration) -> Result<(), NotServing> {
+    let connections = Connections::new();
+    let end = tokio::time::Instant::now() + timeout;
+    loop {
+        let response = match connections.member(client).await {
+            Ok(member) => member.linearizable().await,
+            Err(error) => Err(error),
+        };
+        match response {
+            Ok(()) => return Ok(()),
+            // With etcd's auth enabled, the permission check comes after the confirmed read.
+            Err(error)
+                if error_contains(&error, "user name is empty") || error_contains(&error, "permission denied") =>
+            {
+                return Ok(());
+            }
+            Err(_) if !process.alive() => return Err(NotServing::Exited),
+            Err(error) if tokio::time::Instant::now() > end => return Err(NotServing::NoResponse(error)),
+            Err(_) => {
+                connections.forget(client);
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        }
+    }
+}
