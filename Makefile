@@ -18,14 +18,14 @@ COUNT ?= 2000
 FIRST_SEED = $(or $(SEED),$(shell date +%s))
 
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
-KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost continuous rbac
+KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
-  e2e-zones e2e-ipv6 \
+  e2e-full e2e-zones e2e-ipv6 \
   e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days conformance
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
-  e2e-zones e2e-ipv6 \
+  e2e-full e2e-zones e2e-ipv6 \
   e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days bench bench-volumes bench-size large conformance
 
 help: ## list the targets
@@ -146,6 +146,10 @@ e2e-kube: kube-tools test-images ## run the suite on a local three-node Kubernet
 e2e-kube-short: test-images ## run the main job on the oldest supported Kubernetes (KUBERNETES=newest selects another one)
 	e2e/tools/build.sh $(TOOLS) etcd kube helm s3
 	$(KUBE) kube --images target/test-images $(KUBE_SHORT)
+
+e2e-full: kube-tools test-images ## run every procedure at 95% of the quota, and kill a recovery at each file operation (needs root and strace)
+	$(E2E) killed-recovery
+	$(KUBE) kube --images target/test-images full full-etcd
 
 e2e-zones: kube-tools test-images ## let each of three zones fail in turn, on six nodes with zonal volumes (needs root)
 	$(KUBE) kube --images target/test-images zones

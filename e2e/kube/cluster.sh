@@ -26,7 +26,7 @@
 #   APISERVERS       number of API servers (1), on ports 6443, 6444, ...; controllers and nodes use the first one
 #   APISERVER_FLAGS  further flags for them
 # Needs root and Debian's containerd runc containernetworking-plugins buildah nftables iptables ipset busybox-static
-# iproute2 gcc openssl jq.
+# iproute2 gcc openssl jq e2fsprogs.
 #
 # Required in a container on a kernel with cgroup v1: failCgroupV1=false; restrict_oom_score_adj, without CAP_SYS_RESOURCE;
 # nsenter, because `ip netns exec` hides /sys/fs/cgroup; a bridge, because there are no dummy devices; and a Node object before
@@ -426,6 +426,8 @@ Y
   [ "$count" != 0 ] || return 0
   for n in $(seq "$count"); do make_node "$n"; start_node "$n"; done
   sed -e "s#@VOLUMES@#$STATE/volumes#; s#@DNS@#$DNS#" "$here/services.yaml" | kubectl apply -f - > /dev/null
+  start limited-volumes nsenter --net="/var/run/netns/$PREFIX-cp" "$here/limited-volumes.sh" "$STATE/volumes" \
+    "$BIN/kubectl" --kubeconfig=admin.kubeconfig
   kubectl wait --for=condition=Ready node --all --timeout=120s > /dev/null
   kubectl -n kube-system rollout status deploy/coredns --timeout=120s > /dev/null
   [ "$POLICIES" = off ] || for n in $(nodes); do wait_for_policies "n$n"; done
@@ -434,7 +436,7 @@ Y
 down() {
   local n name mounted pid
   for n in $(nodes); do kill_node "$n" 2> /dev/null || true; done
-  for name in scheduler controller-manager $(cd pid 2> /dev/null && ls -d apiserver* 2> /dev/null) etcd; do stop "$name"; done
+  for name in limited-volumes scheduler controller-manager $(cd pid 2> /dev/null && ls -d apiserver* 2> /dev/null) etcd; do stop "$name"; done
   for mounted in $(awk -v state="$STATE/" 'index($2, state) == 1 {print $2}' /proc/mounts | tac); do
     umount "$mounted" 2> /dev/null || umount -l "$mounted" || true
   done

@@ -12,6 +12,13 @@ metadata: {name: zonal}
 provisioner: kubernetes.io/no-provisioner
 volumeBindingMode: WaitForFirstConsumer
 ---
+# Each volume is an ext4 file system of the requested size. limited-volumes.sh creates them.
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: limited}
+provisioner: quorate.dev/limited
+volumeBindingMode: WaitForFirstConsumer
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: local-path, namespace: kube-system}

@@ -23,6 +23,7 @@ mod deletion;
 mod engine_etcd;
 mod etcd_chart;
 mod failing_edits;
+mod full;
 mod gitops;
 mod hung_disks;
 mod inspection;
@@ -233,6 +234,12 @@ enum Case {
     QuorumPartition,
     /// Two of three members find their volumes empty
     EmptyVolumes,
+    /// A cluster at 95% of its quota, on the smallest volumes, loses two of three members
+    FullRecovery,
+    /// Such a cluster goes through every procedure. Runs only if it is named
+    Full,
+    /// Such a cluster of real etcd is recovered and rebuilt. Runs only if it is named
+    FullEtcd,
     /// A backup of 200 MiB in a pod with 128 MiB of memory. QUORATE_KUBE_DATABASE_MIB sets the size
     LargeBackup,
     /// A kube-apiserver on an `EtcdCluster` that is restored from a backup
@@ -446,6 +453,9 @@ impl Suite {
             Case::QuorumLost => quorum_loss::lost(k8s).await,
             Case::QuorumPartition => quorum_loss::partition(k8s).await,
             Case::EmptyVolumes => quorum_loss::empty_volumes(k8s).await,
+            Case::FullRecovery => full::quorum_recovery(k8s).await,
+            Case::Full => full::every_procedure(k8s).await,
+            Case::FullEtcd => full::with_etcd(k8s).await,
             Case::Idle => many_clusters::idle(k8s).await,
             Case::ManyHibernated => many_clusters::many(k8s, many_clusters::HIBERNATED).await,
             Case::ManyRunning => many_clusters::many(k8s, many_clusters::RUNNING).await,
@@ -549,7 +559,13 @@ impl Options {
             let is_default = self.cases.is_empty()
                 && !matches!(
                     case,
-                    Case::Gitops | Case::NodeUpgrade | Case::Zones | Case::Soak | Case::ManyAtRest
+                    Case::Full
+                        | Case::FullEtcd
+                        | Case::Gitops
+                        | Case::NodeUpgrade
+                        | Case::Zones
+                        | Case::Soak
+                        | Case::ManyAtRest
                 );
             (is_default || self.cases.contains(case) || is_required(case)) && !self.without.contains(case)
         })

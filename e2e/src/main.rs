@@ -22,6 +22,7 @@ mod etcdctl;
 mod exchange;
 mod external;
 mod harness;
+mod killed_recovery;
 mod kube;
 mod kubernetes_store;
 mod large;
@@ -84,6 +85,8 @@ enum Suite {
     },
     /// Quorum or all data lost: approval of recoveries, and backups found by their manifests
     Recovery,
+    /// The recovery of a survivor is killed after each of its file operations, and retried. Needs root and strace
+    KilledRecovery(killed_recovery::Options),
     /// Random lives with two stores, drills, stale survivors, outages, rollbacks and total losses: every restore has the recorded data
     Life(life::Lives),
     /// Backups, retention and restores with S3, Azure and Google servers of others
@@ -184,6 +187,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         }
         Suite::Life(lives) => life::suite(&programs, &lives).await,
         Suite::Recovery => recovery::suite(&programs).await,
+        Suite::KilledRecovery(options) => killed_recovery::suite(&programs, &options).await,
         Suite::Stores => stores::suite(&programs).await,
         Suite::Rotation => rotation::suite(&programs).await,
         Suite::Consumers(options) => consumers::suite(&programs, &options).await,

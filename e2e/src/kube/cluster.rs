@@ -7,6 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -140,6 +141,47 @@ impl Cluster {
             patch,
         ];
         self.k8s.kubectl(&arguments).await.map(drop)
+    }
+
+    /// Pauses the cluster, so that the operator does not create these pods again, and deletes them.
+    pub async fn pause_and_stop(&self, pods: &[Pod]) -> anyhow::Result<()> {
+        self.patch(r#"{"spec":{"paused":true}}"#).await?;
+        let is_paused = || async {
+            match self.object().await?["status"]["phase"].as_str() {
+                Some("Paused") => Ok(()),
+                phase => bail!("{phase:?}"),
+            }
+        };
+        self.k8s
+            .wait_until(Duration::from_secs(60), "the cluster is paused", is_paused)
+            .await?;
+
+        let mut delete = vec!["-n", &self.namespace, "delete", "pods", "--timeout=120s"];
+        delete.extend(pods.iter().map(|pod| pod.name.as_str()));
+        let output = self.k8s.run_tool("kubectl", &delete, Duration::from_secs(130)).await?;
+        output.success().map(drop)
+    }
+
+    pub async fn resume(&self) -> anyhow::Result<()> {
+        self.patch(r#"{"spec":{"paused":false}}"#).await
+    }
+
+    /// Changes the data directories of members while they are stopped.
+    pub async fn change_data(&self, pods: &[Pod], change: impl Fn(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        self.pause_and_stop(pods).await?;
+        for pod in pods {
+            change(&self.volume_path(&pod.name).await?.join("data"))?;
+        }
+        self.resume().await
+    }
+
+    /// The directory of this machine that is the volume of a member.
+    pub async fn volume_path(&self, member: &str) -> anyhow::Result<PathBuf> {
+        let claim = self.k8s.get(&["-n", &self.namespace, "pvc", member]).await?;
+        let volume = claim["spec"]["volumeName"].as_str().context("the PVC has no volume")?;
+        let volume = self.k8s.get(&["pv", volume]).await?;
+        let path = volume["spec"]["hostPath"]["path"].as_str();
+        Ok(path.context("the volume is not a local directory")?.into())
     }
 
     /// The status of a condition: True, False or Unknown.

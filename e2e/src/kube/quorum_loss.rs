@@ -213,7 +213,7 @@ pub async fn empty_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
 
 /// Empties two of three data directories, and checks the recovery from the third.
 pub async fn recover_from_empty_volumes(cluster: &Cluster) -> anyhow::Result<String> {
-    let (k8s, namespace) = (&cluster.k8s, cluster.namespace.as_str());
+    let k8s = &cluster.k8s;
     let summary = write(cluster).await?;
     let count_keys = async || {
         let mut client = cluster.access().await?.client().await?;
@@ -221,24 +221,8 @@ pub async fn recover_from_empty_volumes(cluster: &Cluster) -> anyhow::Result<Str
     };
     let keys = count_keys().await?;
     let pods = cluster.pods().await?;
-    // Otherwise the operator would recreate the pods before the volumes are empty.
-    cluster.patch(r#"{"spec":{"paused":true}}"#).await?;
-    k8s.wait_until(TIMEOUT, "the cluster is paused", || async {
-        match cluster.object().await?["status"]["phase"].as_str() {
-            Some("Paused") => Ok(()),
-            phase => bail!("{phase:?}"),
-        }
-    })
-    .await?;
-    let mut delete = vec!["-n", namespace, "delete", "pods", "--timeout=60s"];
-    delete.extend(pods[..2].iter().map(|pod| pod.name.as_str()));
-    k8s.run_tool("kubectl", &delete, Duration::from_secs(70))
-        .await?
-        .success()?;
-    for pod in &pods[..2] {
-        delete_data(k8s, namespace, &pod.name).await?;
-    }
-    cluster.patch(r#"{"spec":{"paused":false}}"#).await?;
+    let delete = |data: &Path| std::fs::remove_dir_all(data).with_context(|| data.display().to_string());
+    cluster.change_data(&pods[..2], delete).await?;
     let start = Instant::now();
     let found = k8s
         .wait_until(Duration::from_secs(300), "a client gets a response", || async {
@@ -258,14 +242,4 @@ pub async fn recover_from_empty_volumes(cluster: &Cluster) -> anyhow::Result<Str
          values; hash {hash}",
         start.elapsed().as_secs_f64()
     ))
-}
-
-/// Deletes the data directory of a member, whose volume is a directory of this machine.
-async fn delete_data(k8s: &Kubernetes, namespace: &str, member: &str) -> anyhow::Result<()> {
-    let claim = k8s.get(&["-n", namespace, "pvc", member]).await?;
-    let volume = claim["spec"]["volumeName"].as_str().context("the PVC has no volume")?;
-    let volume = k8s.get(&["pv", volume]).await?;
-    let path = volume["spec"]["hostPath"]["path"].as_str();
-    let data = Path::new(path.context("the volume is not a local directory")?).join("data");
-    std::fs::remove_dir_all(&data).with_context(|| data.display().to_string())
 }
