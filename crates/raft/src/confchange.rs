@@ -204,7 +204,9 @@ fn validated(config: Config, progress: ProgressMap) -> Result<ConfigUpdate, Conf
             return inconsistent(format!("no progress for {id}"));
         }
     }
+
     let is_learner = |id: &u64| progress.get(id).is_some_and(|progress| progress.is_learner);
+    // A demoted voter becomes a learner only when the joint configuration ends, because no member may be both.
     for id in &config.learners_next {
         if !config.voters.outgoing.0.contains(id) {
             return inconsistent(format!("{id} is in LearnersNext, but not Voters[1]"));
@@ -213,6 +215,7 @@ fn validated(config: Config, progress: ProgressMap) -> Result<ConfigUpdate, Conf
             return inconsistent(format!("{id} is in LearnersNext, but is already marked as learner"));
         }
     }
+
     for id in &config.learners {
         if config.voters.outgoing.0.contains(id) {
             return inconsistent(format!("{id} is in Learners and Voters[1]"));
@@ -224,6 +227,7 @@ fn validated(config: Config, progress: ProgressMap) -> Result<ConfigUpdate, Conf
             return inconsistent(format!("{id} is in Learners, but is not marked as learner"));
         }
     }
+
     if !config.voters.is_joint() {
         if !config.learners_next.is_empty() {
             return inconsistent("cfg.LearnersNext must be nil when not joint".to_owned());
@@ -232,5 +236,6 @@ fn validated(config: Config, progress: ProgressMap) -> Result<ConfigUpdate, Conf
             return inconsistent("AutoLeave must be false when not joint".to_owned());
         }
     }
+
     Ok((config, progress))
 }

@@ -120,12 +120,14 @@ impl Config {
                 "must not be one of the two highest numbers, which are reserved for the storage threads",
             );
         }
+
         if self.heartbeat_tick == 0 {
             return invalid("heartbeat_tick", "must be greater than 0");
         }
         if self.election_tick <= self.heartbeat_tick {
             return invalid("election_tick", "must be greater than heartbeat_tick");
         }
+
         if self.max_uncommitted_entries_size == 0 {
             self.max_uncommitted_entries_size = NO_LIMIT;
         }
@@ -135,6 +137,7 @@ impl Config {
         if self.max_committed_size_per_ready == 0 {
             self.max_committed_size_per_ready = NO_LIMIT;
         }
+
         if self.max_inflight_msgs == 0 {
             return invalid("max_inflight_msgs", "must be greater than 0");
         }
@@ -143,6 +146,8 @@ impl Config {
         } else if self.max_inflight_bytes < self.max_size_per_msg {
             return invalid("max_inflight_bytes", "must be at least max_size_per_msg");
         }
+
+        // Without check-quorum, a partitioned leader would never step down and would serve stale reads.
         if self.read_only_option == ReadOnlyOption::LeaseBased && !self.check_quorum {
             return invalid("check_quorum", "must be on when read_only_option is LeaseBased");
         }

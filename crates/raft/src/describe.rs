@@ -58,7 +58,7 @@ pub fn describe_snapshot(snapshot: &Snapshot) -> String {
     )
 }
 
-/// One item per line.
+/// Describes a [`Ready`] with one item per line.
 pub fn describe_ready(ready: &Ready) -> String {
     let mut out = String::new();
     if let Some(soft_state) = &ready.soft_state {
@@ -88,6 +88,7 @@ pub fn describe_ready(ready: &Ready) -> String {
             out += &format!("{}\n", describe_message(message));
         }
     }
+
     if out.is_empty() {
         return "<empty Ready>".to_owned();
     }
@@ -121,6 +122,7 @@ fn describe_indented(out: &mut String, indent: &str, m: &Message) {
     if m.vote != 0 {
         *out += &format!(" Vote:{}", m.vote);
     }
+
     match &m.entries[..] {
         [] => {}
         [entry] => *out += &format!(" Entries:[{}]", describe_entry(entry)),
@@ -135,6 +137,7 @@ fn describe_indented(out: &mut String, indent: &str, m: &Message) {
     if let Some(snapshot) = m.snapshot.as_ref().filter(|snapshot| snapshot_id(snapshot).index != 0) {
         *out += &format!("\n{indent}  Snapshot: {}", describe_snapshot(snapshot));
     }
+
     if !m.responses.is_empty() {
         *out += " Responses:[";
         for response in &m.responses {

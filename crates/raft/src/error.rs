@@ -23,7 +23,8 @@ pub enum Error {
     StepPeerNotFound,
     /// A message that no correct peer sends. It was ignored.
     #[error(
-        "raft: invalid {kind} from {from:x}: {reason}; the message was ignored, check the version and state of that peer"
+        "raft: invalid {kind} from {from:x}: {reason}; the message was ignored, \
+         check the version and state of that peer"
     )]
     InvalidMessage {
         /// Message type, or `type N` for an unknown number.
@@ -51,8 +52,8 @@ pub enum Error {
     },
     /// The leader sent a different entry for an index that is committed here. Fatal: the histories have diverged.
     #[error(
-        "raft: entry {index} from the leader conflicts with the committed log (committed up to {committed}); this member \
-         and the leader have different histories, replace the member"
+        "raft: entry {index} from the leader conflicts with the committed log (committed up to {committed}); \
+         this member and the leader have different histories, replace the member"
     )]
     ConflictWithCommitted {
         /// Index of the first conflicting entry.
@@ -62,8 +63,8 @@ pub enum Error {
     },
     /// The stored hard state does not match the stored log. Fatal, detected at startup.
     #[error(
-        "raft: stored commit index {commit} is outside of the stored log [{first}, {last}]; the write-ahead log of this \
-         member is damaged; replace the member; keep its files until the others have a quorum"
+        "raft: stored commit index {commit} is outside of the stored log [{first}, {last}]; the write-ahead log of \
+         this member is damaged; replace the member; keep its files until the others have a quorum"
     )]
     HardStateOutOfRange {
         /// The stored `HardState.commit`.

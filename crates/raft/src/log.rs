@@ -56,10 +56,13 @@ impl<S: Storage> RaftLog<S> {
         entries: Vec<Entry>,
         committed: u64,
     ) -> Result<Option<u64>, Error> {
+        // Equal ids imply equal logs up to that entry. Without the match, the entries could extend a diverged log.
         let planted = mutant::planted(Bug::AppendWithoutMatchingPrevious) && previous.index <= self.last_index();
         if !self.matches(previous)? && !planted {
             return Ok(None);
         }
+
+        // Only a conflict truncates the log, so that a delayed message cannot remove acknowledged entries.
         let last_new = previous.index + entries.len() as u64;
         if let Some(conflict) = self.find_conflict(&entries)? {
             if conflict <= self.committed {
@@ -72,6 +75,9 @@ impl<S: Storage> RaftLog<S> {
             self.unstable
                 .truncate_and_append(entries.into_iter().skip(known), conflict);
         }
+
+        // Entries after `last_new` may be left from a previous leader, so this leader's commit index does not cover
+        // them.
         let last_new_or_known = if mutant::planted(Bug::CommitUnconfirmedEntries) {
             self.last_index()
         } else {

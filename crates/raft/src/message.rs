@@ -65,6 +65,7 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
     if is_local(kind) {
         return Err(Error::StepLocalMsg);
     }
+
     if from == NONE {
         return Err(Error::invalid(kind, from, "the sender id is 0"));
     }
@@ -75,6 +76,7 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
             format!("it is addressed to {:x}", message.to),
         ));
     }
+
     // A node responds to itself, but it does not lead or challenge itself.
     let to_itself = matches!(
         kind,
@@ -89,6 +91,7 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
     if from == id && !to_itself {
         return Err(Error::invalid(kind, from, "the sender is this member"));
     }
+
     // Messages without a term are treated as local, so only types that are sent without one may lack it.
     let needs_term = !matches!(
         kind,
@@ -100,6 +103,7 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
     if needs_term && message.term == 0 {
         return Err(Error::invalid(kind, from, "it has no term"));
     }
+
     let snapshot = message.snapshot.as_ref().map(snapshot_id).unwrap_or_default();
     let highest = message.term.max(message.index).max(snapshot.term).max(snapshot.index);
     if highest > MAX_POSITION {
@@ -109,6 +113,7 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
             format!("term or index {highest} is out of range"),
         ));
     }
+
     match kind {
         MessageType::MsgApp => {
             let previous = EntryId {

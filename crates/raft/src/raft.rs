@@ -171,6 +171,7 @@ impl<S: Storage> Raft<S> {
             raft.log.applied_to(config.applied, 0)?;
         }
         raft.become_follower(raft.term, NONE);
+
         let peers: Vec<String> = raft
             .tracker
             .config
@@ -229,18 +230,22 @@ impl<S: Storage> Raft<S> {
         if m.from == NONE {
             m.from = self.id;
         }
+
         match kind {
             MessageType::MsgVote | MessageType::MsgVoteResp | MessageType::MsgPreVote | MessageType::MsgPreVoteResp => {
-                // The term of the campaign, which can differ from the node's own. It is never 0.
+                // The caller sets the campaign's term, which can differ from the node's own and is never 0.
                 if m.term == 0 {
                     error!(self.logger, "term should be set when sending {}", kind.as_str_name());
                     return;
                 }
             }
-            // Forwarded to the leader, which treats messages without a term as local.
+            // These are forwarded to the leader, which treats messages without a term as local.
             MessageType::MsgProp | MessageType::MsgReadIndex => m.term = 0,
             _ => m.term = self.term,
         }
+
+        // Votes and acknowledgements wait until they are durable. Otherwise, after a crash, this node could vote twice
+        // in a term or lack an entry that the leader has counted as committed.
         match kind {
             MessageType::MsgAppResp if m.to != self.id && mutant::planted(Bug::AcknowledgeAppendBeforeSync) => {
                 self.msgs.push(m)
@@ -365,6 +370,8 @@ impl<S: Storage> Raft<S> {
 
     /// Handles a message of a higher term. Returns false if the message must be ignored.
     fn accept_higher_term(&mut self, kind: MessageType, m: &Message) -> Result<bool, Error> {
+        // A node that hears from its leader ignores campaigns, unless the leader has requested one. Otherwise a removed
+        // or partitioned member could depose a healthy leader.
         if matches!(kind, MessageType::MsgVote | MessageType::MsgPreVote) {
             let is_transfer = m.context[..] == *election::CAMPAIGN_TRANSFER;
             let in_lease = self.check_quorum && self.lead != NONE && self.election_elapsed < self.election_timeout;
@@ -372,8 +379,8 @@ impl<S: Storage> Raft<S> {
                 let last = self.log.last_entry_id()?;
                 info!(
                     self.logger,
-                    "{:x} [logterm: {}, index: {}, vote: {:x}] ignored {} from {:x} [logterm: {}, index: {}] at term {}: \
-                     lease is not expired (remaining ticks: {})",
+                    "{:x} [logterm: {}, index: {}, vote: {:x}] ignored {} from {:x} [logterm: {}, index: {}] \
+                     at term {}: lease is not expired (remaining ticks: {})",
                     self.id,
                     last.term,
                     last.index,
@@ -388,6 +395,7 @@ impl<S: Storage> Raft<S> {
                 return Ok(false);
             }
         }
+
         match kind {
             // A pre-vote request never changes the term, and a granted pre-vote carries the term of the future
             // campaign.
@@ -415,8 +423,8 @@ impl<S: Storage> Raft<S> {
 
     fn step_lower_term(&mut self, kind: MessageType, m: Message) -> Result<(), Error> {
         match kind {
-            // A leader of an older term. With check-quorum or pre-vote this node could be stuck in its higher term,
-            // because its vote requests are ignored. The response makes that leader step down.
+            // The sender leads an older term. With check-quorum or pre-vote this node could be stuck in its higher
+            // term, because its vote requests are ignored. The response makes that leader step down.
             MessageType::MsgHeartbeat | MessageType::MsgApp if self.check_quorum || self.pre_vote => {
                 self.send(message(MessageType::MsgAppResp, m.from));
             }

@@ -130,6 +130,7 @@ impl<S: Storage> RawNode<S> {
         if !self.steps_on_advance.is_empty() {
             return Err(Error::Misuse("ready was called again before advance"));
         }
+
         let applies_unstable = self.applies_unstable();
         let raft = &mut self.raft;
         let committed_entries = raft.log.next_committed_entries(applies_unstable)?;
@@ -138,10 +139,12 @@ impl<S: Storage> RawNode<S> {
         } else {
             None
         };
+
         let (soft_state, hard_state) = (raft.soft_state(), raft.hard_state());
         let previous = &self.previous_hard_state;
         let entries = raft.log.unstable.next_entries();
         let mut ready = Ready {
+            // A new commit index alone needs no sync, because the leader sends it again after a crash.
             must_sync: !entries.is_empty() || hard_state.vote != previous.vote || hard_state.term != previous.term,
             soft_state: (soft_state != self.previous_soft_state).then_some(soft_state),
             hard_state: (hard_state != *previous && hard_state != HardState::default()).then_some(hard_state),
@@ -151,6 +154,7 @@ impl<S: Storage> RawNode<S> {
             committed_entries,
             messages: std::mem::take(&mut raft.msgs),
         };
+
         let after_append = std::mem::take(&mut raft.msgs_after_append);
         let append_response = (last.is_some() || ready.snapshot.is_some())
             .then(|| storage_append_response(raft.id, raft.term, last, ready.snapshot.clone()));
@@ -315,7 +319,8 @@ impl<S: Storage> RawNode<S> {
         self.raft.log.committed
     }
 
-    /// Whether an entry of the current term is committed. Until then, a later leader may commit entries that this log lacks.
+    /// Whether an entry of the current term is committed. Until then, a later leader may commit entries that this log
+    /// lacks.
     pub fn has_committed_in_term(&self) -> bool {
         self.raft.committed_in_current_term().unwrap_or(false)
     }

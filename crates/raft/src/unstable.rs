@@ -112,17 +112,22 @@ impl Unstable {
             );
             return;
         }
+
+        // A new leader may have replaced the entry while it was being written. The replacement is not stable yet.
         if term != id.term {
             info!(
                 self.logger,
-                "entry at (index,term)=({index},{}) mismatched with entry at ({index},{term}) in unstable log; ignoring",
+                "entry at (index,term)=({index},{}) mismatched with entry at ({index},{term}) in unstable log; \
+                 ignoring",
                 id.term
             );
             return;
         }
+
         self.entries.drain(..(index + 1 - self.offset) as usize);
         self.offset = index + 1;
         self.offset_in_progress = self.offset_in_progress.max(self.offset);
+
         if self.entries.capacity() > MIN_CAPACITY && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(MIN_CAPACITY);
         }

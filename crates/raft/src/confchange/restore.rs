@@ -54,6 +54,7 @@ pub fn restore(
         .simple(std::slice::from_ref(change))?;
         (tracker.config, tracker.progress) = changed;
     }
+
     if !conf_state.voters_outgoing.is_empty() {
         let changed = Changer {
             tracker: &tracker,

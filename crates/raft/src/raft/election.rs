@@ -222,14 +222,19 @@ impl<S: Storage> Raft<S> {
         if pre_vote && self.rank_pre_candidates && !self.yield_to_rival(m)? {
             return Ok(());
         }
+
         let reply_kind = if pre_vote {
             MessageType::MsgPreVoteResp
         } else {
             MessageType::MsgVoteResp
         };
+
+        // A vote for a second candidate could elect two leaders in one term.
         let can_vote =
             self.vote == m.from || (self.vote == NONE && self.lead == NONE) || (pre_vote && m.term > self.term);
         let can_vote = can_vote || mutant::planted(Bug::VoteTwiceInTerm);
+
+        // A candidate whose log is behind this one may lack committed entries, which it would overwrite as leader.
         let mut reply = message(reply_kind, m.from);
         if can_vote
             && self.log.is_up_to_date(EntryId {
@@ -238,8 +243,8 @@ impl<S: Storage> Raft<S> {
             })?
         {
             self.log_vote("cast", kind, m)?;
-            // The term of the request: for a pre-vote it is higher than this node's, and the candidate would ignore a
-            // response with a lower term.
+            // The response carries the request's term. For a pre-vote that is higher than this node's, and the
+            // candidate would ignore a response with a lower term.
             reply.term = m.term;
             self.send(reply);
             if !pre_vote {
@@ -260,7 +265,8 @@ impl<S: Storage> Raft<S> {
         let preposition = if verdict == "cast" { "for" } else { "from" };
         info!(
             self.logger,
-            "{:x} [logterm: {}, index: {}, vote: {:x}] {verdict} {} {preposition} {:x} [logterm: {}, index: {}] at term {}",
+            "{:x} [logterm: {}, index: {}, vote: {:x}] {verdict} {} {preposition} {:x} \
+             [logterm: {}, index: {}] at term {}",
             self.id,
             last.term,
             last.index,

@@ -37,6 +37,7 @@ impl<S: Storage> Raft<S> {
                     );
                     return Err(Error::ProposalDropped);
                 }
+
                 m.to = self.lead;
                 self.send(m);
             }
@@ -67,6 +68,7 @@ impl<S: Storage> Raft<S> {
                 self.send(m);
             }
             MessageType::MsgForgetLeader => {
+                // With lease-based reads, a new leader could be elected while the previous one still serves reads.
                 if self.read_only.option == ReadOnlyOption::LeaseBased {
                     error!(self.logger, "ignoring MsgForgetLeader due to ReadOnlyLeaseBased");
                 } else if self.lead != NONE {
@@ -131,16 +133,20 @@ impl<S: Storage> Raft<S> {
             term: m.log_term,
             index: m.index,
         };
+
+        // Committed entries are known to match the leader's, so the leader can continue after them.
         if previous.index < self.log.committed {
             reply.index = self.log.committed;
             self.send(reply);
             return Ok(());
         }
+
         if let Some(last_new) = self.log.maybe_append(previous, m.entries, m.commit)? {
             reply.index = last_new;
             self.send(reply);
             return Ok(());
         }
+
         debug!(
             self.logger,
             "{:x} [logterm: {}, index: {}] rejected MsgApp [logterm: {}, index: {}] from {:x}",
@@ -151,7 +157,8 @@ impl<S: Storage> Raft<S> {
             previous.index,
             m.from
         );
-        // A hint where the logs may match: entries with a higher term than the leader's cannot.
+
+        // The hint tells the leader where the logs may match. Entries with a higher term than the leader's cannot.
         let hint = previous.index.min(self.log.last_index());
         let (hint, hint_term) = self.log.find_conflict_by_term(hint, previous.term);
         reply.index = previous.index;
@@ -197,6 +204,8 @@ impl<S: Storage> Raft<S> {
             self.become_follower(self.term + 1, NONE);
             return Ok(false);
         }
+
+        // Other code assumes that this node has a progress. Members of `learners_next` are outgoing voters too.
         let conf_state = snapshot
             .metadata
             .as_ref()
@@ -215,11 +224,15 @@ impl<S: Storage> Raft<S> {
             );
             return Ok(false);
         }
+
+        // The log already contains the snapshot's last entry. Replacing the log would drop the entries after it, which
+        // this node may have acknowledged.
         if self.log.matches(id)? {
             let last = self.log.last_entry_id()?;
             info!(
                 self.logger,
-                "{:x} [commit: {}, lastindex: {}, lastterm: {}] fast-forwarded commit to snapshot [index: {}, term: {}]",
+                "{:x} [commit: {}, lastindex: {}, lastterm: {}] fast-forwarded commit to snapshot \
+                 [index: {}, term: {}]",
                 self.id,
                 self.log.committed,
                 last.index,

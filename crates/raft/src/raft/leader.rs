@@ -83,6 +83,9 @@ impl<S: Storage> Raft<S> {
             );
             return Err(Error::ProposalDropped);
         }
+
+        // Only one configuration change may be pending, because quorums that are two changes apart need not overlap. A
+        // rejected change becomes an empty entry.
         let last = self.log.last_index();
         for (i, entry) in m.entries.iter_mut().enumerate() {
             // Decoding errors were rejected above.
@@ -103,6 +106,7 @@ impl<S: Storage> Raft<S> {
                 _ => self.pending_conf_index = last + i as u64 + 1,
             }
         }
+
         if !self.append_entries(m.entries) {
             return Err(Error::ProposalDropped);
         }
@@ -177,6 +181,7 @@ impl<S: Storage> Raft<S> {
             m.from,
             m.index
         );
+
         // If the leader's term at the hint is higher than the follower's, the logs cannot match there. Skipping those
         // indexes takes one probe per term instead of one per index.
         let next_probe = if m.log_term > 0 {
@@ -184,6 +189,7 @@ impl<S: Storage> Raft<S> {
         } else {
             m.reject_hint
         };
+
         if progress.maybe_decrease_to(m.index, next_probe) {
             debug!(
                 self.logger,
@@ -203,15 +209,20 @@ impl<S: Storage> Raft<S> {
             let reason = format!("it acknowledges index {}, but the leader's log ends at {last}", m.index);
             return Err(Error::invalid(MessageType::MsgAppResp, m.from, reason));
         }
+
         let first = self.log.first_index();
         let Some(progress) = self.tracker.progress.get_mut(&m.from) else {
             return Ok(());
         };
         progress.recent_active = true;
+
+        // A response that acknowledges nothing new still ends a probe. Otherwise a follower that is up to date would be
+        // probed until the next write.
         let probed = progress.matched == m.index && progress.state == ProgressState::Probe;
         if !progress.maybe_update(m.index) && !probed {
             return Ok(());
         }
+
         match progress.state {
             ProgressState::Probe => progress.become_replicate(),
             // The follower may have applied a different snapshot: the log can continue from there anyway.
@@ -242,6 +253,7 @@ impl<S: Storage> Raft<S> {
             // The window may have room for several messages.
             while self.maybe_send_append(m.from, false)? {}
         }
+
         if m.from == self.lead_transferee && caught_up {
             info!(
                 self.logger,
@@ -314,6 +326,7 @@ impl<S: Storage> Raft<S> {
             debug!(self.logger, "{:x} is learner. Ignored transferring leadership", self.id);
             return Ok(());
         }
+
         let up_to_date = progress.matched == last;
         let (id, term) = (self.id, self.term);
         if self.lead_transferee == to {
@@ -337,6 +350,7 @@ impl<S: Storage> Raft<S> {
             );
             return Ok(());
         }
+
         info!(
             self.logger,
             "{id:x} [term {term}] starts to transfer leadership to {to:x}"
@@ -344,6 +358,7 @@ impl<S: Storage> Raft<S> {
         // The transfer times out after one election timeout.
         self.election_elapsed = 0;
         self.lead_transferee = to;
+
         if up_to_date {
             self.send(message(MessageType::MsgTimeoutNow, to));
             info!(

@@ -49,6 +49,7 @@ impl<S: Storage> Raft<S> {
         if conf_state.voters.is_empty() {
             return Ok(conf_state);
         }
+
         if self.maybe_commit()? {
             // The new quorum may require fewer acknowledgements.
             self.release_pending_reads()?;
@@ -59,6 +60,8 @@ impl<S: Storage> Raft<S> {
         }
         // Pending reads may also be confirmed now, and no further response may arrive to trigger that.
         self.complete_confirmed_reads();
+
+        // A member that was removed or demoted cannot take over.
         if self.lead_transferee != NONE && !self.tracker.config.voters.contains(self.lead_transferee) {
             self.lead_transferee = NONE;
         }

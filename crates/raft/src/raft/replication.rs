@@ -44,13 +44,16 @@ impl<S: Storage> Raft<S> {
         if progress.is_paused() {
             return Ok(false);
         }
+
         let previous = progress.next - 1;
         let previous_term = match self.log.term(previous) {
             Ok(term) => term,
             Err(StorageError::Compacted | StorageError::Unavailable) => return self.maybe_send_snapshot(to),
             Err(error) => return Err(error.into()),
         };
-        // If the window is full, only an empty message may be sent.
+
+        // If the window is full, only an empty message is sent. Without it, replication would stall if all messages in
+        // flight were lost.
         let window_open = progress.state != ProgressState::Replicate || !progress.inflights.is_full();
         let entries = if window_open {
             self.log.entries(progress.next, self.max_msg_size)
@@ -64,6 +67,7 @@ impl<S: Storage> Raft<S> {
             Err(Error::Storage(StorageError::Compacted)) => return Ok(false),
             Err(error) => return Err(error),
         };
+
         progress.sent_entries(entries.len(), payload_size_of(&entries));
         progress.sent_commit = self.log.committed;
         let mut append = message(MessageType::MsgApp, to);
@@ -86,6 +90,7 @@ impl<S: Storage> Raft<S> {
             );
             return Ok(false);
         }
+
         let snapshot = match self.log.snapshot() {
             Ok(snapshot) => snapshot,
             Err(StorageError::SnapshotTemporarilyUnavailable) => {
@@ -105,6 +110,7 @@ impl<S: Storage> Raft<S> {
             );
             return Ok(false);
         }
+
         debug!(
             self.logger,
             "{:x} [firstindex: {}, commit: {}] sent snapshot[index: {}, term: {}] to {to:x} [{progress}]",
@@ -119,6 +125,7 @@ impl<S: Storage> Raft<S> {
             self.logger,
             "{:x} paused sending replication messages to {to:x} [{progress}]", self.id
         );
+
         let mut m = message(MessageType::MsgSnap, to);
         m.snapshot = Some(snapshot);
         self.send(m);

@@ -42,10 +42,14 @@ impl<S: Storage> Raft<S> {
         let Some(preferred) = own.or(self.rivals.preferred) else {
             return Ok(true);
         };
+
+        // Each rival is ranked only once. Otherwise a preferred candidate that cannot reach a quorum would block the
+        // others forever.
         let is_rival = request.term == self.term + 1 && self.tracker.config.voters.contains(request.from);
         if !is_rival || !self.rivals.ranked.insert(request.from) {
             return Ok(true);
         }
+
         let rival = Rank {
             log_term: request.log_term,
             index: request.index,
