@@ -46,6 +46,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [cache, version, output] = &arguments[..] else {
         return Err("usage: compile-schema GOMODCACHE VERSION OUTPUT".into());
     };
+
+    // The protobuf files import each other by module path, without the version that the cache appends.
     let root = tempfile::tempdir()?;
     std::fs::create_dir(root.path().join("k8s.io"))?;
     for module in ["k8s.io/api", "k8s.io/apimachinery"] {
@@ -54,6 +56,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             root.path().join(module),
         )?;
     }
+
     let versions = children(&root.path().join("k8s.io/api"))
         .into_iter()
         .flat_map(|group| children(&group));
@@ -62,6 +65,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .filter(|file| file.is_file());
     let mut compiler = protox::Compiler::new([root.path()])?;
     let mut set = compiler.include_imports(true).open_files(files)?.file_descriptor_set();
+
+    // Only the Go structs define how a field appears in JSON.
     for file in &mut set.file {
         let tags = tags(&root.path().join(file.name()).with_file_name(""));
         for message in &mut file.message_type {
@@ -74,6 +79,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
         }
     }
+
     Ok(std::fs::write(
         output,
         zstd::encode_all(set.encode_to_vec().as_slice(), 19)?,

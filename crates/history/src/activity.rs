@@ -88,11 +88,13 @@ impl Sink for Activity {
             return Ok(());
         }
         counts.1 += 1;
+
         let object = ObjectKey::parse(DEFAULT_ROOT, &change.key);
         // Controllers and timers delete these all the time.
         if object.is_some_and(|object| ["events", "leases", "pods"].contains(&object.resource)) {
             return Ok(());
         }
+
         let is_namespace = object.is_some_and(|object| object.is_namespace());
         let namespace = object.and_then(|object| object.namespace.or(is_namespace.then_some(object.name)));
         let first = change.key.iter().skip(1).position(|byte| *byte == b'/');
@@ -108,6 +110,7 @@ impl Sink for Activity {
                 .map_or(&change.key[..first.map_or(0, |at| at + 2)], str::as_bytes)
                 .to_vec(),
         };
+
         match self.groups.iter_mut().rfind(|group| group.continues_with(&next)) {
             Some(group) => group.extend(&next),
             None => self.groups.push(next),

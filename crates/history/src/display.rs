@@ -1,6 +1,7 @@
 //! Keys and values as text for a terminal.
 //!
-//! Invariants: the values of a Kubernetes Secret are shown only on request, and no control character reaches the terminal.
+//! Invariants: the values of a Kubernetes Secret are shown only on request, and no control character reaches the
+//! terminal.
 
 use crate::kubernetes;
 use base64::prelude::{BASE64_STANDARD, Engine};

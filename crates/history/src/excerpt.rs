@@ -171,8 +171,9 @@ impl Excerpt {
         Ok(state)
     }
 
-    /// What restores have changed, which no watch reports: the differences between the end of one cluster id and the start of the next.
-    /// Each has the revision at which the restored cluster started.
+    /// Returns the changes that restores have made, which no watch reports. They are the differences between the last
+    /// state of one cluster id and the first state of the next. Each has the revision at which the restored cluster
+    /// started.
     pub fn restorations(&self) -> Result<Vec<Change>, Error> {
         let mut changes = Vec::new();
         for (index, pair) in self.parts.windows(2).enumerate() {
@@ -180,6 +181,7 @@ impl Excerpt {
             if before.cluster_id == after.cluster_id || before.cluster_id == 0 || after.cluster_id == 0 {
                 continue;
             }
+
             let (mut old, revision) = (self.state(index, before.last)?, after.first);
             for (key, offset) in self.state(index + 1, revision)? {
                 let (new, old) = (
@@ -195,6 +197,8 @@ impl Excerpt {
                     });
                 }
             }
+
+            // The remaining keys did not survive the restore.
             changes.extend(old.into_keys().map(|key| Change {
                 key,
                 revision,

@@ -101,8 +101,8 @@ impl Filter {
         ranges
     }
 
-    /// The matching keys of OpenShift's second API server. They lie outside the prefix that the user has named, so a client may lack
-    /// the permission to read them.
+    /// The matching keys of OpenShift's second API server. They lie outside the prefix that the user has named, so a
+    /// client may lack the permission to read them.
     pub fn openshift_range(&self) -> Option<Range> {
         let root = match self {
             Filter::Prefix(_) => return None,

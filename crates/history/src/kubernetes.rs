@@ -1,6 +1,7 @@
 //! The keys and values that kube-apiserver stores.
 //!
-//! Built-in kinds are `k8s\0` and a protobuf envelope, custom resources are JSON, and encrypted values start with `k8s:enc:`.
+//! Built-in kinds are `k8s\0` and a protobuf envelope, custom resources are JSON, and encrypted values start with
+//! `k8s:enc:`.
 
 mod owners;
 mod schema;
@@ -156,7 +157,8 @@ struct TypeMeta {
     kind: String,
 }
 
-/// The fields of any object that an undelete needs, in both encodings. Decoding only these is much faster than decoding all.
+/// The fields of any object that an undelete needs, in both encodings. Decoding only these is much faster than decoding
+/// all.
 #[derive(Message, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Object {

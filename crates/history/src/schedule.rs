@@ -1,13 +1,15 @@
 //! Orders the writes of an undelete, so that Kubernetes keeps the restored objects.
 //!
-//! The garbage collector remembers the UIDs of deleted owners, even after they are back. It checks an object against that list
-//! when it sees a dependent of the object first, and then deletes the object. But an owner cannot simply wait for the garbage
-//! collector either, because its controller would replace the missing dependents meanwhile. So dependents are written first,
-//! without their owner references, and get them back once that is safe.
+//! The garbage collector remembers the UIDs of deleted owners, even after they are back. It checks an object against
+//! that list when it sees a dependent of the object first, and then deletes the object. But an owner cannot simply wait
+//! for the garbage collector either, because its controller would replace the missing dependents meanwhile. So
+//! dependents are written first, without their owner references, and get them back once that is safe.
 //!
 //! Invariants, for objects that are not encrypted:
-//! - An object refers to an owner only after the owner was written. If the owner has owners too, a pause lies in between.
-//! - Each object has its own revision, because a Kubernetes watch resumes after the revision of the last object that it received.
+//! - An object refers to an owner only after the owner was written. If the owner has owners too, a pause lies in
+//!   between.
+//! - Each object has its own revision, because a Kubernetes watch resumes after the revision of the last object that it
+//!   received.
 
 use crate::excerpt::Offset;
 use crate::kubernetes::{self, Metadata};
@@ -141,7 +143,8 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
     let owners: Vec<Vec<usize>> = (writes.iter())
         .map(|write| Vec::from_iter(write.owners.iter().filter_map(|uid| by_uid.get(uid.as_str()).copied())))
         .collect();
-    // The length of the longest chain of dependents below each object.
+
+    // An object's height is the length of the longest chain of dependents below it.
     let mut heights = vec![0; writes.len()];
     for _ in 0..HEIGHT_MAX {
         for (dependent, owners) in owners.iter().enumerate() {
@@ -164,7 +167,9 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
         };
         (stage, Some(rank), index)
     };
-    // The position after which an object may be referred to.
+
+    // Dependents may refer to an owner only after this position. If the owner has owners too, that is the start of the
+    // next stage: the garbage collector would delete the owner if it saw a dependent first.
     let usable = |owner: &usize| {
         if writes[*owner].owners.is_empty() {
             position(*owner)
@@ -172,6 +177,8 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
             (position(*owner).0 + 1, None, 0)
         }
     };
+
+    // An object that is written before its owners are usable gets its owner references in a later step.
     let mut placed = Vec::new();
     for (index, write) in writes.iter().enumerate() {
         let own = position(index);
@@ -182,6 +189,7 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
         }
     }
     placed.sort_by_key(|(position, step)| (*position, matches!(step, Step::Attach(_))));
+
     let to_stage = |placed: &[(Position, Step)]| Stage {
         steps: batches(placed.iter().map(|(_, step)| step.clone()), writes),
         has_definitions: placed.iter().any(|((_, rank, _), _)| *rank == Some(Rank::Definition)),

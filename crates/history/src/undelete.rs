@@ -43,7 +43,8 @@ pub fn skip_reason(old: &Change, metadata: Option<&Metadata>, filter: &Filter, w
             .is_some_and(|group| group.contains('.') && group != "kubernetes.io");
         return (is_transient && !is_custom).then_some(Skip::Transient);
     };
-    // The kubelets have stopped the pods of a deleted namespace. Those of a control plane that lost its keys may still run.
+    // The kubelets have stopped the pods of a deleted namespace. Those of a control plane that lost its keys may still
+    // run.
     let is_stopped = (was_stopped || matches!(filter, Filter::Namespace { .. })) && metadata.is_controlled;
     match metadata.builtin_kind() {
         _ if metadata.is_terminating => Some(Skip::Terminating),

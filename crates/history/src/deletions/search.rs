@@ -1,7 +1,7 @@
 //! Reads an excerpt once, and assigns each deletion to a run.
 //!
-//! A known cause decides first: an object joins the run of its deleted owner, or of its terminating namespace. Other deletions
-//! belong together if they have the same shape and no pause between them.
+//! A known cause decides first: an object joins the run of its deleted owner, or of its terminating namespace. Other
+//! deletions belong together if they have the same shape and no pause between them.
 
 use super::{Criteria, DeletedKey, Deletions, Fate, Run, Shape, Start};
 use crate::excerpt::Offset;
@@ -34,7 +34,8 @@ impl Moment {
 
 struct Existing {
     offset: Offset,
-    /// An encrypted value hides its `deletionTimestamp`, so this is its value before the deletion of its namespace started.
+    /// An encrypted value hides its `deletionTimestamp`, so this is its value before the deletion of its namespace
+    /// started.
     before_namespace: Option<(Start, Offset)>,
 }
 
@@ -100,12 +101,14 @@ pub fn find(excerpt: &Excerpt, filter: &Filter, criteria: &Criteria) -> Result<D
         selected: None,
         leases: BTreeSet::new(),
     };
+
     let mut seen = 0;
     for (index, part) in excerpt.parts.iter().enumerate() {
         if index == 0 || excerpt.parts[index - 1].cluster_id != part.cluster_id || seen < part.first {
             search.cross_gap(index, seen)?;
             seen = part.first;
         }
+
         search.part = index;
         let mut result = Ok(());
         excerpt.for_each(index, &mut |offset, change| {
@@ -117,6 +120,7 @@ pub fn find(excerpt: &Excerpt, filter: &Filter, criteria: &Criteria) -> Result<D
         search.end_revision();
         seen = seen.max(part.last);
     }
+
     Ok(search.finish())
 }
 
@@ -175,9 +179,12 @@ impl Search<'_> {
         if is_encrypted || metadata.as_ref().and_then(Metadata::builtin_kind) == Some("Namespace") {
             self.track_namespace(key, metadata.as_ref());
         }
+
+        // The deletion of an object starts with the write that marks it as terminating.
         if metadata.as_ref().is_some_and(|metadata| metadata.is_terminating) {
             return self.delete(key, true);
         }
+
         self.was_written = true;
         let mut before_namespace = None;
         match self.existing.get(key) {
@@ -197,6 +204,7 @@ impl Search<'_> {
             before_namespace,
         };
         self.existing.insert(key.to_vec(), existing);
+
         if let Some(deleted) = self.deleted.get_mut(key).filter(|found| found.fate != Fate::Restored) {
             let same_object = metadata.filter(|found| !found.uid.is_empty() && found.uid == deleted.uid);
             deleted.fate = match same_object {
@@ -313,6 +321,7 @@ impl Search<'_> {
                     *last = self.now;
                 }
             }
+
             if let Some(previous) = self.deleted.get_mut(&key) {
                 // The deletion of a replacement does not take the original out of the run that the user asked for.
                 let is_selected = self.selected.is_some() && previous.start == self.selected;
@@ -322,6 +331,8 @@ impl Search<'_> {
                 }
                 self.owners.remove(&previous.uid);
             }
+
+            // Dependents that are deleted later join this object's run.
             if let Some(start) = deleted
                 .start
                 .filter(|_| deleted.skip.is_none() && !deleted.uid.is_empty())
@@ -333,6 +344,7 @@ impl Search<'_> {
     }
 
     fn finish(self) -> Deletions {
+        // An object is skipped if the garbage collector would delete it again because its owners are not restored.
         let is_replaced = |deleted: &Deleted| deleted.fate == Fate::Replaced && !self.criteria.overwrite;
         let is_gone =
             |deleted: &Deleted| deleted.fate != Fate::Restored && (deleted.skip.is_some() || is_replaced(deleted));
@@ -346,6 +358,7 @@ impl Search<'_> {
                 .filter(|found| found.fate != Fate::Restored)
                 .map(|found| (found.uid.as_str(), found.owners.as_slice())),
         );
+
         let mut runs = BTreeMap::new();
         for (key, deleted) in &self.deleted {
             let Some(start) = deleted.start else { continue };
@@ -360,11 +373,13 @@ impl Search<'_> {
                 is_pending: skip.is_none() && deleted.fate != Fate::Restored && !is_replaced(deleted),
             });
         }
+
         let mut runs: Vec<Run> = runs.into_values().collect();
         runs.retain(|run| run.keys.iter().any(|key| key.skip.is_none()));
         for run in &mut runs {
             run.keys.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         }
+
         let selected = match self.criteria.revision {
             Some(_) => runs.iter().position(|run| Some(run.start) == self.selected),
             None => runs.iter().rposition(|run| !run.is_undone()),

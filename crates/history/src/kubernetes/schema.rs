@@ -1,6 +1,7 @@
 //! Decodes built-in kinds by reflection. Generated types would add about a minute to every build.
 //!
-//! `schema/README.md` describes the schema. The JSON name of each field in it is the field's tag in Go, such as `name,omitempty`.
+//! `schema/README.md` describes the schema. The JSON name of each field in it is the field's tag in Go, such as
+//! `name,omitempty`.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
