@@ -37,6 +37,7 @@ pub(crate) fn is_valid(certificate: &X509Certificate<'_>, now: UnixTime, usage: 
     else {
         return false;
     };
+
     let allows_usage = match certificate.extended_key_usage() {
         Ok(Some(extension)) => {
             let allowed = extension.value;
@@ -49,6 +50,7 @@ pub(crate) fn is_valid(certificate: &X509Certificate<'_>, now: UnixTime, usage: 
         Ok(None) => true,
         Err(_) => false,
     };
+
     let has_unknown_critical_extension = certificate.extensions().iter().any(|extension| {
         extension.critical
             && matches!(
@@ -58,6 +60,7 @@ pub(crate) fn is_valid(certificate: &X509Certificate<'_>, now: UnixTime, usage: 
                     | ParsedExtension::Unparsed
             )
     });
+
     certificate.validity().is_valid_at(now) && allows_usage && !has_unknown_critical_extension
 }
 

@@ -1,5 +1,5 @@
-//! Certificates and keys as Go's TLS accepts them, for rustls: certificates made for etcd must work here, and those that
-//! etcd rejects must not.
+//! Certificates and keys as Go's TLS accepts them, for rustls: certificates made for etcd must work here, and those
+//! that etcd rejects must not.
 //!
 //! Invariants:
 //! - All TLS connections to members, and all of members, use [`provider`] and a verifier of this crate.

@@ -1,5 +1,5 @@
-//! ring's provider, with what Go supports and ring does not: the curve P-521, which etcd uses for `--auto-tls`, and SHA-512 with the
-//! other curves.
+//! ring's provider, with what Go supports and ring does not: the curve P-521, which etcd uses for `--auto-tls`, and
+//! SHA-512 with the other curves.
 
 use std::sync::{Arc, LazyLock};
 

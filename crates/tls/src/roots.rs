@@ -88,6 +88,8 @@ impl Roots {
             );
             path.map(drop)
         });
+
+        // webpki is stricter than Go, and certificates that work with etcd must work here.
         match verified {
             Err(error) if !self.is_trusted_like_go(leaf, usage, now) => Err(certificate_error(error)),
             _ => Ok(()),
@@ -114,8 +116,8 @@ impl Roots {
         }
     }
 
-    /// Whether Go trusts a certificate that webpki rejects: because the certificate itself is in the list, or because one
-    /// of the roots has issued it, although it is a CA certificate or has version 1.
+    /// Whether Go trusts a certificate that webpki rejects: because the certificate itself is in the list, or because
+    /// one of the roots has issued it, although it is a CA certificate or has version 1.
     fn is_trusted_like_go(&self, leaf: &CertificateDer<'_>, usage: Usage, now: UnixTime) -> bool {
         let Ok((_, parsed)) = X509Certificate::from_der(leaf) else {
             return false;

@@ -43,8 +43,8 @@ impl AllowedNames {
     }
 }
 
-/// Accepts certificates that are trusted through [`Roots`] and have an allowed name. Those of servers must also be valid
-/// for the server's name.
+/// Accepts certificates that are trusted through [`Roots`] and have an allowed name. Those of servers must also be
+/// valid for the server's name.
 #[derive(Debug)]
 pub struct Verifier {
     roots: Roots,
