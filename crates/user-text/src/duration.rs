@@ -45,6 +45,7 @@ impl Nanos {
         if rest.is_empty() {
             return Err(invalid());
         }
+
         let mut total = 0f64;
         while !rest.is_empty() {
             let digits = rest
@@ -52,6 +53,7 @@ impl Nanos {
                 .unwrap_or(rest.len());
             let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
             rest = &rest[digits..];
+
             let letters = rest
                 .find(|c: char| c.is_ascii_digit() || c == '.')
                 .unwrap_or(rest.len());
@@ -62,9 +64,11 @@ impl Nanos {
             let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
                 return Err(format!("time: unknown unit {unit:?} in duration {text:?}"));
             };
+
             total += number * scale;
             rest = &rest[letters..];
         }
+
         if total >= i64::MAX as f64 {
             return Err(invalid());
         }

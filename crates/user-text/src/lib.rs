@@ -16,8 +16,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     Ok(text.replace("\n\u{feff}", "\n"))
 }
 
-/// The line of a mistake that cannot be seen, or of pasted Markdown, and what is wrong with it. `line` is where the YAML parser
-/// failed, which often notices a mistake one line later. Lines are counted from 1.
+/// Finds an invisible mistake or pasted Markdown, and returns its line and a description. `line` is where the YAML
+/// parser failed, which often notices a mistake one line later. Lines are counted from 1.
 pub fn yaml_mistake(text: &str, line: usize) -> Option<(usize, String)> {
     let mut lines = text.lines().zip(1..).skip(line.saturating_sub(2)).take(2);
     lines.find_map(|(text, number)| Some((number, mistake(text)?)))
