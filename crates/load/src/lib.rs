@@ -1,4 +1,5 @@
-//! Counts load by client or by key prefix. The server counts its requests with it, and the command line merges the results of members.
+//! Counts load by client or by key prefix. The server counts its requests with it, and the command line merges the
+//! results of members.
 //!
 //! Invariants:
 //! - A [`Table`] has at most [`ROWS_MAX`] rows with names of at most [`NAME_BYTES_MAX`], whatever it is given.
