@@ -418,6 +418,7 @@ pub(crate) fn parse(program: &'static Program, line: Vec<Vec<u8>>) -> ParseResul
         let hint = format!("Run '{program} --help' for usage.\n");
         return ParseResult::Error { reason, hint };
     }
+
     let bad = |reason: String| {
         let hint = format!("{}\n", found.usage());
         ParseResult::Error { reason, hint }
@@ -426,6 +427,7 @@ pub(crate) fn parse(program: &'static Program, line: Vec<Vec<u8>>) -> ParseResul
         Ok(read) => read,
         Err(reason) => return bad(reason),
     };
+
     let command = found.command();
     if values.remove("help").is_some_and(|value| value.text == "true") || !command.runs() {
         return ParseResult::Help(found.help());
@@ -433,6 +435,7 @@ pub(crate) fn parse(program: &'static Program, line: Vec<Vec<u8>>) -> ParseResul
     if std::ptr::eq(command, &HELP) {
         return help_topic(program, arguments);
     }
+
     let count = arguments.len();
     match command.arguments {
         Arguments::Any => {}
@@ -450,6 +453,7 @@ pub(crate) fn parse(program: &'static Program, line: Vec<Vec<u8>>) -> ParseResul
             }
         }
     }
+
     let missing: Vec<String> = found
         .flags()
         .filter(|flag| flag.required && !values.get(flag.name).is_some_and(|value| value.changed))
@@ -458,6 +462,7 @@ pub(crate) fn parse(program: &'static Program, line: Vec<Vec<u8>>) -> ParseResul
     if !missing.is_empty() {
         return bad(format!("required flag(s) {} not set", missing.join(", ")));
     }
+
     let mut inherited: Vec<&'static Flag> = found.chain[..found.chain.len() - 1]
         .iter()
         .flat_map(|command| command.persistent.iter())
@@ -518,6 +523,7 @@ fn read_flags(found: &ResolvedCommand, line: Vec<Vec<u8>>) -> Result<(Flags, Vec
         let text = flag.default.to_owned();
         values.entry(flag.name).or_insert(Value { text, changed: false });
     }
+
     let mut arguments = Vec::new();
     let mut line = line.into_iter();
     while let Some(bytes) = line.next() {
@@ -530,6 +536,7 @@ fn read_flags(found: &ResolvedCommand, line: Vec<Vec<u8>>) -> Result<(Flags, Vec
             arguments.push(bytes);
             continue;
         }
+
         let mut next = || line.next().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         if let Some(name) = word.strip_prefix("--") {
             if name.starts_with(['-', '=']) {
@@ -548,6 +555,7 @@ fn read_flags(found: &ResolvedCommand, line: Vec<Vec<u8>>) -> Result<(Flags, Vec
             put(&mut values, flag, value)?;
             continue;
         }
+
         let shorts = &word[1..];
         let mut left = shorts;
         while let Some(short) = left.chars().next() {

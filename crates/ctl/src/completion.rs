@@ -18,7 +18,17 @@ macro_rules! long {
             $name,
             " completion bash > /usr/local/etc/bash_completion.d/",
             $name,
-            "\n\nZsh:\n\n  # If shell completion is not already enabled in your environment,\n  # you will need to enable it.  You can execute the following once:\n\n  $ echo \"autoload -U compinit; compinit\" >> ~/.zshrc\n\n  # To load completions for each session, execute once:\n  $ ",
+            "
+
+Zsh:
+
+  # If shell completion is not already enabled in your environment,
+  # you will need to enable it.  You can execute the following once:
+
+  $ echo \"autoload -U compinit; compinit\" >> ~/.zshrc
+
+  # To load completions for each session, execute once:
+  $ ",
             $name,
             " completion zsh > \"${fpath[1]}/_",
             $name,
@@ -30,7 +40,10 @@ macro_rules! long {
             $name,
             ".fish\n\nPowerShell:\n\n  PS> ",
             $name,
-            " completion powershell | Out-String | Invoke-Expression\n\n  # To load completions for every new session, run:\n  PS> ",
+            " completion powershell | Out-String | Invoke-Expression
+
+  # To load completions for every new session, run:
+  PS> ",
             $name,
             " completion powershell > ",
             $name,
@@ -77,18 +90,54 @@ pub(crate) fn script(program: &'static Program, shell: &str) -> String {
             .map(|(path, words)| format!("    \"{path}\") words=\"{}\" ;;\n", words.join(" ")))
             .collect::<String>()
     };
+
     match shell {
         "bash" => format!(
-            "# bash completion for {name}\n__{name}_complete() {{\n  local path=\"\" word words i\n  for ((i = 1; i < COMP_CWORD; i++)); do\n    word=${{COMP_WORDS[i]}}\n    [[ $word == -* ]] || path=\"${{path:+$path }}$word\"\n  done\n  case \"$path\" in\n{}    *) words=\"\" ;;\n  esac\n  COMPREPLY=($(compgen -W \"$words\" -- \"${{COMP_WORDS[COMP_CWORD]}}\"))\n}}\ncomplete -o default -F __{name}_complete {name}\n",
+            "# bash completion for {name}
+__{name}_complete() {{
+  local path=\"\" word words i
+  for ((i = 1; i < COMP_CWORD; i++)); do
+    word=${{COMP_WORDS[i]}}
+    [[ $word == -* ]] || path=\"${{path:+$path }}$word\"
+  done
+  case \"$path\" in
+{}    *) words=\"\" ;;
+  esac
+  COMPREPLY=($(compgen -W \"$words\" -- \"${{COMP_WORDS[COMP_CWORD]}}\"))
+}}
+complete -o default -F __{name}_complete {name}
+",
             cases()
         ),
         "zsh" => format!(
-            "#compdef {name}\n_{name}() {{\n  local path_words=\"\" word words_here i\n  for ((i = 2; i < CURRENT; i++)); do\n    word=${{words[i]}}\n    [[ $word == -* ]] || path_words=\"${{path_words:+$path_words }}$word\"\n  done\n  case \"$path_words\" in\n{}    *) words_here=\"\" ;;\n  esac\n  compadd -- ${{=words_here}}\n}}\ncompdef _{name} {name}\n",
+            "#compdef {name}
+_{name}() {{
+  local path_words=\"\" word words_here i
+  for ((i = 2; i < CURRENT; i++)); do
+    word=${{words[i]}}
+    [[ $word == -* ]] || path_words=\"${{path_words:+$path_words }}$word\"
+  done
+  case \"$path_words\" in
+{}    *) words_here=\"\" ;;
+  esac
+  compadd -- ${{=words_here}}
+}}
+compdef _{name} {name}
+",
             cases().replace("words=", "words_here=")
         ),
         "fish" => {
             let mut out = format!(
-                "# fish completion for {name}\nfunction __{name}_path\n  set -l path\n  for word in (commandline -opc)[2..-1]\n    string match -q -- '-*' $word; or set -a path $word\n  end\n  echo \"$path\"\nend\ncomplete -c {name} -f\n"
+                "# fish completion for {name}
+function __{name}_path
+  set -l path
+  for word in (commandline -opc)[2..-1]
+    string match -q -- '-*' $word; or set -a path $word
+  end
+  echo \"$path\"
+end
+complete -c {name} -f
+"
             );
             for (path, words) in &places {
                 out.push_str(&format!(
@@ -100,13 +149,24 @@ pub(crate) fn script(program: &'static Program, shell: &str) -> String {
         }
         _ => {
             let mut out = format!(
-                "# powershell completion for {name}\nRegister-ArgumentCompleter -Native -CommandName '{name}' -ScriptBlock {{\n  param($wordToComplete, $commandAst, $cursorPosition)\n  $places = @{{\n"
+                "# powershell completion for {name}
+Register-ArgumentCompleter -Native -CommandName '{name}' -ScriptBlock {{
+  param($wordToComplete, $commandAst, $cursorPosition)
+  $places = @{{
+"
             );
             for (path, words) in &places {
                 let words: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
                 out.push_str(&format!("    '{path}' = @({})\n", words.join(", ")));
             }
-            out.push_str("  }\n  $given = @($commandAst.CommandElements | Select-Object -Skip 1 | ForEach-Object { $_.ToString() })\n  $path = ($given | Where-Object { $_ -notlike '-*' -and $_ -ne $wordToComplete }) -join ' '\n  $places[$path] | Where-Object { $_ -like \"$wordToComplete*\" }\n}\n");
+            out.push_str(
+                "  }
+  $given = @($commandAst.CommandElements | Select-Object -Skip 1 | ForEach-Object { $_.ToString() })
+  $path = ($given | Where-Object { $_ -notlike '-*' -and $_ -ne $wordToComplete }) -join ' '
+  $places[$path] | Where-Object { $_ -like \"$wordToComplete*\" }
+}
+",
+            );
             out
         }
     }

@@ -89,6 +89,7 @@ pub fn etcdctl(args: Vec<OsString>) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -99,6 +100,7 @@ pub fn etcdctl(args: Vec<OsString>) -> ExitCode {
     let result = runtime.block_on(run(Session { call, line }));
     // Do not wait for calls in progress, such as a read from the terminal.
     runtime.shutdown_background();
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(Exit { code, text }) => {
@@ -186,13 +188,16 @@ impl Session {
                 eprintln!("{}={}", variable(flag.name), call.text(flag.name));
             }
         }
+
         if call.changed("discovery-srv") && !call.text("discovery-srv").is_empty() {
             let domain = call.text("discovery-srv");
             let text = format!(
-                "--discovery-srv is not supported: name the members with --endpoints (`dig +short SRV _etcd-client._tcp.{domain}` lists them)"
+                "--discovery-srv is not supported: name the members with --endpoints \
+                 (`dig +short SRV _etcd-client._tcp.{domain}` lists them)"
             );
             return Err(Exit::arguments(text));
         }
+
         let size = |name: &str| usize::try_from(call.int(name)).unwrap_or_default();
         let config = Config {
             endpoints: call.list("endpoints"),
@@ -286,6 +291,8 @@ fn environment(call: &mut Invocation) -> Result<(), Exit> {
     if call.path == ["watch"] {
         used.extend(["ETCDCTL_WATCH_KEY".to_owned(), "ETCDCTL_WATCH_RANGE_END".to_owned()]);
     }
+
+    // As in etcdctl, a variable that a flag shadows is fatal, and an unknown one is only logged.
     for (name, value) in std::env::vars_os() {
         let (name, value) = (
             name.to_string_lossy().into_owned(),
@@ -294,9 +301,11 @@ fn environment(call: &mut Invocation) -> Result<(), Exit> {
         if used.contains(&name) {
             continue;
         }
+
         let caller = concat!("etcdctl.rs:", line!());
         if given.contains(&name) {
-            let text = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))";
+            let text = "conflicting environment variable is shadowed by corresponding command-line flag \
+                (either unset environment variable or disable flag))";
             log::log(
                 "fatal",
                 None,

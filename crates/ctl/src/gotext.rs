@@ -54,6 +54,7 @@ pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
                     rest = &rest[count..];
                     u32::from_str_radix(digits, radix).ok()
                 };
+
                 match escape {
                     'a' => out.push(7),
                     'b' => out.push(8),

@@ -64,16 +64,19 @@ pub enum Error {
 pub fn migrate(migration: &Migration) -> Result<Outcome, Error> {
     let path = database::database_of(&migration.data_dir);
     let db = database::open(&path, &Options::default(), migration.timeout)?;
+
     let current = {
         let read = db.read()?;
         let meta = read.bucket(Bucket::Meta.name())?;
         let field = |name: &[u8]| meta.as_ref().map_or(Ok(None), |meta| meta.get(name));
         match field(STORAGE_VERSION)? {
             Some(text) => parse(&text)?,
+            // etcd 3.5 stores no version, but it is the first release that stores the term.
             None if field(TERM)?.is_some() => (3, 5),
             None => return Err(Error::Refused("missing term information".into())),
         }
     };
+
     let target = migration.target;
     if current == target {
         return Ok(Outcome::UpToDate(current));
@@ -83,6 +86,7 @@ pub fn migrate(migration: &Migration) -> Result<Outcome, Error> {
         Some(reason) if migration.force => Some(reason),
         Some(reason) => return Err(Error::Refused(reason)),
     };
+
     let mut write = db.write()?;
     if target < FIRST_STORED {
         write.delete(Bucket::Meta.name(), STORAGE_VERSION)?;
@@ -91,6 +95,7 @@ pub fn migrate(migration: &Migration) -> Result<Outcome, Error> {
         write.put(Bucket::Meta.name(), STORAGE_VERSION, text.as_bytes())?;
     }
     write.commit()?;
+
     Ok(match obstacle {
         None => Outcome::Migrated(target),
         Some(reason) => Outcome::Forced(target, reason),
@@ -124,7 +129,8 @@ fn find_obstacle(migration: &Migration, current: Version) -> Result<Option<Strin
             let version = |(major, minor): Version| format!("{major}.{minor}.0");
             let (target, needed) = (version(target), version(needed));
             Ok(Some(format!(
-                "cannot downgrade storage, WAL contains newer entries, as the target version ({target}) is lower than the version ({needed}) detected from WAL logs"
+                "cannot downgrade storage, WAL contains newer entries, \
+                 as the target version ({target}) is lower than the version ({needed}) detected from WAL logs"
             )))
         }
         _ => Ok(None),

@@ -20,11 +20,13 @@ impl fmt::Display for Table {
             cells.chain([titles[column].chars().count()]).max().unwrap_or(0)
         };
         let widths: Vec<usize> = (0..titles.len()).map(width).collect();
+
         let bar = |left: &str, middle: &str, right: &str| {
             let bars: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
             format!("{left}{}{right}\n", bars.join(middle))
         };
         let line = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
+
         f.write_str(&bar("┌", "┬", "┐"))?;
         f.write_str(&line(
             titles
@@ -33,6 +35,7 @@ impl fmt::Display for Table {
                 .map(|(title, width)| format!(" {title:^width$} "))
                 .collect(),
         ))?;
+
         if !self.rows.is_empty() {
             f.write_str(&bar("├", "┼", "┤"))?;
         }

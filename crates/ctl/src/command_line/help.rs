@@ -9,7 +9,8 @@ impl ResolvedCommand {
         let mut out = String::new();
         let about = match (std::ptr::eq(command, &HELP), command.long) {
             (true, _) => format!(
-                "Help provides help for any command in the application.\nSimply type {} help [path to command] for full details.",
+                "Help provides help for any command in the application.\n\
+                 Simply type {} help [path to command] for full details.",
                 self.program.root.name()
             ),
             (false, "") => command.short.to_owned(),
@@ -24,10 +25,11 @@ impl ResolvedCommand {
         out
     }
 
-    /// The usage with subcommands and flags.
+    /// Formats the usage with subcommands and flags.
     pub(super) fn usage(&self) -> String {
         let command = self.command();
         let commands = self.subcommands();
+
         let mut out = String::from("Usage:");
         if command.runs() {
             let above: Vec<&str> = self.chain[..self.chain.len() - 1]
@@ -45,6 +47,7 @@ impl ResolvedCommand {
         if !commands.is_empty() {
             out.push_str(&format!("\n  {} [command]", self.path()));
         }
+
         if !command.example.is_empty() {
             out.push_str(&format!("\n\nExamples:\n{}", command.example));
         }
@@ -59,6 +62,7 @@ impl ResolvedCommand {
                 out.push_str(&format!("\n  {:width$} {}", command.name(), command.short));
             };
             let shown = || commands.iter().filter(|command| !command.hidden);
+
             if self.chain.len() > 1 || self.program.groups.is_empty() {
                 out.push_str("\n\nAvailable Commands:");
                 shown().for_each(|command| show(&mut out, command));
@@ -71,6 +75,7 @@ impl ResolvedCommand {
                 }
             }
         }
+
         let own = command.flags.iter().chain(command.persistent);
         let mut own: Vec<(&Flag, String)> = own.map(|flag| (flag, flag.help.to_owned())).collect();
         // If the root command has only hidden flags, `--help` is hidden, too.
@@ -78,6 +83,7 @@ impl ResolvedCommand {
             own.push((&super::HELP_FLAG, format!("help for {}", command.name())));
         }
         section(&mut out, "Flags", own);
+
         let above = &self.chain[..self.chain.len() - 1];
         let inherited = above.iter().flat_map(|command| command.persistent.iter());
         section(
@@ -85,6 +91,7 @@ impl ResolvedCommand {
             "Global Flags",
             inherited.map(|flag| (flag, flag.help.to_owned())).collect(),
         );
+
         if !commands.is_empty() {
             let path = self.path();
             out.push_str(&format!(
@@ -123,6 +130,7 @@ fn table(mut flags: Vec<(&Flag, String)>) -> String {
             }
         })
         .collect();
+
     let width = heads.iter().map(String::len).max().unwrap_or(0);
     let mut out = String::new();
     for (head, (flag, help)) in heads.iter().zip(&flags) {

@@ -23,6 +23,7 @@ pub(super) async fn auth(run: &mut Session, command: &str) -> Result<(), Exit> {
     check_argument_count(run, 0, &format!("auth {command} command does not accept any arguments"))?;
     let (client, printer) = run.client().await?;
     let deadline = run.deadline();
+
     match command {
         "status" => {
             let request = pb::AuthStatusRequest {};
@@ -129,6 +130,7 @@ pub(super) async fn user(run: &mut Session, command: &str) -> Result<(), Exit> {
         "add" => {
             check_argument_count(run, 1, "user add command requires user name as its argument")?;
             let (name, password) = new_user(&run.call)?;
+
             let (client, printer) = run.client().await?;
             let request = pb::AuthUserAddRequest {
                 name: name.clone(),
@@ -166,6 +168,7 @@ pub(super) async fn user(run: &mut Session, command: &str) -> Result<(), Exit> {
             } else {
                 password_from_stdin()
             };
+
             let (client, printer) = run.client().await?;
             let request = pb::AuthUserChangePasswordRequest {
                 name,
@@ -183,6 +186,7 @@ pub(super) async fn user(run: &mut Session, command: &str) -> Result<(), Exit> {
                 2,
                 "user grant command requires user name and role name as its argument",
             )?;
+
             let (client, printer) = run.client().await?;
             let request = pb::AuthUserGrantRoleRequest {
                 user: name.clone(),
@@ -202,6 +206,7 @@ pub(super) async fn user(run: &mut Session, command: &str) -> Result<(), Exit> {
                 2,
                 "user revoke-role requires user name and role name as its argument",
             )?;
+
             let (client, printer) = run.client().await?;
             let request = pb::AuthUserRevokeRoleRequest {
                 name: name.clone(),
@@ -319,6 +324,7 @@ pub(super) async fn role(run: &mut Session, command: &str) -> Result<(), Exit> {
                 _ => return Err(Exit::arguments(format!("invalid permission type: {kind}"))),
             };
             let (key, range_end) = permission_range(&run.call, &run.call.arguments[2..])?;
+
             let (client, printer) = run.client().await?;
             let request = pb::AuthRoleGrantPermissionRequest {
                 name: name.clone(),
@@ -339,6 +345,7 @@ pub(super) async fn role(run: &mut Session, command: &str) -> Result<(), Exit> {
                 return Err(Exit::arguments(text));
             }
             let (key, range_end) = permission_range(&run.call, &run.call.arguments[1..])?;
+
             let (client, printer) = run.client().await?;
             let given = run.call.argument(1);
             let end = String::from_utf8_lossy(&range_end).into_owned();
@@ -347,6 +354,7 @@ pub(super) async fn role(run: &mut Session, command: &str) -> Result<(), Exit> {
                 "\0" => format!("Permission of range [{given}, <open ended> is revoked from role {name}"),
                 end => format!("Permission of range [{given}, {end}) is revoked from role {name}"),
             };
+
             let request = pb::AuthRoleRevokePermissionRequest {
                 role: name,
                 key,

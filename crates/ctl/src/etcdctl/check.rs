@@ -158,6 +158,8 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
     let rate: u64 = [150, 1000, 8000, 15000][load];
     let clients = [50, 200, 500, 1000][load];
     let prefix = run.call.text("prefix");
+
+    // The cleanup deletes the whole prefix, so it must not contain the user's keys.
     let (config, _) = run.config()?;
     let first = connect(config.clone()).await?;
     check_prefix_is_empty(
@@ -166,6 +168,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
         &format!("Delete with 'etcdctl del --prefix {prefix}' first"),
     )
     .await?;
+
     let start = Instant::now();
     let end = start + Duration::from_secs(PERF_SECONDS);
     let number = Arc::new(AtomicU64::new(0));
@@ -188,6 +191,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
             }
         });
     }
+
     let mut report = Report::default();
     let interrupted = loop {
         tokio::select! {
@@ -203,6 +207,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
     if interrupted {
         writers.abort_all();
     }
+
     if let Err(failure) = clean_up(run, &first, &prefix).await {
         print_line(&format!("FAIL: Cleanup failed during key deletion: ERROR({failure})"));
     }
@@ -210,6 +215,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
         return Err(Exit::new(ERROR, "interrupted"));
     }
     defragment(run).await?;
+
     report.show_errors();
     let mut good = report.errors.is_empty();
     let throughput = report.seconds.len() as f64 / elapsed;
@@ -217,6 +223,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
         print_line(if ok { &pass } else { &fail });
         good &= ok;
     };
+
     let writes = throughput as u64 + 1;
     check(
         throughput / rate as f64 > 0.9,
@@ -235,6 +242,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
         format!("PASS: Stddev is {deviation:.6}s"),
         format!("Stddev too high: {deviation:.6}s"),
     );
+
     print_line(if good { "PASS" } else { "FAIL" });
     if good { Ok(()) } else { Err(Exit::silent(ERROR)) }
 }
@@ -259,6 +267,8 @@ pub(super) async fn datascale(run: &mut Session) -> Result<(), Exit> {
     let pairs: u64 = [10_000, 100_000, 1_000_000, 3_000_000][load];
     let clients = [50, 200, 500, 1000][load];
     let prefix = run.call.text("prefix");
+
+    // The cleanup deletes the whole prefix, so it must not contain the user's keys.
     let (config, _) = run.config()?;
     let first = connect(config.clone()).await?;
     check_prefix_is_empty(
@@ -267,11 +277,14 @@ pub(super) async fn datascale(run: &mut Session) -> Result<(), Exit> {
         &format!("Delete with etcdctl del --prefix {prefix} first"),
     )
     .await?;
+
     let before = memory(&first, "before").await?;
     print_line(&format!(
-        "Start data scale check for work load [{pairs} key-value pairs, {} bytes per key-value, {clients} concurrent clients].",
+        "Start data scale check for work load [{pairs} key-value pairs, {} bytes per key-value, \
+         {clients} concurrent clients].",
         2 * SCALE_BYTES
     ));
+
     let number = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for _ in 0..clients {
@@ -289,13 +302,16 @@ pub(super) async fn datascale(run: &mut Session) -> Result<(), Exit> {
             }
         });
     }
+
     let mut report = Report::default();
     while let Some(part) = writers.join_next().await {
         report.add(part.unwrap_or_default());
     }
     let after = memory(&first, "after").await?;
+
     clean_up(run, &first, &prefix).await?;
     defragment(run).await?;
+
     if !report.errors.is_empty() {
         report.show_errors();
         return Err(Exit::silent(ERROR));

@@ -120,6 +120,7 @@ impl Client {
     pub async fn new(config: Config) -> Result<Client, ConfigError> {
         let made = config.tls.as_ref().map(tls::config).transpose();
         let made = made.map_err(ConfigError::Arguments)?;
+
         if config.endpoints.is_empty() {
             let text = "etcdclient: no available endpoints";
             return Err(ConfigError::Connection(CallError::Other(text.into())));
@@ -134,6 +135,7 @@ impl Client {
                 format!("gRPC message recv limit ({receive} bytes) must be greater than send limit ({send} bytes)");
             return Err(ConfigError::Connection(CallError::Other(text)));
         }
+
         let dial = DialOptions {
             tls: made.map(Arc::new),
             timeout: config.dial_timeout,
@@ -149,6 +151,7 @@ impl Client {
                 token,
             }),
         };
+
         client.sign_in().await.map_err(ConfigError::Connection)?;
         Ok(client)
     }
@@ -205,6 +208,7 @@ impl Client {
         if let Some(current) = self.current().clone() {
             return Ok(current);
         }
+
         let count = self.endpoints().len();
         let mut reason = "no connection attempted".to_owned();
         let mut first = random_below(count);
@@ -221,6 +225,7 @@ impl Client {
                 *self.current() = Some((index, connection.clone()));
                 return Ok((index, connection));
             }
+
             first = (first + 1) % count;
             let again = Instant::now() + REDIAL_WAIT;
             if let Some(deadline) = deadline
@@ -365,6 +370,7 @@ impl Client {
                 self.warn("retrying of unary invoker failed", method, no_peer, attempt, &text);
                 CallError::Deadline
             })?;
+
             let limit = match self.shared.config.request_bytes_max {
                 0 => REQUEST_BYTES_MAX,
                 bytes => bytes,
@@ -380,6 +386,7 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
             };
+
             let failure = CallError::of(status, deadline);
             self.warn(
                 "retrying of unary invoker failed",
@@ -388,6 +395,7 @@ impl Client {
                 attempt,
                 &failure.rpc_text(),
             );
+
             let retries = policy.retries(&failure, self.endpoints().len());
             if retries || failure.code() == Some(Code::Unavailable) {
                 self.drop_connection(index);

@@ -58,11 +58,13 @@ pub(super) async fn member(run: &mut Session, command: &str) -> Result<(), Exit>
         }
         _ => {}
     }
+
     let id = member_id(run)?;
     let urls = run.call.text("peer-urls");
     if command == "update" && urls.is_empty() {
         return Err(Exit::arguments("member peer urls not provided"));
     }
+
     let (client, printer) = run.client().await?;
     let deadline = run.deadline();
     let (action, header, members) = match command {
@@ -87,6 +89,7 @@ pub(super) async fn member(run: &mut Session, command: &str) -> Result<(), Exit>
             ("promoted in", response.header, response.members)
         }
     };
+
     printer.print(&print::MemberChange {
         id,
         action,
@@ -110,6 +113,7 @@ async fn add(run: &mut Session) -> Result<(), Exit> {
         return Err(Exit::arguments("member peer urls not provided"));
     }
     let is_learner = run.call.bool("learner");
+
     let (client, printer) = run.client().await?;
     let peer_ur_ls: Vec<String> = urls.split(',').map(str::to_owned).collect();
     check_urls(&peer_ur_ls)?;
@@ -119,6 +123,8 @@ async fn add(run: &mut Session) -> Result<(), Exit> {
     let new_id = response.member.as_ref().map_or(0, |member| member.id);
     let members = response.members.clone();
     printer.print(&print::MemberAdd(response))?;
+
+    // Like etcdctl, print the settings with which the new member must start.
     if printer.format == Format::Simple {
         let of_member = |member: &pb::Member| {
             let name = if member.id == new_id {
@@ -132,7 +138,8 @@ async fn add(run: &mut Session) -> Result<(), Exit> {
         let cluster: Vec<String> = members.iter().flat_map(of_member).collect();
         let text = |text: &str| quote(text.as_bytes());
         let out = format!(
-            "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
+            "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
+             ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
             text(name),
             text(&cluster.join(",")),
             text(&urls)

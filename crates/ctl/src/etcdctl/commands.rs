@@ -20,7 +20,13 @@ pub(super) static PROGRAM: Program = Program {
             .short('w')
             .hidden(),
             Flag::bool("hex", "print byte strings as hex encoded strings").hidden(),
-            Flag::new("dial-timeout", Kind::Duration, "2s", "dial timeout for client connections").hidden(),
+            Flag::new(
+                "dial-timeout",
+                Kind::Duration,
+                "2s",
+                "dial timeout for client connections",
+            )
+            .hidden(),
             Flag::new(
                 "command-timeout",
                 Kind::Duration,
@@ -28,7 +34,13 @@ pub(super) static PROGRAM: Program = Program {
                 "timeout for short running command (excluding dial timeout)",
             )
             .hidden(),
-            Flag::new("keepalive-time", Kind::Duration, "2s", "keepalive time for client connections").hidden(),
+            Flag::new(
+                "keepalive-time",
+                Kind::Duration,
+                "2s",
+                "keepalive time for client connections",
+            )
+            .hidden(),
             Flag::new(
                 "keepalive-timeout",
                 Kind::Duration,
@@ -62,7 +74,8 @@ pub(super) static PROGRAM: Program = Program {
             .hidden(),
             Flag::bool(
                 "insecure-skip-tls-verify",
-                "skip server certificate verification (CAUTION: this option should be enabled only for testing purposes)",
+                "skip server certificate verification (CAUTION: this option should be enabled only for testing \
+                 purposes)",
             )
             .hidden(),
             Flag::text("cert", "", "identify secure client using this TLS certificate file").hidden(),
@@ -98,11 +111,38 @@ pub(super) static PROGRAM: Program = Program {
             )
             .short('d')
             .hidden(),
-            Flag::text("discovery-srv-name", "", "service name to query when using DNS discovery").hidden(),
+            Flag::text(
+                "discovery-srv-name",
+                "",
+                "service name to query when using DNS discovery",
+            )
+            .hidden(),
         ],
         commands: &[
-            GET, PUT, DEL, TXN, COMPACTION, ALARM, DEFRAG, ENDPOINT, MOVE_LEADER, WATCH, VERSION, LEASE, MEMBER, SNAPSHOT,
-            MAKE_MIRROR, LOCK, ELECT, AUTH, USER, ROLE, CHECK, COMPLETION, DOWNGRADE, OPTIONS,
+            GET,
+            PUT,
+            DEL,
+            TXN,
+            COMPACTION,
+            ALARM,
+            DEFRAG,
+            ENDPOINT,
+            MOVE_LEADER,
+            WATCH,
+            VERSION,
+            LEASE,
+            MEMBER,
+            SNAPSHOT,
+            MAKE_MIRROR,
+            LOCK,
+            ELECT,
+            AUTH,
+            USER,
+            ROLE,
+            CHECK,
+            COMPLETION,
+            DOWNGRADE,
+            OPTIONS,
         ],
         ..Command::new("etcdctl", "A simple command line client for etcd3.")
     },
@@ -256,12 +296,19 @@ const ENDPOINT: Command = Command {
     long: "Endpoint related commands",
     persistent: &[CLUSTER],
     commands: &[
-        Command::new("health", "Checks the healthiness of endpoints specified in `--endpoints` flag"),
+        Command::new(
+            "health",
+            "Checks the healthiness of endpoints specified in `--endpoints` flag",
+        ),
         Command {
-            long: "When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.
-The items in the lists are endpoint, ID, version, db size, is leader, is learner, raft term, raft index, raft applied index, errors.
-",
-            ..Command::new("status", "Prints out the status of endpoints specified in `--endpoints` flag")
+            long: "When --write-out is set to simple, this command prints out comma-separated status lists \
+                   for each endpoint.\n\
+                   The items in the lists are endpoint, ID, version, db size, is leader, is learner, raft term, \
+                   raft index, raft applied index, errors.\n",
+            ..Command::new(
+                "status",
+                "Prints out the status of endpoints specified in `--endpoints` flag",
+            )
         },
         Command {
             persistent: &[Flag::int("rev", "maximum revision to hash (default: latest revision)")],
@@ -343,13 +390,17 @@ const MEMBER: Command = Command {
         },
         Command::new("remove <memberID>", "Removes a member from the cluster"),
         Command {
-            flags: &[Flag::text("peer-urls", "", "comma separated peer URLs for the updated member.")],
+            flags: &[Flag::text(
+                "peer-urls",
+                "",
+                "comma separated peer URLs for the updated member.",
+            )],
             ..Command::new("update <memberID> [options]", "Updates a member in the cluster")
         },
         Command {
-            long: "When --write-out is set to simple, this command prints out comma-separated member lists for each endpoint.
-The items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learner.
-",
+            long: "When --write-out is set to simple, this command prints out comma-separated member lists \
+                   for each endpoint.\n\
+                   The items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learner.\n",
             flags: &[Flag::text("consistency", "l", "Linearizable(l) or Serializable(s)")],
             ..Command::new("list", "Lists all members in the cluster")
         },
@@ -372,7 +423,8 @@ const SNAPSHOT_EXAMPLE: &str = "  # Save snapshot to a given file
   etcdctl snapshot save --endpoints=127.0.0.1:3000 /backup/etcd-snapshot.db
   
   # Get snapshot from given address with certificates
-  etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/ca.crt --cert=/etc/etcd/etcd.crt --key=/etc/etcd/etcd.key snapshot save /backup/etcd-snapshot.db
+  etcdctl --endpoints=https://127.0.0.1:2379 --cacert=/etc/etcd/ca.crt --cert=/etc/etcd/etcd.crt \
+      --key=/etc/etcd/etcd.key snapshot save /backup/etcd-snapshot.db
   
   # Get snapshot with certain user and password
   etcdctl --user=root --password=password123 snapshot save /backup/etcd-snapshot.db
@@ -456,7 +508,8 @@ const MAKE_MIRROR: Command = Command {
         Flag::text(
             "dest-password",
             "",
-            "Destination password for authentication (if this option is used, --user option shouldn't include password)",
+            "Destination password for authentication (if this option is used, \
+             --user option shouldn't include password)",
         ),
     ],
     ..Command::new(
@@ -591,7 +644,9 @@ const CHECK: Command = Command {
                 Flag::text(
                     "load",
                     "s",
-                    "The performance check's workload model. Accepted workloads: s(small), m(medium), l(large), xl(xLarge). Different workload models use different configurations in terms of number of clients and expected throughput.",
+                    "The performance check's workload model. Accepted workloads: s(small), m(medium), l(large), \
+                     xl(xLarge). Different workload models use different configurations in terms of number of \
+                     clients and expected throughput.",
                 ),
                 Flag::text(
                     "prefix",
@@ -604,12 +659,14 @@ const CHECK: Command = Command {
             ..Command::new("perf [options]", "Check the performance of the etcd cluster")
         },
         Command {
-            long: "If no endpoint is provided, localhost will be used. If multiple endpoints are provided, first endpoint will be used.",
+            long: "If no endpoint is provided, localhost will be used. If multiple endpoints are provided, \
+                first endpoint will be used.",
             flags: &[
                 Flag::text(
                     "load",
                     "s",
-                    "The datascale check's workload model. Accepted workloads: s(small), m(medium), l(large), xl(xLarge)",
+                    "The datascale check's workload model. Accepted workloads: s(small), m(medium), l(large), \
+                     xl(xLarge)",
                 ),
                 Flag::text(
                     "prefix",

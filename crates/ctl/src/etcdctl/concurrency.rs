@@ -86,6 +86,7 @@ pub(super) async fn lock(run: &mut Session) -> Result<(), Exit> {
     let prefix = [run.call.arguments[0].as_slice(), b"/"].concat();
     let ttl = run.call.int("ttl");
     let program = run.call.arguments[1..].to_vec();
+
     let (client, printer) = run.client().await?;
     let mut lease = LeaseSession::start(&client, ttl).await?;
     let (key, create_revision, response) = create_key(&client, &prefix, lease.id, b"").await?;
@@ -104,12 +105,15 @@ pub(super) async fn lock(run: &mut Session) -> Result<(), Exit> {
             let _ignored = remove(&client, &key).await;
             return Err(failure.into());
         }
+
+        // The lease may have expired during the wait, and then another client may hold the lock.
         let own = range(&client, &get_key(&key)).await?;
         if own.kvs.is_empty() {
             return Err(Exit::new(ERROR, "mutex: session is expired"));
         }
         acquired_revision = revision(own.header.as_ref());
     }
+
     if !program.is_empty() {
         let code = run_locked(&program, &key, acquired_revision, &mut lease).await;
         if lease.is_lost() {
@@ -120,6 +124,7 @@ pub(super) async fn lock(run: &mut Session) -> Result<(), Exit> {
         code?;
         return Ok(unlocked?);
     }
+
     let own = range(&client, &get_key(&key)).await?;
     if own.kvs.is_empty() {
         return Err(Exit::new(ERROR, "lock lost on init"));
@@ -140,6 +145,7 @@ async fn run_locked(
 ) -> Result<(), Exit> {
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt;
+
     let word = |bytes: &Vec<u8>| OsStr::from_bytes(bytes).to_owned();
     let started = Process::new(word(&program[0]))
         .args(program[1..].iter().map(word))
@@ -147,21 +153,23 @@ async fn run_locked(
         .env("ETCD_LOCK_REV", acquired_revision.to_string())
         .stdin(Stdio::null())
         .spawn();
+
     let status = match started {
         Ok(mut child) => tokio::select! {
             status = child.wait() => status,
             () = lease.lost() => {
                 if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
-                    // It may have ended in this moment.
+                    // The program may have just exited.
                     let _ended = kill(Pid::from_raw(pid), Signal::SIGTERM);
                 }
-                // Its last actions may still need what the lock protects, so nothing more is forced.
+                // The program's last actions may still need what the lock protects, so it is not killed.
                 let _status = child.wait().await;
                 return Err(Exit::new(ERROR, "session expired: the lock was lost while the command ran"));
             }
         },
         Err(error) => Err(error),
     };
+
     match status {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => match status.code().and_then(|code| u8::try_from(code).ok()) {
@@ -223,6 +231,7 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
             return Err(Exit::new(ERROR, "election: not leader"));
         }
     }
+
     let resign = || async {
         let delete = pb::DeleteRangeRequest {
             key: key.clone().into(),
@@ -235,6 +244,8 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
         };
         transact(client, &request).await
     };
+
+    // The candidate with the oldest key leads.
     let waited = tokio::select! {
         waited = wait_deletes(client, prefix, create_revision - 1) => waited,
         () = interrupted() => Err(CallError::Other("context canceled".into())),
@@ -244,6 +255,7 @@ async fn campaign(client: &Client, printer: Printer, prefix: &[u8], proposal: &[
         let _ignored = resign().await;
         return Err(failure.into());
     }
+
     let own = range(client, &get_key(&key)).await?;
     printer.print(&print::Get(own))?;
     tokio::select! {

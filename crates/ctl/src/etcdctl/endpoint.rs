@@ -42,6 +42,7 @@ fn with_endpoint(config: &Config, endpoint: &str) -> Config {
 pub(super) async fn health(run: &mut Session) -> Result<(), Exit> {
     let (endpoints, config, printer) = endpoints(run).await?;
     let timeout = run.call.duration("command-timeout");
+
     let mut checks = JoinSet::new();
     for endpoint in endpoints {
         let mut one = with_endpoint(&config, &endpoint);
@@ -60,10 +61,12 @@ pub(super) async fn health(run: &mut Session) -> Result<(), Exit> {
             }
         });
     }
+
     let mut healths = Vec::new();
     while let Some(health) = checks.join_next().await {
         healths.push(health.map_err(|error| Exit::new(ERROR, error))??);
     }
+
     let bad = healths.iter().any(|health| !health.error.is_empty());
     printer.print(&print::Healths(healths))?;
     if bad {

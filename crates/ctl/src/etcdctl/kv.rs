@@ -64,6 +64,7 @@ pub(super) fn range_request(call: &Invocation) -> Result<pb::RangeRequest, Exit>
     if call.arguments.len() > 1 && (call.bool("prefix") || call.bool("from-key")) {
         return Err(Exit::arguments(TOO_MANY));
     }
+
     let order = call.text("order");
     let mut sort_order = match order.to_uppercase().as_str() {
         "ASCEND" => SortOrder::Ascend,
@@ -80,10 +81,12 @@ pub(super) fn range_request(call: &Invocation) -> Result<pb::RangeRequest, Exit>
         "VERSION" => SortTarget::Version,
         _ => return Err(Exit::new(BAD_FEATURE, format!("bad sort target {target}"))),
     };
+
     if sort_target == SortTarget::Key && sort_order == SortOrder::Ascend {
         // Ranges are sorted by key anyway. Requesting the order makes the server read the whole range first.
         sort_order = SortOrder::None;
     }
+
     let bound = |name: &str| call.int(name).max(0);
     for (low, high, names) in [
         (
@@ -99,6 +102,7 @@ pub(super) fn range_request(call: &Invocation) -> Result<pb::RangeRequest, Exit>
             return Err(Exit::new(BAD_FEATURE, text));
         }
     }
+
     let (key, range_end) = range(call, key_of(call, 0), key_of(call, 1));
     Ok(pb::RangeRequest {
         key,
@@ -121,6 +125,7 @@ pub(super) async fn get(run: &mut Session) -> Result<(), Exit> {
     let request = range_request(&run.call)?;
     let deadline = run.deadline();
     let (client, mut printer) = run.client().await?;
+
     let response = if run.call.bool("stream") {
         let method = "/etcdserverpb.KV/RangeStream";
         let mut chunks = client
@@ -142,6 +147,7 @@ pub(super) async fn get(run: &mut Session) -> Result<(), Exit> {
             .call("/etcdserverpb.KV/Range", Policy::Repeatable, &request, deadline)
             .await?
     };
+
     if run.call.bool("count-only") && printer.format != Format::Fields {
         return Err(Exit::arguments("--count-only is only for `--write-out=fields`"));
     }
@@ -165,6 +171,7 @@ pub(super) fn put_request(call: &Invocation) -> Result<pb::PutRequest, Exit> {
         let text = "put command needs only 1 argument when 'ignore-value' is set";
         return Err(Exit::arguments(text));
     }
+
     let value = if ignore_value {
         Bytes::new()
     } else if call.arguments.len() > 1 {
@@ -176,6 +183,7 @@ pub(super) fn put_request(call: &Invocation) -> Result<pb::PutRequest, Exit> {
             _ => return Err(Exit::arguments(USAGE)),
         }
     };
+
     let lease = parse_int(&call.text("lease"), 16)
         .map_err(|reason| Exit::arguments(format!("bad lease ID ({reason}), expecting ID in Hex")))?;
     Ok(pb::PutRequest {
@@ -207,19 +215,23 @@ pub(super) fn delete_request(call: &Invocation) -> Result<pb::DeleteRangeRequest
     if call.bool("prefix") && call.bool("from-key") {
         return Err(Exit::arguments(BOTH));
     }
+
     if count > 1 {
         if call.bool("prefix") || call.bool("from-key") {
             return Err(Exit::arguments(TOO_MANY));
         }
         if !call.bool("range") {
             eprintln!(
-                "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to cancel. You can provide `--range` flag to avoid the delay.",
+                "Warning: Keys between {} and {} will be deleted. \
+                 Please interrupt the command within next 2 seconds to cancel. \
+                 You can provide `--range` flag to avoid the delay.",
                 quote(&call.arguments[0]),
                 quote(&call.arguments[1])
             );
             std::thread::sleep(Duration::from_secs(2));
         }
     }
+
     let (key, range_end) = range(call, key_of(call, 0), key_of(call, 1));
     Ok(pb::DeleteRangeRequest {
         key,

@@ -22,12 +22,14 @@ fn id_of(text: &str) -> Result<i64, Exit> {
 pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> {
     let one = run.call.arguments.len() == 1;
     let argument = run.call.argument(0);
+
     match command {
         "grant" => {
             if !one {
                 return Err(Exit::arguments("lease grant command needs TTL argument"));
             }
             let ttl = parse_int(&argument, 10).map_err(|reason| Exit::arguments(format!("bad TTL ({reason})")))?;
+
             let (client, printer) = run.client().await?;
             let request = pb::LeaseGrantRequest { ttl, id: 0 };
             let method = "/etcdserverpb.Lease/LeaseGrant";
@@ -41,6 +43,7 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
                 return Err(Exit::arguments("lease revoke command needs 1 argument"));
             }
             let id = id_of(&argument)?;
+
             let (client, printer) = run.client().await?;
             let request = pb::LeaseRevokeRequest { id };
             let method = "/etcdserverpb.Lease/LeaseRevoke";
@@ -53,6 +56,7 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
             if !one {
                 return Err(Exit::arguments("lease timetolive command needs lease ID as argument"));
             }
+
             let (client, printer) = run.client().await?;
             let keys = run.call.bool("keys");
             let request = pb::LeaseTimeToLiveRequest {
@@ -77,6 +81,7 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
                 return Err(Exit::arguments("lease keep-alive command needs lease ID as argument"));
             }
             let id = id_of(&argument)?;
+
             let (client, printer) = run.client().await?;
             let once = run.call.bool("once");
             keep_alive(&client, printer, id, once).await
@@ -103,8 +108,8 @@ async fn keep_alive(client: &Client, printer: Printer, id: i64, once: bool) -> R
     Ok(())
 }
 
-/// Renews a lease until it has expired. A lease whose TTL has passed without an answer counts as expired: another client
-/// may hold by then what it protects.
+/// Renews a lease until it has expired. A lease whose TTL has passed without a response counts as expired, because
+/// another client may already hold what the lease protects.
 pub(super) struct Renewal {
     client: Client,
     id: i64,

@@ -60,9 +60,11 @@ pub(super) async fn make_mirror(run: &mut Session) -> Result<(), Exit> {
     if run.call.arguments.len() != 1 {
         return Err(Exit::arguments("make-mirror takes one destination argument"));
     }
+
     let (source, _) = run.config()?;
     let destination = connect(destination(run, &source)?).await?;
     let source = connect(source).await?;
+
     let call = &run.call;
     let no_prefix = call.bool("no-dest-prefix");
     let to = call.text("dest-prefix");
@@ -72,6 +74,7 @@ pub(super) async fn make_mirror(run: &mut Session) -> Result<(), Exit> {
     }
     let prefixes = Prefixes::new(call.text("prefix"), to, no_prefix);
     let start = (call.int("rev") - 1).max(0);
+
     let total = Arc::new(AtomicU64::new(0));
     let shown = total.clone();
     tokio::spawn(async move {
@@ -80,6 +83,7 @@ pub(super) async fn make_mirror(run: &mut Session) -> Result<(), Exit> {
             crate::write_out(format!("{}\n", shown.load(Ordering::Relaxed)));
         }
     });
+
     let max_ops = usize::try_from(call.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1);
     let at = match start {
         0 => copy_existing(&source, &destination, &prefixes, &total).await?,
@@ -99,6 +103,7 @@ fn destination(run: &Session, source: &Config) -> Result<Config, Exit> {
     };
     let files = !tls.cert.is_empty() || !tls.key.is_empty() || !tls.cacert.is_empty();
     let wanted = files || !call.bool("dest-insecure-transport");
+
     let (name, password) = (call.text("dest-user"), call.text("dest-password"));
     let user = match (name.as_str(), password.as_str()) {
         ("", _) => None,
@@ -111,6 +116,7 @@ fn destination(run: &Session, source: &Config) -> Result<Config, Exit> {
         }),
         _ => Some((name, password)),
     };
+
     Ok(Config {
         endpoints: vec![call.argument(0)],
         tls: wanted.then_some(tls),
@@ -164,11 +170,13 @@ async fn copy_changes(
         start_revision: from_revision,
         ..Default::default()
     });
+
     while let Some(response) = stream.next().await? {
         if response.compact_revision != 0 {
             let text = "etcdserver: mvcc: required revision has been compacted";
             return Err(CallError::Other(text.into()));
         }
+
         let mut ops: Vec<pb::RequestOp> = Vec::new();
         let mut last = 0;
         for event in response.events {

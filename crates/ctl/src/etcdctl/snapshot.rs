@@ -58,11 +58,13 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
         return Err(Exit::new(INTERRUPTED, text));
     };
     let endpoint = endpoint.clone();
+
     let failed = |text: String| Exit::new(INTERRUPTED, text);
     let client = connect(config).await.map_err(|exit| match exit.code {
         super::BAD_CONNECTION => failed(exit.text),
         _ => exit,
     })?;
+
     let mut name = path.clone().into_os_string();
     name.push(".part");
     let part = TemporaryFile(name.into());
@@ -85,6 +87,7 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
         "created temporary db file",
         &[("path", Json::text(part.0.display().to_string()))],
     );
+
     let start = Instant::now();
     let method = "/etcdserverpb.Maintenance/Snapshot";
     let request = pb::SnapshotRequest {};
@@ -95,6 +98,7 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
         .map_err(broken)?;
     info(Some("client"), "opened snapshot stream; downloading", &[]);
     info(None, "fetching snapshot", &[("endpoint", Json::text(endpoint.clone()))]);
+
     let (mut size, mut version) = (0u64, String::new());
     while let Some(chunk) = chunks.next().await.map_err(broken)? {
         if !chunk.version.is_empty() {
@@ -105,6 +109,8 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
         written.map_err(|error| failed(format!("could not write snapshot: write {}: {error}", part.0.display())))?;
     }
     info(Some("client"), "completed snapshot read; closing", &[]);
+
+    // Only a complete and durable snapshot may replace the file at `path`.
     if size % 512 != CHECKSUM {
         return Err(failed(format!("sha256 checksum not found [bytes: {size}]")));
     }
@@ -121,9 +127,11 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
             ("etcd-version", Json::text(version.clone())),
         ],
     );
+
     let (from, to) = (part.0.display().to_string(), path.display().to_string());
     std::fs::rename(&part.0, &path).map_err(|error| failed(format!("could not rename {from} to {to} ({error})")))?;
     info(None, "saved", &[("path", Json::text(to.clone()))]);
+
     let mut out = format!("Snapshot saved at {to}\n");
     if !version.is_empty() {
         out.push_str(&format!("Server version {version}\n"));

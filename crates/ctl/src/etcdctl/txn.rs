@@ -15,28 +15,33 @@ pub(super) async fn txn(run: &mut Session) -> Result<(), Exit> {
     if !run.call.arguments.is_empty() {
         return Err(Exit::arguments("txn command does not accept argument"));
     }
+
     let (client, printer) = run.client().await?;
     let prompt = |text: &str| {
         if run.call.bool("interactive") {
             crate::write_out(format!("{text}\n"));
         }
     };
+
     prompt("compares:");
     let compare = lines()?
         .iter()
         .map(|line| parse_compare(line))
         .collect::<Result<_, _>>();
     let compare = compare.map_err(|reason| Exit::new(INVALID_INPUT, reason))?;
+
     prompt("success requests (get, put, del):");
     let success = lines()?
         .iter()
         .map(|line| parse_request(line))
         .collect::<Result<_, _>>()?;
+
     prompt("failure requests (get, put, del):");
     let failure = lines()?
         .iter()
         .map(|line| parse_request(line))
         .collect::<Result<_, _>>()?;
+
     let request = pb::TxnRequest {
         compare,
         success,
@@ -81,6 +86,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, String> {
             "malformed comparison: {line}; got {target}({key}) {operator} {value}"
         ));
     }
+
     let number =
         || parse_int(&String::from_utf8_lossy(&value), 10).map_err(|_| format!("invalid txn compare request: {line}"));
     let (target, union) = match target {
@@ -96,6 +102,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, String> {
         }
         other => return Err(format!("malformed comparison: {line} (unknown target {other})")),
     };
+
     let result = match operator.as_str() {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
@@ -107,6 +114,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, String> {
             ));
         }
     };
+
     Ok(pb::Compare {
         result: result.into(),
         target: target.into(),
@@ -173,6 +181,7 @@ pub(super) fn split(line: &str) -> Result<Vec<Vec<u8>>, Exit> {
             '\'' => rest.char_indices().skip(1).find(|(_, c)| *c == '\''),
             _ => None,
         };
+
         match (first, end) {
             ('"', Some((end, _))) => {
                 let Some((word, _)) = unquote(&rest[..=end]) else {

@@ -187,6 +187,7 @@ async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Ex
     let mut handles = Vec::new();
     let (failed, mut failures) = tokio::sync::mpsc::unbounded_channel::<Exit>();
     let mut input = BufReader::new(tokio::io::stdin());
+
     loop {
         let mut bytes = Vec::new();
         let read = tokio::select! {
@@ -205,6 +206,7 @@ async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Ex
         }
         bytes.pop();
         let line = String::from_utf8_lossy(&bytes).into_owned();
+
         let words = txn::split(&line)?;
         match words.first().map(Vec::as_slice) {
             None => eprintln!("Invalid command: {line} (watch and progress supported)"),
@@ -220,6 +222,7 @@ async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Ex
                     Ok(target) => target,
                     Err(reason) => return Err(bad(reason)),
                 };
+
                 let mut stream = match start_watch(&client, &call, &target.keys) {
                     Ok(stream) => stream,
                     Err(reason) => {
@@ -232,6 +235,7 @@ async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Ex
                     eprintln!("watch was canceled ({failure})");
                     continue;
                 }
+
                 handles.push(stream.handle());
                 let failed = failed.clone();
                 tokio::spawn(async move {

@@ -151,6 +151,7 @@ async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result
             (Box::new(stream), path.display().to_string(), "@".into())
         }
     };
+
     let config = match (&target.tls, &options.tls) {
         (TlsMode::Never, _) | (TlsMode::IfConfigured, None) => None,
         (_, Some(config)) => Some(config.clone()),
@@ -171,6 +172,7 @@ async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result
             Box::new(stream.map_err(|error| format!("authentication handshake failed: {}", tls::describe(&error)))?)
         }
     };
+
     Ok(OpenStream {
         stream,
         secure,
@@ -231,6 +233,7 @@ async fn connect(endpoint: &str, options: &DialOptions) -> Result<Connection, St
         peer,
         local,
     } = open(&target, options, b"h2").await?;
+
     let scheme = if secure { "https" } else { "http" };
     let origin: Uri = format!("{scheme}://{}", target.authority)
         .parse()
@@ -242,12 +245,15 @@ async fn connect(endpoint: &str, options: &DialOptions) -> Result<Connection, St
             .http2_keep_alive_interval(options.keepalive_time.max(Duration::from_secs(10)))
             .keep_alive_timeout(options.keepalive_timeout.max(Duration::from_secs(1)));
     }
+
+    // The connector hands out the open stream once. After a failure, the client dials a new connection itself.
     let mut stream = Some(stream);
     let connector = tower::service_fn(move |_: Uri| {
         let stream = stream.take().map(TokioIo::new);
         async move { stream.ok_or_else(|| io::Error::other("connection closed")) }
     });
     let channel = endpoint.connect_with_connector(connector).await;
+
     let kind = if secure { "tls" } else { "insecure" };
     Ok(Connection {
         channel: channel.map_err(|error| tls::describe(&error))?,

@@ -63,6 +63,7 @@ impl Client {
         let codec: ProstCodec<Q, R> = ProstCodec::default();
         let message = self.add_metadata(Request::new(request.clone()));
         let path = PathAndQuery::from_static(method);
+
         let start = async {
             let ready = grpc.ready().await;
             ready.map_err(|error| tonic::Status::from_error(error.into()))?;
@@ -99,6 +100,7 @@ impl Client {
                 .insert("hasleader", MetadataValue::from_static("true"));
         }
         let path = PathAndQuery::from_static(method);
+
         let start = async {
             let ready = grpc.ready().await;
             ready.map_err(|error| tonic::Status::from_error(error.into()))?;
@@ -238,6 +240,7 @@ impl WatchStream {
             if self.finished {
                 return Ok(None);
             }
+
             self.open().await?;
             let Some(stream) = &mut self.stream else { continue };
             let mut response = match stream.message().await {
@@ -256,6 +259,7 @@ impl WatchStream {
                     continue;
                 }
             };
+
             if let Some(mut pieces) = self.fragments.take() {
                 pieces.events.append(&mut response.events);
                 response.events = pieces.events;
@@ -264,6 +268,7 @@ impl WatchStream {
                 self.fragments = Some(response);
                 continue;
             }
+
             if response.canceled {
                 self.finished = true;
                 return Ok(Some(response));
@@ -275,6 +280,8 @@ impl WatchStream {
                 }
                 continue;
             }
+
+            // A reopened stream resumes at this revision, so that no event is repeated or lost.
             if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()) {
                 self.next = last.mod_revision + 1;
             } else if let Some(header) = &response.header {

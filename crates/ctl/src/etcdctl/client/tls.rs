@@ -67,6 +67,7 @@ pub(super) fn config(options: &TlsOptions) -> Result<ClientConfig, String> {
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous();
+
     let builder = if options.skip_verify {
         builder.with_custom_certificate_verifier(Arc::new(AnyCertificate))
     } else {
@@ -76,6 +77,7 @@ pub(super) fn config(options: &TlsOptions) -> Result<ClientConfig, String> {
         };
         builder.with_custom_certificate_verifier(Arc::new(Verifier::new(roots, AllowedNames::default())))
     };
+
     Ok(match (options.cert.as_str(), options.key.as_str()) {
         ("", "") => builder.with_no_client_auth(),
         ("", key) | (_, key @ "") => {

@@ -89,6 +89,7 @@ fn role_get_text(role: &str, permissions: &[Permission]) -> Vec<u8> {
         out.extend_from_slice(b"KV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n");
         return out;
     }
+
     for (title, wanted) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
         out.extend_from_slice(title.as_bytes());
         let matching = permissions.iter().filter(|permission| {

@@ -387,7 +387,8 @@ impl Render for Statuses {
             let downgrade = status.downgrade_info.clone().unwrap_or_default();
             out.push_str(&header_lines(status.header.as_ref(), hex));
             out.push_str(&format!(
-                "\"Version\" : {}\n\"StorageVersion\" : {}\n\"DBSize\" : {}\n\"DBSizeInUse\" : {}\n\"DBSizeQuota\" : {}\n",
+                "\"Version\" : {}\n\"StorageVersion\" : {}\n\"DBSize\" : {}\n\"DBSizeInUse\" : {}\n\
+                 \"DBSizeQuota\" : {}\n",
                 quote(status.version.as_bytes()),
                 quote(status.storage_version.as_bytes()),
                 status.db_size,
@@ -395,7 +396,8 @@ impl Render for Statuses {
                 status.db_size_quota
             ));
             out.push_str(&format!(
-                "\"Leader\" : {}\n\"IsLearner\" : {}\n\"RaftIndex\" : {}\n\"RaftAppliedIndex\" : {}\n\"Errors\" : [{}]\n",
+                "\"Leader\" : {}\n\"IsLearner\" : {}\n\"RaftIndex\" : {}\n\"RaftAppliedIndex\" : {}\n\
+                 \"Errors\" : [{}]\n",
                 status.leader,
                 status.is_learner,
                 status.raft_index,
@@ -438,6 +440,7 @@ impl Render for Statuses {
                 downgrade.enabled.to_string(),
             ]
         });
+
         Some(Table {
             titles: vec![
                 "endpoint",

@@ -41,7 +41,8 @@ fn fields_kv(prefix: &str, kv: &KeyValue, hex: bool) -> String {
         kv.lease.to_string()
     };
     format!(
-        "\"{prefix}Key\" : {}\n\"{prefix}CreateRevision\" : {}\n\"{prefix}ModRevision\" : {}\n\"{prefix}Version\" : {}\n\"{prefix}Value\" : {}\n\"{prefix}Lease\" : {lease}\n",
+        "\"{prefix}Key\" : {}\n\"{prefix}CreateRevision\" : {}\n\"{prefix}ModRevision\" : {}\n\
+         \"{prefix}Version\" : {}\n\"{prefix}Value\" : {}\n\"{prefix}Lease\" : {lease}\n",
         quote(&kv.key),
         kv.create_revision,
         kv.mod_revision,
