@@ -1,7 +1,8 @@
 //! Computes etcd's HashKV in one pass over the records, without the index that a member builds first.
 //!
-//! The hash is a CRC-32C over the records in order. A record up to the compaction revision counts only if it is the last change of a
-//! key that still exists, which is unknown until the end. Its CRC is therefore kept with its key, and the CRCs are joined at the end.
+//! The hash is a CRC-32C over the records in order. A record up to the compaction revision counts only if it is the
+//! last change of a key that still exists, which is unknown until the end. Its CRC is therefore kept with its key, and
+//! the CRCs are joined at the end.
 
 use crate::change::digest;
 use crate::{Change, Error, Sink};
@@ -23,7 +24,8 @@ impl Piece {
         self.bytes += bytes.len() as u64;
     }
 
-    /// Returns the CRC of earlier bytes followed by this piece. `crc32c_combine` is too slow to be called for every key.
+    /// Returns the CRC of earlier bytes followed by this piece. `crc32c_combine` is too slow to be called for every
+    /// key.
     fn after(self, earlier: u32) -> u32 {
         let powers = BYTE_POWERS.iter().enumerate();
         let factors = powers.take_while(|(bit, _)| self.bytes >> bit != 0);

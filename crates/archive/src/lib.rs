@@ -1,4 +1,5 @@
-//! The continuous backup of a cluster: a watch is recorded in segments, which are replayed into a snapshot without a server.
+//! The continuous backup of a cluster: a watch is recorded in segments, which are replayed into a snapshot without a
+//! server.
 //!
 //! ```text
 //! change     one write or deletion          segment    the stored format, and the names of segments

@@ -1,13 +1,14 @@
 //! Turns the responses of a watch on all keys into segments.
 //!
-//! A watch carries no times, so a change gets the time of its arrival. A [`Probe`] proves how current the watch is: a change that
-//! arrives long after the last probe without it has an unknown time, and its segment is [`Kind::Late`].
+//! A watch carries no times, so a change gets the time of its arrival. A [`Probe`] proves how current the watch is: a
+//! change that arrives long after the last probe without it has an unknown time, and its segment is [`Kind::Late`].
 //!
 //! Invariants:
 //! - A revision is recorded completely or not at all, and no revision is skipped.
 //! - No segment spans a jump of the clock, so a wrong clock affects only the segments that were recorded with it.
-//! - A watch resumes at the last recorded revision, not after it. That shows whether the cluster still has the same history. It
-//!   also keeps the first new revision from being the compaction revision, whose deletions older etcd versions drop.
+//! - A watch resumes at the last recorded revision, not after it. That shows whether the cluster still has the same
+//!   history. It also keeps the first new revision from being the compaction revision, whose deletions older etcd
+//!   versions drop.
 
 use crate::segment::{Kind, Writer};
 use crate::{Change, Error, Segment, TimelineId};
@@ -215,6 +216,9 @@ impl Recorder {
         let Some(change) = self.partial.1.take() else {
             return Ok(());
         };
+
+        // A watch resumes at the last recorded revision. If that revision differs now, the cluster was restored, and
+        // continuing would mix two histories.
         let recorded = self.open.last;
         if change.revision == recorded {
             self.partial.0 = Writer::default();
@@ -225,14 +229,20 @@ impl Recorder {
             }
             return Ok(());
         }
+
+        // A replay across a hole would silently lack the missing changes.
         if change.revision != recorded + 1 {
             let found = change.revision;
             return Err(Break::Skipped { recorded, found });
         }
+
+        // Without a recent probe, the time of arrival says little about the commit. The change must not join a segment
+        // whose times are exact.
         if now.saturating_sub(self.confirmed) > TOLERANCE && self.open.kind != Kind::Late {
             self.flush()?;
             self.open.kind = Kind::Late;
         }
+
         self.writer.append(&mut self.partial.0)?;
         (self.open.last, self.open.to) = (change.revision, self.open.to.max(change.time));
         self.newest = Some(change);

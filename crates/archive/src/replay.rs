@@ -14,7 +14,8 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// Passes the changes after this position and up to `until` to the sink, and advances. The segment must contain the position.
+    /// Passes the changes after this position and up to `until` to the sink, and advances. The segment must contain the
+    /// position.
     pub fn read(
         &mut self,
         file: &[u8],

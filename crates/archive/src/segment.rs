@@ -6,9 +6,9 @@
 //! "QRSEG1\n"  frame(header)  frame(block)...     frame: length (4 bytes, big endian), content
 //!                                                block: zstd of length-delimited `Change` messages
 //! ```
-//! The name describes the segment, so that one listing shows what can be restored. The header repeats it, so that a renamed
-//! segment is detected. Encryption is applied to the whole file by the caller.
-//! The top 16 bits of AUTH are the segment's clock. To earlier releases, a new clock looks like a change of users.
+//! The name describes the segment, so that one listing shows what can be restored. The header repeats it, so that a
+//! renamed segment is detected. Encryption is applied to the whole file by the caller. The top 16 bits of AUTH are the
+//! segment's clock. To earlier releases, a new clock looks like a change of users.
 //!
 //! Invariant: [`read`] succeeds only if it has yielded every revision of the name.
 

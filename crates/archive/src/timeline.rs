@@ -2,7 +2,8 @@
 //!
 //! Segments may overlap, because two recorders may run at once, and a merge writes before it deletes.
 //!
-//! Invariant: revisions connect snapshots and segments. Times matter only where a cluster may have used a revision twice.
+//! Invariant: revisions connect snapshots and segments. Times matter only where a cluster may have used a revision
+//! twice.
 
 mod cleanup;
 mod windows;
@@ -165,16 +166,19 @@ impl Timeline {
         self.unusable.extend(unusable);
     }
 
-    /// The snapshots that were taken from this history, by revision. Those of one revision keep their order.
+    /// Returns the snapshots of this history, sorted by revision. Snapshots of one revision keep their order.
     pub fn bases<'a>(&self, all: &'a [Base]) -> Vec<&'a Base> {
         let is_candidate = |base: &&Base| base.cluster_id == self.id.cluster_id;
-        // The highest revision among each segment and those before it.
+
+        // For each segment, this is the highest revision that it or an earlier one reaches.
         let mut highest = i64::MIN;
         let reached: Vec<i64> = Vec::from_iter(self.segments.iter().map(|segment| {
             highest = highest.max(segment.last);
             highest
         }));
-        // Last revisions in descending order, each with the earliest time at which it or a higher one was recorded.
+
+        // The last revisions are sorted in descending order, each with the earliest time at which it or a higher one
+        // was recorded.
         let mut ends: Vec<(i64, u64)> = self.segments.iter().map(|segment| (segment.last, segment.to)).collect();
         ends.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
         let mut earliest = u64::MAX;
@@ -182,17 +186,21 @@ impl Timeline {
             earliest = earliest.min(*time);
             *time = earliest;
         }
+
         let belongs = |base: &&Base| {
             let starting_before = self.segments.partition_point(|segment| segment.after <= base.revision);
             let ending_after = ends.partition_point(|(last, _)| *last > base.revision);
             let is_contained = reached[..starting_before]
                 .last()
                 .is_some_and(|last| *last >= base.revision);
+            // If the timeline had passed this revision before the snapshot started, the snapshot may be from another
+            // history that reused the revision.
             let is_contradicted = ends[..ending_after]
                 .last()
                 .is_some_and(|(_, to)| to.saturating_add(SKEW) < base.started);
             is_contained && !self.may_precede(base) && !(self.is_ambiguous(base) && is_contradicted)
         };
+
         let mut bases: Vec<&Base> = all.iter().filter(is_candidate).filter(belongs).collect();
         bases.sort_by_key(|base| base.revision);
         bases
@@ -246,8 +254,8 @@ impl Timeline {
             .map(|(revision, _, time)| (revision, time))
     }
 
-    /// When users or roles last changed before this revision was written. A change that was noticed together with the revision counts,
-    /// because their order is unknown.
+    /// Returns when users or roles last changed before this revision was written. A change that was noticed together
+    /// with the revision counts, because their order is unknown.
     pub fn auth_changed_before(&self, revision: i64) -> Option<(i64, u64)> {
         let is_followed_by_change = |written: &&Segment| {
             let mut next = self.segments.iter().filter(|segment| segment.from == written.to);

@@ -1,7 +1,7 @@
 //! The segments of a timeline that can be merged or deleted.
 //!
-//! Invariant: a segment is deleted only if a verified one contains it, or if it is older than the retention window and a
-//! snapshot has a higher revision.
+//! Invariant: a segment is deleted only if a verified one contains it, or if it is older than the retention window and
+//! a snapshot has a higher revision.
 
 use super::{Base, Timeline};
 use crate::Segment;
@@ -14,13 +14,14 @@ const MERGE_PERIODS: [u64; 3] = [6 * 3_600_000, 900_000, 60_000];
 const MERGED_BYTES_MAX: u64 = 16 << 20;
 
 impl Timeline {
-    /// Runs of adjacent segments that should become one, each with the result.
+    /// Returns the runs of adjacent segments that should be merged, each with the resulting segment.
     pub fn merges(&self, now: u64) -> Vec<(Segment, Vec<Segment>)> {
         let period = |segment: &Segment| {
             let periods = MERGE_PERIODS.iter().map(|length| (*length, segment.to / length));
             periods.into_iter().find(|(length, number)| *number < now / length)
         };
-        // By the position at their end.
+
+        // Runs that may still grow are indexed by the revision and time at their end.
         let mut open: BTreeMap<(i64, u64), (Segment, Vec<Segment>)> = BTreeMap::new();
         let mut runs = Vec::new();
         for segment in self.segments.iter().filter(|segment| period(segment).is_some()) {
@@ -28,9 +29,11 @@ impl Timeline {
                 (period(merged), merged.auth, merged.clock, merged.kind == Kind::Late)
                     == (period(segment), segment.auth, segment.clock, segment.kind == Kind::Late)
                     // Recent restores repeat the exact compaction that the cluster had.
-                    && (merged.compacted == segment.compacted || period(segment).is_some_and(|(length, _)| length == MERGE_PERIODS[0]))
+                    && (merged.compacted == segment.compacted
+                        || period(segment).is_some_and(|(length, _)| length == MERGE_PERIODS[0]))
                     && merged.bytes.saturating_add(segment.bytes) <= MERGED_BYTES_MAX
             };
+
             let run = match open.remove(&(segment.after, segment.from)) {
                 Some((merged, mut parts)) if fits(&merged) => {
                     parts.push(segment.clone());
@@ -53,6 +56,7 @@ impl Timeline {
             runs.extend(open.insert((segment.last, segment.to), run));
         }
         runs.extend(open.into_values());
+
         // A store that forbids deletions keeps the parts beside the result.
         let exists = |merged: &Segment| self.segments.iter().any(|other| other.contains(merged));
         runs.retain(|(merged, parts)| parts.len() > 1 && !exists(merged));

@@ -53,6 +53,8 @@ impl Timeline {
             clock: clock.unwrap_or(0),
             base: base.name.clone(),
         };
+
+        // Segments with exact times form timed windows. `end` is the revision and time that the windows reach so far.
         let mut windows: Vec<Window> = Vec::new();
         let mut end = (base.revision, base.taken);
         for segment in segments().filter(|segment| segment.kind != Kind::Late) {
@@ -61,22 +63,28 @@ impl Timeline {
             } else {
                 (segment.after, segment.from)
             };
+
+            // Times of different clocks cannot be compared, so a segment extends only a window with its own clock.
             let previous = windows
                 .iter_mut()
                 .rfind(|window| window.is_timed && window.clock == segment.clock);
             match previous.filter(|last| first <= last.last) {
                 Some(last) => (last.last, last.to) = (last.last.max(segment.last), last.to.max(segment.to)),
                 None => {
+                    // The revisions of late segments in between can be restored, but not by time.
                     windows.extend((end.0 < first).then(|| window(end.0, first, end.1.min(from), from, None)));
                     windows.push(window(first, segment.last, from, segment.to, Some(segment.clock)));
                 }
             }
+
             end = windows
                 .last()
                 .filter(|last| last.last >= end.0)
                 .map_or(end, |last| (last.last, last.to));
             end.0 = end.0.max(segment.last);
         }
+
+        // Late segments at the end, or a snapshot alone, form a window without times.
         if end.0 < *revisions.end() || windows.is_empty() {
             let to = segments().map(Segment::end).max().map_or(end.1, |(.., to)| to);
             windows.push(window(end.0, *revisions.end(), end.1, to, None));
