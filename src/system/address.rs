@@ -72,7 +72,8 @@ pub fn host(url: &str) -> &str {
     }
 }
 
-/// Rejects addresses of the node itself, in any notation. It resolves no name: only store clients do that, with [`resolve`].
+/// Rejects addresses of the node itself, in any notation. It resolves no name: only store clients do that, with
+/// [`resolve`].
 pub fn check_host(host: &str) -> Result<(), RefusedHost> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return match refused(address) {
@@ -89,7 +90,8 @@ pub fn check_host(host: &str) -> Result<(), RefusedHost> {
     Ok(())
 }
 
-/// Resolves a name with the system resolver. With `drops_refused`, it drops refused addresses, and fails if none remain.
+/// Resolves a name with the system resolver. With `drops_refused`, it drops refused addresses, and fails if none
+/// remain.
 pub async fn resolve(name: &str, drops_refused: bool) -> io::Result<Vec<SocketAddr>> {
     let mut addresses: Vec<SocketAddr> = tokio::net::lookup_host((name, 0)).await?.collect();
     let first = addresses.first().map(SocketAddr::ip);

@@ -1,4 +1,5 @@
-//! The pause before a retry, for loops that count their failures. It has no jitter, so that a seed reproduces a simulated run.
+//! The pause before a retry, for loops that count their failures. It has no jitter, so that a seed reproduces a
+//! simulated run.
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use std::time::Duration;

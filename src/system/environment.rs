@@ -1,7 +1,8 @@
-//! What the operator takes from the machine it runs on: the time of day, random numbers, connections to members, and a thread for
-//! work that must not wait. The simulator replaces all of it, so that one seed reproduces a run.
+//! What the operator takes from the machine it runs on: the time of day, random numbers, connections to members, and a
+//! thread for work that must not wait. The simulator replaces all of it, so that one seed reproduces a run.
 //!
-//! Invariant: durations are measured by `crate::system::clock`, which the simulator controls. Only dates come from here.
+//! Invariant: durations are measured by `crate::system::clock`, which the simulator controls. Only dates come from
+//! here.
 
 use crate::etcd_client::api::{Dialer, TcpDialer};
 use crate::planner::Timestamp;
@@ -25,7 +26,8 @@ pub trait Environment: Debug + Send + Sync {
 
     fn dialer(&self) -> Arc<dyn Dialer>;
 
-    /// A runtime for work that must not wait behind other tasks of this process. Fails if the system cannot create a thread.
+    /// A runtime for work that must not wait behind other tasks of this process. Fails if the system cannot create a
+    /// thread.
     fn dedicated_runtime(&self) -> std::io::Result<DedicatedRuntime>;
 
     fn proxies(&self) -> Proxies {

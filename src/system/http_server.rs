@@ -54,6 +54,7 @@ where
                 continue;
             }
         };
+
         let respond = respond.clone();
         tokio::spawn(async move {
             let _permit = permit;

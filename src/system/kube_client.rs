@@ -1,7 +1,8 @@
-//! Creates Kubernetes clients that work where kubectl does. The proxy is `proxy-url` of the kubeconfig, or else one of [`Proxies`].
+//! Creates Kubernetes clients that work where kubectl does. The proxy is `proxy-url` of the kubeconfig, or else one of
+//! [`Proxies`].
 //!
-//! kube's own proxy features stay off. With them, kube 5.0 matches `NO_PROXY` against the proxy instead of the API server, and cannot
-//! load a kubeconfig if that variable has a trailing comma.
+//! kube's own proxy features stay off. With them, kube 5.0 matches `NO_PROXY` against the proxy instead of the API
+//! server, and cannot load a kubeconfig if that variable has a trailing comma.
 
 mod kubeconfig;
 mod security;
@@ -87,6 +88,7 @@ fn through_proxy(config: &Config, tls: ClientConfig, tcp: HttpConnector, url: &U
         .intercept(&config.cluster_url);
     let context = format!("connecting through proxy {shown}");
     let named = move |error: BoxError| anyhow::Error::from_boxed(error).context(context);
+
     match (url.scheme_str(), proxy) {
         (Some("http" | "https"), Some(proxy)) => {
             let mut tunnel = Tunnel::new(proxy.uri().clone(), security::wrap(tcp, tls.clone(), None)?);

@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. A member outlives the operator: it has its own process group and log.
 //! 2. A process is identified by its pid and its start time: a reused pid is never signalled.
-//! 3. There is never a second process on one data directory: [`find`] also finds one whose pid was not written because the
-//!    operator died.
+//! 3. There is never a second process on one data directory: [`find`] also finds one whose pid was not written because
+//!    the operator died.
 
 use crate::system::files::{self, failed};
 use nix::sys::signal::{Signal, kill};
@@ -152,6 +152,7 @@ pub fn start(
         .open(log)
         .map_err(failed("open", log))?;
     let errors = output.try_clone().map_err(failed("open", log))?;
+
     let mut command = tokio::process::Command::new(&program.path);
     command
         .args(&program.first)
@@ -161,14 +162,16 @@ pub fn start(
         .stderr(errors)
         .process_group(0)
         .kill_on_drop(false);
-    // A member is configured by its arguments alone: ETCD_ variables of the user's shell, or those of a sourced client.env, must
-    // not reach it.
+
+    // A member is configured by its arguments alone: ETCD_ variables of the user's shell, or those of a sourced
+    // client.env, must not reach it.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("ETCD_") || text.starts_with("ETCDCTL_") {
             command.env_remove(&name);
         }
     }
+
     let mut child = command.spawn().map_err(failed("run", &program.path))?;
     let exit = Exit::default();
     // A child that exited before its pid was read has none to store.
@@ -178,6 +181,7 @@ pub fn start(
         started: started(pid).unwrap_or_default(),
     };
     let wrote = files::write_json(pid_file, &process);
+
     let report = exit.clone();
     // Without a wait, an exited child stays in the process table as a zombie.
     tokio::spawn(async move {
@@ -264,8 +268,8 @@ fn started(pid: i32) -> Option<String> {
     (!state.starts_with('Z')).then(|| since.trim().to_owned())
 }
 
-/// Field 22 of /proc/PID/stat (start time in clock ticks since boot, proc(5)); `None` for a zombie or a dead process. The second
-/// field is the program's name in parentheses and may contain anything, so fields are counted from its end.
+/// Field 22 of /proc/PID/stat (start time in clock ticks since boot, proc(5)); `None` for a zombie or a dead process.
+/// The second field is the program's name in parentheses and may contain anything, so fields are counted from its end.
 fn start_time(stat: &str) -> Option<String> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace();

@@ -1,5 +1,5 @@
-//! Chooses the proxy for a URL from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, as Go's package `httpproxy` does. The matchers of
-//! kube and hyper-util differ from it in ports, leading dots and loopback addresses.
+//! Chooses the proxy for a URL from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, as Go's package `httpproxy` does. The
+//! matchers of kube and hyper-util differ from it in ports, leading dots and loopback addresses.
 //!
 //! Invariants:
 //! 1. Only the clients of Kubernetes and of stores use a proxy. Connections to members never do.

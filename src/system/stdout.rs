@@ -1,6 +1,7 @@
 //! Output of commands.
 //!
-//! Invariant: a reader that closes the pipe, such as `head`, has seen enough. That is no error, and work in progress continues.
+//! Invariant: a reader that closes the pipe, such as `head`, has seen enough. That is no error, and work in progress
+//! continues.
 
 use std::fmt::Display;
 use std::io::Write;

@@ -43,6 +43,7 @@ pub(super) fn normalize(file: &mut Kubeconfig) {
     let drop_if_no_file = |path: &mut Option<String>| {
         path.take_if(|path| path.is_empty() || std::path::Path::new(path).is_dir());
     };
+
     for cluster in file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
         drop_if_no_file(&mut cluster.certificate_authority);
         drop_if_empty(&mut cluster.certificate_authority_data);
@@ -54,10 +55,12 @@ pub(super) fn normalize(file: &mut Kubeconfig) {
             data.retain(|letter| !letter.is_ascii_whitespace());
         }
     }
+
     for context in file.contexts.iter_mut().filter_map(|named| named.context.as_mut()) {
         drop_if_empty(&mut context.namespace);
         drop_if_empty(&mut context.user);
     }
+
     for user in file.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
         for path in [&mut user.client_certificate, &mut user.client_key, &mut user.token_file] {
             drop_if_no_file(path);
@@ -72,6 +75,7 @@ pub(super) fn normalize(file: &mut Kubeconfig) {
         for secret in [&mut user.client_key_data, &mut user.token, &mut user.password] {
             secret.take_if(|secret| secret.expose_secret().is_empty());
         }
+
         // kube panics if a header has a line break.
         user.token = user.token.take().map(|token| token.expose_secret().trim().into());
         // Go prefers the file to `token`, and trims its content.

@@ -1,4 +1,4 @@
-//! The TLS settings of a kubeconfig. Its certificates are accepted as Go accepts them, for example with X.509 version 1.
+//! The TLS settings of a kubeconfig. Certificates are accepted as in Go, for example with X.509 version 1.
 
 use anyhow::{Context, bail};
 use base64::Engine;
