@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. Every call has a deadline, so that a member that hangs does not delay the observation of others.
 //! 2. A [`Member`] talks to exactly one member, never to "the cluster": its responses are facts about that member.
-//! 3. A connection is dropped when the TLS material or the login changes ([`Connections::trust`], [`Connections::log_in`]).
+//! 3. A connection is dropped when the TLS material or the login changes ([`Connections::trust`],
+//!    [`Connections::log_in`]).
 //! 4. Members that are trusted with TLS get no password or token over plain HTTP, whatever URL they advertise.
 
 pub mod api;
@@ -287,7 +288,8 @@ impl Connections {
         state.login().cloned()
     }
 
-    /// As [`Connections::trust`], for an external member. It has other certificates than the rest, and gets no signed tokens.
+    /// As [`Connections::trust`], for an external member. It has other certificates than the rest, and gets no signed
+    /// tokens.
     pub fn trust_at(&self, endpoint: &str, access: Option<Access>) {
         let mut state = self.state.lock();
         if state.access_at.get(endpoint) != Some(&access) {
@@ -296,8 +298,8 @@ impl Connections {
         }
     }
 
-    /// Expects a certificate for `name` at `endpoint`, which is an address: members are dialed without DNS. An address that moves
-    /// to another member gets a new connection.
+    /// Expects a certificate for `name` at `endpoint`, which is an address: members are dialed without DNS. An address
+    /// that moves to another member gets a new connection.
     pub fn set_server_name(&self, endpoint: &str, name: &str) {
         let mut state = self.state.lock();
         if state.names.get(endpoint).is_none_or(|known| known != name) {
@@ -311,7 +313,7 @@ impl Connections {
         self.state.lock().open.remove(endpoint);
     }
 
-    /// The member with the client URL `endpoint`.
+    /// Returns the member with the client URL `endpoint`, and dials it unless a connection is cached.
     pub async fn member(&self, endpoint: &str) -> Result<Member, Error> {
         let (access, name, authenticator, login) = {
             let state = self.state.lock();
@@ -325,6 +327,7 @@ impl Connections {
                 state.login().cloned(),
             )
         };
+
         let dialing = self
             .dialer
             .dial(endpoint, name.as_deref(), access.as_ref(), authenticator.as_ref());
@@ -334,6 +337,9 @@ impl Connections {
             logs_in: authenticator.is_some(),
             db_bytes: Arc::default(),
         };
+
+        // The settings may have changed during the dial. Caching the connection would then keep stale certificates or a
+        // stale login in use.
         let mut state = self.state.lock();
         if state.access_for(endpoint) == access
             && state.names.get(endpoint) == name.as_ref()

@@ -105,6 +105,7 @@ impl Connection {
             let response = client.status(StatusRequest {}).await;
             let (metadata, response, _) = response.map_err(etcd_client::Error::GRpcStatus)?.into_parts();
             let header = response.header.ok_or(CallError::Missing("header"))?;
+
             Ok(Status {
                 member_id: header.member_id,
                 cluster_id: crate::planner::ClusterId(header.cluster_id),
@@ -225,7 +226,8 @@ impl Connection {
         Box::pin(async move {
             let response = client.hash_kv(revision).await?;
             let header = response.header().ok_or(CallError::Missing("header"))?;
-            // Before etcd 3.6 there is no hash_revision. Then the latest revision in the header was hashed if none was requested.
+            // Before etcd 3.6 there is no hash_revision. Then the latest revision in the header was hashed if none was
+            // requested.
             let hashed = match response.hash_revision() {
                 0 if revision == 0 => header.revision(),
                 0 => revision,
@@ -262,7 +264,7 @@ impl Connection {
         self.channel.clone()
     }
 
-    /// Keys of `[from, end)` at a revision (0: the latest) from the member's own store.
+    /// Reads the keys in `[from, end)` from the member's own store. Revision 0 is the latest.
     pub(super) fn range(&self, from: Vec<u8>, end: Vec<u8>, limit: i64, revision: i64) -> ResponseFuture<'_, Page> {
         let mut client = self.client.kv_client();
         // One value may exceed the default limit if max-request-bytes was raised.
@@ -274,6 +276,7 @@ impl Connection {
             .with_limit(limit)
             .with_revision(revision)
             .with_serializable();
+
         Box::pin(async move {
             let mut response = client.get(from, Some(options)).await?;
             let header = response.header().ok_or(CallError::Missing("header"))?;

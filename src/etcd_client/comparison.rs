@@ -1,7 +1,7 @@
 //! Finds out which members have equal data, and in which keys the others differ.
 //!
-//! Hashes are compared first, because they cover the history and cost no traffic. Keys are read only if the hashes differ, or if a member
-//! has no comparable hash: a learner of upstream etcd serves only reads.
+//! Hashes are compared first, because they cover the history and cost no traffic. Keys are read only if the hashes
+//! differ, or if a member has no comparable hash: a learner of upstream etcd serves only reads.
 //!
 //! Invariant: a member that cannot be read is reported as failed, never as equal or different.
 
@@ -46,9 +46,11 @@ pub async fn compare(members: Vec<(MemberId, Result<Member, Error>)>) -> Compari
             Err(error) => fail(&mut result, &[id], error.to_string()),
         }
     }
+
     // Followers come first: they are not the source of a learner, and reading their keys does not load the leader.
     responding.sort_by_key(|(_, status)| (status.is_learner, status.leader == status.member_id));
     let (mut groups, is_overtaken) = group_by_hash(&responding).await;
+    // A compaction or a write made a hash incomparable. Hashing again is cheaper than reading all keys.
     if is_overtaken {
         (groups, _) = group_by_hash(&responding).await;
     }
@@ -56,11 +58,15 @@ pub async fn compare(members: Vec<(MemberId, Result<Member, Error>)>) -> Compari
         result.groups = groups.into_iter().map(|group| group.ids).collect();
         return result;
     }
+
+    // The hashes do not prove that the members agree, so the keys of one member from each group are read.
     let scan = scan::scan(&groups.iter().map(|group| group.first).collect::<Vec<_>>()).await;
-    // The hash of an empty key space depends on the progress of its compaction, and old releases of etcd hash deletions differently.
+    // The hash of an empty key space depends on the progress of its compaction, and old releases of etcd hash deletions
+    // differently.
     let is_one_version = responding.windows(2).all(|pair| pair[0].1.version == pair[1].1.version);
     let are_hashes_exact = is_one_version && !scan.is_empty;
     result.keys = scan.digests.iter().all(Result::is_ok).then_some(scan.keys);
+
     let evidence = groups.into_iter().zip(scan.digests).map(|(group, digest)| Evidence {
         ids: group.ids,
         has_hash: group.hash.is_some() && are_hashes_exact,
@@ -87,14 +93,15 @@ fn fail(result: &mut Comparison, ids: &[MemberId], problem: String) {
     result.problem.get_or_insert(problem);
 }
 
-/// Asks one member after the other, because upstream etcd delays its commits while it hashes. Also returns whether a compaction or a
-/// write made a hash incomparable.
+/// Asks one member after the other, because upstream etcd delays its commits while it hashes. Also returns whether a
+/// compaction or a write made a hash incomparable.
 async fn group_by_hash(members: &[(Member, Status)]) -> (Vec<Group<'_>>, bool) {
     let mut groups: Vec<Group<'_>> = Vec::new();
     let mut reference: Option<HashKv> = None;
     let mut is_overtaken = false;
     for (member, status) in members {
-        // For the revision of a compaction, a member returns a stored hash without reading its data. 0 is the latest revision.
+        // For the revision of a compaction, a member returns a stored hash without reading its data. 0 is the latest
+        // revision.
         let uncompacted = reference.filter(|first| first.revision != first.compact_revision);
         let revision = uncompacted.map_or(0, |first| first.revision);
         let hash = match once_applied(|| member.hash_kv(revision)).await {

@@ -1,7 +1,7 @@
 //! TLS handshakes with members that show which CAs they trust and which certificate they present.
 //!
-//! Invariant: a handshake succeeds only if the member answers a request after it. With TLS 1.3 the server verifies the client's
-//! certificate after the client has finished, and may still reject it.
+//! Invariant: a handshake succeeds only if the member answers a request after it. With TLS 1.3 the server verifies the
+//! client's certificate after the client has finished, and may still reject it.
 
 use super::api::Dialer;
 use super::tls;
@@ -58,11 +58,14 @@ pub async fn handshake(
             .with_safe_default_protocol_versions()?;
         let config = tls::with_identity(tls::with_cas(builder, ca_bundle)?, Some(identity))?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+
         let tcp = dialer.open(address, port).await?;
         let mut stream = connector
             .connect(ServerName::try_from(name.to_owned())?, tcp)
             .await
             .map_err(|error| format!("the TLS handshake failed: {error}"))?;
+
+        // With TLS 1.3, only a response proves that the member has accepted the client's certificate.
         stream
             .write_all(format!("GET /version HTTP/1.1\r\nHost: {name}\r\nConnection: close\r\n\r\n").as_bytes())
             .await?;
@@ -70,6 +73,7 @@ pub async fn handshake(
         if stream.read(&mut first).await? == 0 {
             return Err(io::Error::new(ErrorKind::UnexpectedEof, "it closed the connection without a response").into());
         }
+
         let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = presented
             .ok_or("it did not present a certificate")?
@@ -77,6 +81,7 @@ pub async fn handshake(
             .into_owned();
         Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Presented { certificate })
     };
+
     let address = format!("{address}:{port}");
     match clock::timeout(TIMEOUT, shaken).await {
         Ok(result) => result.map_err(|source| Error::Failed { address, source }),

@@ -1,6 +1,7 @@
 //! The calls of the recorder and of the history commands: watches, reads at old revisions, and guarded writes.
 //!
-//! They use generated clients, because `etcd_client` has neither `AuthStatus` nor the fragment flag of a watch response.
+//! They use generated clients, because `etcd_client` has neither `AuthStatus` nor the fragment flag of a watch
+//! response.
 
 use super::{Error, Member};
 use crate::planner::ClusterId;
@@ -204,6 +205,7 @@ impl KeySpace {
 
     /// Sends up to 64 writes in one transaction. Returns for each whether it took effect.
     pub async fn put_guarded(&self, puts: Vec<GuardedPut>) -> Result<Vec<bool>, Error> {
+        // Each write is a nested transaction, so that a key that has changed does not block the others.
         let guarded = |GuardedPut {
                            key,
                            value,
@@ -228,6 +230,7 @@ impl KeySpace {
                 failure: Vec::new(),
             }))
         };
+
         let responses = self.transaction(puts.into_iter().map(guarded).collect()).await?;
         let has_succeeded =
             |response| matches!(response, Some(response_op::Response::ResponseTxn(txn)) if txn.succeeded);

@@ -1,4 +1,5 @@
-//! The recent load of a cluster, by client and by prefix: the statistics of all members, or a sample of the writes for upstream etcd.
+//! The recent load of a cluster, by client and by prefix: the statistics of all members, or a sample of the writes for
+//! upstream etcd.
 //!
 //! Invariant: whatever is missing from the result is named in [`Load::unknown`].
 
@@ -92,7 +93,8 @@ impl Row {
 }
 
 impl Load {
-    /// Queries all members. If none has statistics, watches the writes under a prefix for some time, if `sample` is set.
+    /// Queries all members. If none has statistics, watches the writes under a prefix for some time, if `sample` is
+    /// set.
     pub async fn measure(members: &[(String, Member)], sample: Option<(&str, Duration)>) -> Result<Load, Error> {
         let responses = join_all(members.iter().map(|(_, member)| member.statistics())).await;
         let (mut tables, mut counted) = (<[Table; 3]>::default(), false);
@@ -120,6 +122,7 @@ impl Load {
                 }
             }
         }
+
         match (upstream, failure) {
             _ if counted => {}
             (Some(member), _) => {
@@ -135,6 +138,7 @@ impl Load {
             (None, Some(error)) => return Err(error),
             (None, None) => unknown.push("no member is running".to_owned()),
         }
+
         let [clients, writes, reads] = tables.map(rows);
         Ok(Load {
             clients,
@@ -182,6 +186,7 @@ fn merge(table: &mut Table, rows: Vec<pb::Row>, seconds: f64) {
         let counts = row.counts.get_or_insert_default();
         let votes = [&mut row.key, &mut row.client].into_iter().flatten();
         votes.map(|vote| &mut vote.weight).for_each(scale);
+
         let Counts {
             requests,
             writes,
@@ -203,6 +208,7 @@ fn merge(table: &mut Table, rows: Vec<pb::Row>, seconds: f64) {
         ]
         .into_iter()
         .for_each(scale);
+
         table.merge(&row);
     }
 }

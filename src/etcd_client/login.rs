@@ -60,7 +60,8 @@ impl fmt::Debug for Password {
     }
 }
 
-/// The private key with which members sign their tokens. Its holder needs no password, no login and no quorum to call them.
+/// The private key with which members sign their tokens. Its holder needs no password, no login and no quorum to call
+/// them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenKey {
     method: SignMethod,

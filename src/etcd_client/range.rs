@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. All pages have the same revision: concurrent writes are in none of them.
-//! 2. The page size follows the size of the previous entries. A page that exceeds a message is requested again in smaller ones.
+//! 2. The page size follows the size of the previous entries. A page that exceeds a message is requested again in
+//!    smaller ones.
 
 use super::{Error, Member};
 use crate::planner::access::prefix_range;
@@ -76,12 +77,13 @@ impl RangeReader {
 }
 
 impl Member {
-    /// The next page, from this member's own store. Empty at the end.
+    /// Reads the next page from this member's own store. Returns no entries at the end.
     pub async fn page(&self, reader: &mut RangeReader) -> Result<Vec<Entry>, Error> {
         loop {
             if reader.done {
                 return Ok(Vec::new());
             }
+
             let (from, end) = (reader.from.clone(), reader.end.clone());
             let call = self.calls.range(from, end, reader.limit, reader.revision);
             let page = match self.call("range", PAGE_TIMEOUT, call).await {
@@ -93,10 +95,13 @@ impl Member {
                 }
                 Err(error) => return Err(error),
             };
+
+            // Later pages use the first page's revision, so that concurrent writes appear in none of them.
             if reader.revision == 0 {
                 reader.revision = page.revision;
             }
             reader.done = !page.more;
+
             let entries = page.entries;
             let bytes: u64 = entries.iter().map(Entry::size).sum();
             // A damaged member may return a key from before the range, which must not restart the reader.
@@ -105,7 +110,7 @@ impl Member {
                 reader.from.push(0);
                 let each = (bytes / entries.len() as u64).max(1);
                 let fitting = i64::try_from(PAGE_BYTES / each).unwrap_or(PAGE_KEYS_MAX);
-                // Grows by a factor of four at most, because the next values may be larger.
+                // The limit grows by a factor of four at most, because the next values may be larger.
                 reader.limit = fitting.clamp(1, (reader.limit * 4).min(PAGE_KEYS_MAX));
             } else {
                 reader.done = true;

@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. A call is sent again only after the member has rejected its credentials, so it is never applied twice.
 //! 2. A token is kept until it is rejected. A login needs a quorum, and members without one must remain observable.
-//! 3. A stream starts with a token that the member has just accepted. The member checks it again only when a watcher is created, so a
-//!    watcher that is added much later needs a new stream.
+//! 3. A stream starts with a token that the member has just accepted. The member checks it again only when a watcher is
+//!    created, so a watcher that is added much later needs a new stream.
 
 use super::login::{Login, TokenKey};
 use crate::system::environment::{Environment, SystemEnvironment};
@@ -30,8 +30,8 @@ type Response = http::Response<Body>;
 
 const TOKEN_HEADER: &str = "token";
 const REQUIRE_LEADER_HEADER: &str = "hasleader";
-/// A token names the revision of the users and roles at its login. Reads of keys require the current one. All other calls accept a later
-/// one too, such as this, which no cluster reaches and which JSON represents exactly.
+/// A token names the revision of the users and roles at its login. Reads of keys require the current one. All other
+/// calls accept a later one too, such as this, which no cluster reaches and which JSON represents exactly.
 const ANY_REVISION: u64 = 1 << 52;
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// Calls whose requests are streams, which cannot be sent again.
@@ -122,8 +122,8 @@ impl Authenticator {
     }
 }
 
-/// Returns the response unchanged, and its status if it ends without a message. With TLS, etcd sends such a status in trailers
-/// instead of the headers.
+/// Returns the response unchanged, and its status if it ends without a message. With TLS, etcd sends such a status in
+/// trailers instead of the headers.
 async fn peek_status(response: Response) -> Result<(Response, Option<Status>), Status> {
     if let Some(status) = Status::from_header_map(response.headers()) {
         return Ok((response, Some(status)));

@@ -198,14 +198,18 @@ impl Tally {
 }
 
 impl Member {
-    /// Counts all keys with `prefix` by the first `depth` parts of their path. Calls `progress` with the totals after every page.
+    /// Counts all keys with `prefix` by the first `depth` parts of their path. Calls `progress` with the totals after
+    /// every page.
     pub async fn usage(&self, prefix: &str, depth: usize, mut progress: impl FnMut(u64, u64)) -> Result<Usage, Error> {
         let status = self.status().await?;
         let mut tally = Tally::new(depth);
         let mut history = OldVersions::open(self, prefix, status.revision).await;
+
         let mut reader = RangeReader::with_prefix(prefix.as_bytes());
         while !reader.done() {
             let entries = self.page(&mut reader).await?;
+
+            // If the history cannot be read, the live keys are still counted, and the result reports the problem.
             let mut old = Vec::new();
             if let Ok(versions) = &history {
                 match versions.of_live(&entries).await {
@@ -213,12 +217,15 @@ impl Member {
                     Err(error) => history = Err(error),
                 }
             }
+
             old.resize(entries.len(), Old::default());
             for (entry, old) in entries.iter().zip(old) {
                 tally.count(&entry.key, Some(entry.size()), old);
             }
             progress(tally.total.keys, tally.total.bytes);
         }
+
+        // Deleted keys may account for the space that the live keys and their versions do not explain.
         let in_use = status.db_size_in_use;
         let unexplained = in_use.saturating_sub(tally.total.total_bytes());
         let deleted = match history {
@@ -229,6 +236,7 @@ impl Member {
             }
             Err(error) => Err(error),
         };
+
         Ok(Usage {
             revision: reader.revision(),
             db_bytes: status.db_size,
@@ -255,7 +263,7 @@ pub fn measure(connections: Arc<Connections>, endpoints: Vec<String>) -> JoinHan
 }
 
 impl Usage {
-    /// A summary in one sentence.
+    /// Summarizes the usage in one sentence.
     pub fn summary(&self) -> String {
         let mib = |bytes: u64| format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20));
         let named: Vec<String> = self
@@ -275,6 +283,7 @@ impl Usage {
             let (key, size) = (hot.key.escape_debug(), mib(hot.history_bytes));
             format!("; most history: {key} {size} in {} versions", hot.old_versions)
         });
+
         format!(
             "{} of the database were in use: {} keys with {}, and {history}; largest prefixes: {}{}",
             mib(self.db_in_use_bytes),

@@ -1,7 +1,7 @@
 //! Reads the current keys of several members side by side.
 //!
-//! The key space is read in parts of a few thousand keys, so memory does not grow with it. All members read a part at the same revision,
-//! but each part has its own, so that a long scan survives compactions.
+//! The key space is read in parts of a few thousand keys, so memory does not grow with it. All members read a part at
+//! the same revision, but each part has its own, so that a long scan survives compactions.
 
 use super::once_applied;
 use crate::etcd_client::key_space::KeySpace;
@@ -41,6 +41,7 @@ pub(super) async fn scan(members: &[&Member]) -> Scan {
         keys: DifferentKeys::default(),
         is_empty: true,
     };
+
     let (mut after, mut attempt) = (None, 1);
     while let Some(first) = scan.digests.iter().position(Result::is_ok) {
         let part = match next_part(members[first], after.clone()).await {
@@ -50,8 +51,11 @@ pub(super) async fn scan(members: &[&Member]) -> Scan {
                 continue;
             }
         };
+
         let readable: Vec<usize> = (0..members.len()).filter(|i| scan.digests[*i].is_ok()).collect();
         let contents = join_all(readable.iter().map(|i| once_applied(|| read(members[*i], &part)))).await;
+
+        // A compaction of the part's revision is no fault of a member. The part is read again at a newer revision.
         if attempt < ATTEMPTS
             && contents
                 .iter()
@@ -60,12 +64,14 @@ pub(super) async fn scan(members: &[&Member]) -> Scan {
             attempt += 1;
             continue;
         }
+
         scan.add(&readable, &contents);
         (after, attempt) = (part.last, 1);
         if after.is_none() {
             break;
         }
     }
+
     scan.is_empty &= scan.digests.iter().any(Result::is_ok);
     scan
 }
@@ -89,7 +95,8 @@ impl Scan {
     }
 }
 
-/// etcd counts all keys of a range for every page, so values are read only from the short ranges that this call returns.
+/// etcd counts all keys of a range for every page, so values are read only from the short ranges that this call
+/// returns.
 async fn next_part(member: &Member, after: Option<Bytes>) -> Result<Part, Error> {
     let (keys, all) = (KeySpace::new(member)?, Range::Prefix(String::new()));
     let listed = keys.keys(&all, after.as_ref(), 0).await?;

@@ -1,9 +1,10 @@
 //! Estimates the space of old versions through etcd's API, which reports no such figure.
 //!
-//! The versions of a live key are counted exactly, from its version now and at the last compaction. Deleted keys appear only in a watch,
-//! so they are extrapolated from the latest revisions.
+//! The versions of a live key are counted exactly, from its version now and at the last compaction. Deleted keys appear
+//! only in a watch, so they are extrapolated from the latest revisions.
 //!
-//! Invariant: the history is never read as a whole. etcd would load all revisions after the start of a watch into memory.
+//! Invariant: the history is never read as a whole. etcd would load all revisions after the start of a watch into
+//! memory.
 
 use super::super::key_space::KeySpace;
 use super::super::range::Entry;
