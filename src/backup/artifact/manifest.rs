@@ -116,7 +116,8 @@ pub enum InvalidManifest {
 }
 
 impl Manifest {
-    /// The revision of a member with this snapshot. The field has that of the last record, which a compaction may have removed.
+    /// Returns the revision of a member with this snapshot. The `revision` field has that of the last record, which a
+    /// compaction may have removed.
     pub fn current_revision(&self) -> i64 {
         self.revision.max(self.compact_revision).max(1)
     }

@@ -32,10 +32,12 @@ pub(crate) async fn receive(
         endpoint: member.endpoint().into(),
         what,
     };
+
     let mut writers = vec![Writer::start(directory.join("snapshot.db"), Compression::None, None)?];
     if compression != Compression::None || key.is_some() {
         writers.push(Writer::start(directory.join("packed"), compression, key)?);
     }
+
     let mut stream = member.snapshot().await?;
     let (mut piece, mut bytes, mut is_complete) = (Vec::new(), 0, false);
     let mut is_open = true;
@@ -49,6 +51,7 @@ pub(crate) async fn receive(
             }
             None => is_open = false,
         }
+
         if piece.len() >= PIECE || !is_open {
             let piece = Bytes::from(std::mem::replace(&mut piece, Vec::with_capacity(PIECE)));
             for writer in &writers {
@@ -57,11 +60,14 @@ pub(crate) async fn receive(
             bytes += piece.len() as u64;
         }
     }
+
+    // A writer that fails ends the loop early. Its error comes first, so that it is not reported as a truncated stream.
     let mut files = Vec::new();
     for Writer { path, worker } in writers {
         let checksum = worker.finish().await.map_err(Error::unwritable(&path))?;
         files.push((path, checksum));
     }
+
     let (snapshot, artifact) = (files[0].clone(), files[files.len() - 1].clone());
     match (is_complete, snapshot.1.has_trailer) {
         (false, _) => Err(broken(format!("truncated after {bytes} bytes"))),

@@ -1,5 +1,5 @@
-//! Turns a stored object into a snapshot while it arrives: decrypts it and decompresses zstd, gzip or zip. The format is recognized by
-//! its content.
+//! Turns a stored object into a snapshot while it arrives: decrypts it and decompresses zstd, gzip or zip. The format
+//! is recognized by its content.
 //!
 //! Invariant: a local failure, such as a full disk, is never reported as damage of the backup.
 
