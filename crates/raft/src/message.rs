@@ -66,31 +66,7 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
         return Err(Error::StepLocalMsg);
     }
 
-    if from == NONE {
-        return Err(Error::invalid(kind, from, "the sender id is 0"));
-    }
-    if message.to != NONE && message.to != id {
-        return Err(Error::invalid(
-            kind,
-            from,
-            format!("it is addressed to {:x}", message.to),
-        ));
-    }
-
-    // A node responds to itself, but it does not lead or challenge itself.
-    let to_itself = matches!(
-        kind,
-        MessageType::MsgAppResp
-            | MessageType::MsgVoteResp
-            | MessageType::MsgPreVoteResp
-            | MessageType::MsgProp
-            | MessageType::MsgReadIndex
-            | MessageType::MsgTransferLeader
-            | MessageType::MsgForgetLeader
-    );
-    if from == id && !to_itself {
-        return Err(Error::invalid(kind, from, "the sender is this member"));
-    }
+    check_addresses(kind, message, id)?;
 
     // Messages without a term are treated as local, so only types that are sent without one may lack it.
     let needs_term = !matches!(
@@ -129,6 +105,36 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
         }
         _ => Ok(()),
     }
+}
+
+fn check_addresses(kind: MessageType, message: &Message, id: u64) -> Result<(), Error> {
+    let from = message.from;
+    if from == NONE {
+        return Err(Error::invalid(kind, from, "the sender id is 0"));
+    }
+    if message.to != NONE && message.to != id {
+        return Err(Error::invalid(
+            kind,
+            from,
+            format!("it is addressed to {:x}", message.to),
+        ));
+    }
+
+    // A node responds to itself, but it does not lead or challenge itself.
+    let may_be_sent_to_self = matches!(
+        kind,
+        MessageType::MsgAppResp
+            | MessageType::MsgVoteResp
+            | MessageType::MsgPreVoteResp
+            | MessageType::MsgProp
+            | MessageType::MsgReadIndex
+            | MessageType::MsgTransferLeader
+            | MessageType::MsgForgetLeader
+    );
+    if from == id && !may_be_sent_to_self {
+        return Err(Error::invalid(kind, from, "the sender is this member"));
+    }
+    Ok(())
 }
 
 /// Rejects messages that a peer can only have forged: responses in the name of this node `id` or of its storage

@@ -34,14 +34,13 @@ impl fmt::Display for Status {
         let basic = &self.basic;
         write!(
             f,
-            r#"{{"id":"{:x}","term":{},"vote":"{:x}","commit":{},"lead":"{:x}","raftState":"{}","applied":{},"progress":{{"#,
-            basic.id,
-            basic.hard_state.term,
-            basic.hard_state.vote,
-            basic.hard_state.commit,
-            basic.soft_state.lead,
-            basic.soft_state.raft_state,
-            basic.applied
+            r#"{{"id":"{:x}","term":{},"vote":"{:x}","commit":{},"#,
+            basic.id, basic.hard_state.term, basic.hard_state.vote, basic.hard_state.commit,
+        )?;
+        write!(
+            f,
+            r#""lead":"{:x}","raftState":"{}","applied":{},"progress":{{"#,
+            basic.soft_state.lead, basic.soft_state.raft_state, basic.applied
         )?;
         for (i, (id, progress)) in self.progress.iter().enumerate() {
             let comma = if i > 0 { "," } else { "" };

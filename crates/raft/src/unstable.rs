@@ -128,7 +128,8 @@ impl Unstable {
         self.offset = index + 1;
         self.offset_in_progress = self.offset_in_progress.max(self.offset);
 
-        if self.entries.capacity() > MIN_CAPACITY && self.entries.len() < self.entries.capacity() / 4 {
+        let is_mostly_unused = self.entries.len() < self.entries.capacity() / 4;
+        if self.entries.capacity() > MIN_CAPACITY && is_mostly_unused {
             self.entries.shrink_to(MIN_CAPACITY);
         }
     }

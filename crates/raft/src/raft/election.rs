@@ -230,18 +230,20 @@ impl<S: Storage> Raft<S> {
         };
 
         // A vote for a second candidate could elect two leaders in one term.
-        let can_vote =
-            self.vote == m.from || (self.vote == NONE && self.lead == NONE) || (pre_vote && m.term > self.term);
-        let can_vote = can_vote || mutant::planted(Bug::VoteTwiceInTerm);
+        let is_repeated = self.vote == m.from;
+        let is_undecided = self.vote == NONE && self.lead == NONE;
+        let is_future_pre_vote = pre_vote && m.term > self.term;
+        let can_vote = is_repeated || is_undecided || is_future_pre_vote || mutant::planted(Bug::VoteTwiceInTerm);
 
         // A candidate whose log is behind this one may lack committed entries, which it would overwrite as leader.
+        let candidate_last = EntryId {
+            term: m.log_term,
+            index: m.index,
+        };
+        let is_granted = can_vote && self.log.is_up_to_date(candidate_last)?;
+
         let mut reply = message(reply_kind, m.from);
-        if can_vote
-            && self.log.is_up_to_date(EntryId {
-                term: m.log_term,
-                index: m.index,
-            })?
-        {
+        if is_granted {
             self.log_vote("cast", kind, m)?;
             // The response carries the request's term. For a pre-vote that is higher than this node's, and the
             // candidate would ignore a response with a lower term.

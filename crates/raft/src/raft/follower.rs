@@ -19,28 +19,7 @@ use crate::{Error, NONE, Storage};
 impl<S: Storage> Raft<S> {
     pub(super) fn step_follower(&mut self, kind: MessageType, mut m: Message) -> Result<(), Error> {
         match kind {
-            MessageType::MsgProp => {
-                if self.lead == NONE {
-                    info!(
-                        self.logger,
-                        "{:x} no leader at term {}; dropping proposal", self.id, self.term
-                    );
-                    return Err(Error::ProposalDropped);
-                }
-                if self.disable_proposal_forwarding {
-                    info!(
-                        self.logger,
-                        "{:x} not forwarding to leader {:x} at term {}; dropping proposal",
-                        self.id,
-                        self.lead,
-                        self.term
-                    );
-                    return Err(Error::ProposalDropped);
-                }
-
-                m.to = self.lead;
-                self.send(m);
-            }
+            MessageType::MsgProp => self.forward_proposal(m)?,
             MessageType::MsgApp => {
                 self.record_leader_contact(m.from);
                 self.handle_append_entries(m)?;
@@ -67,18 +46,7 @@ impl<S: Storage> Raft<S> {
                 m.to = self.lead;
                 self.send(m);
             }
-            MessageType::MsgForgetLeader => {
-                // With lease-based reads, a new leader could be elected while the previous one still serves reads.
-                if self.read_only.option == ReadOnlyOption::LeaseBased {
-                    error!(self.logger, "ignoring MsgForgetLeader due to ReadOnlyLeaseBased");
-                } else if self.lead != NONE {
-                    info!(
-                        self.logger,
-                        "{:x} forgetting leader {:x} at term {}", self.id, self.lead, self.term
-                    );
-                    self.lead = NONE;
-                }
-            }
+            MessageType::MsgForgetLeader => self.forget_leader(),
             MessageType::MsgTimeoutNow => {
                 info!(
                     self.logger,
@@ -100,25 +68,63 @@ impl<S: Storage> Raft<S> {
                 m.to = self.lead;
                 self.send(m);
             }
-            MessageType::MsgReadIndexResp => match &mut m.entries[..] {
-                [request] => {
-                    let request_ctx = std::mem::take(&mut request.data);
-                    self.read_states.push(ReadState {
-                        index: m.index,
-                        request_ctx,
-                    });
-                }
-                entries => error!(
-                    self.logger,
-                    "{:x} invalid format of MsgReadIndexResp from {:x}, entries count: {}",
-                    self.id,
-                    m.from,
-                    entries.len()
-                ),
-            },
+            MessageType::MsgReadIndexResp => self.handle_read_index_response(m),
             _ => {}
         }
         Ok(())
+    }
+
+    fn forward_proposal(&mut self, mut m: Message) -> Result<(), Error> {
+        if self.lead == NONE {
+            info!(
+                self.logger,
+                "{:x} no leader at term {}; dropping proposal", self.id, self.term
+            );
+            return Err(Error::ProposalDropped);
+        }
+        if self.disable_proposal_forwarding {
+            info!(
+                self.logger,
+                "{:x} not forwarding to leader {:x} at term {}; dropping proposal", self.id, self.lead, self.term
+            );
+            return Err(Error::ProposalDropped);
+        }
+
+        m.to = self.lead;
+        self.send(m);
+        Ok(())
+    }
+
+    fn forget_leader(&mut self) {
+        // With lease-based reads, a new leader could be elected while the previous one still serves reads.
+        if self.read_only.option == ReadOnlyOption::LeaseBased {
+            error!(self.logger, "ignoring MsgForgetLeader due to ReadOnlyLeaseBased");
+        } else if self.lead != NONE {
+            info!(
+                self.logger,
+                "{:x} forgetting leader {:x} at term {}", self.id, self.lead, self.term
+            );
+            self.lead = NONE;
+        }
+    }
+
+    fn handle_read_index_response(&mut self, mut m: Message) {
+        match &mut m.entries[..] {
+            [request] => {
+                let request_ctx = std::mem::take(&mut request.data);
+                self.read_states.push(ReadState {
+                    index: m.index,
+                    request_ctx,
+                });
+            }
+            entries => error!(
+                self.logger,
+                "{:x} invalid format of MsgReadIndexResp from {:x}, entries count: {}",
+                self.id,
+                m.from,
+                entries.len()
+            ),
+        }
     }
 
     fn record_leader_contact(&mut self, id: u64) {

@@ -218,8 +218,8 @@ impl<S: Storage> Raft<S> {
 
         // A response that acknowledges nothing new still ends a probe. Otherwise a follower that is up to date would be
         // probed until the next write.
-        let probed = progress.matched == m.index && progress.state == ProgressState::Probe;
-        if !progress.maybe_update(m.index) && !probed {
+        let ends_probe = progress.matched == m.index && progress.state == ProgressState::Probe;
+        if !progress.maybe_update(m.index) && !ends_probe {
             return Ok(());
         }
 
