@@ -97,7 +97,7 @@ impl Sink for Activity {
 
         let is_namespace = object.is_some_and(|object| object.is_namespace());
         let namespace = object.and_then(|object| object.namespace.or(is_namespace.then_some(object.name)));
-        let first = change.key.iter().skip(1).position(|byte| *byte == b'/');
+        let first_slash = change.key.iter().skip(1).position(|byte| *byte == b'/');
         let next = MassDeletion {
             time,
             before: change.revision - 1,
@@ -107,7 +107,7 @@ impl Sink for Activity {
             is_namespace,
             end: time,
             scope: namespace
-                .map_or(&change.key[..first.map_or(0, |at| at + 2)], str::as_bytes)
+                .map_or(&change.key[..first_slash.map_or(0, |at| at + 2)], str::as_bytes)
                 .to_vec(),
         };
 

@@ -178,7 +178,8 @@ impl Excerpt {
         let mut changes = Vec::new();
         for (index, pair) in self.parts.windows(2).enumerate() {
             let (before, after) = (&pair[0], &pair[1]);
-            if before.cluster_id == after.cluster_id || before.cluster_id == 0 || after.cluster_id == 0 {
+            let are_ids_known = before.cluster_id != 0 && after.cluster_id != 0;
+            if !are_ids_known || before.cluster_id == after.cluster_id {
                 continue;
             }
 

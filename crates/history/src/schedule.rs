@@ -144,15 +144,7 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
         .map(|write| Vec::from_iter(write.owners.iter().filter_map(|uid| by_uid.get(uid.as_str()).copied())))
         .collect();
 
-    // An object's height is the length of the longest chain of dependents below it.
-    let mut heights = vec![0; writes.len()];
-    for _ in 0..HEIGHT_MAX {
-        for (dependent, owners) in owners.iter().enumerate() {
-            for &owner in owners {
-                heights[owner] = heights[owner].max(heights[dependent] + 1).min(HEIGHT_MAX);
-            }
-        }
-    }
+    let heights = heights(&owners);
     let top = heights.iter().copied().max().unwrap_or_default();
     let has_encrypted_owners = writes
         .iter()
@@ -195,6 +187,19 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
         has_definitions: placed.iter().any(|((_, rank, _), _)| *rank == Some(Rank::Definition)),
     };
     placed.chunk_by(|(a, _), (b, _)| a.0 == b.0).map(to_stage).collect()
+}
+
+/// Returns the length of the longest chain of dependents below each object, given the indexes of each object's owners.
+fn heights(owners: &[Vec<usize>]) -> Vec<usize> {
+    let mut heights = vec![0; owners.len()];
+    for _ in 0..HEIGHT_MAX {
+        for (dependent, owners) in owners.iter().enumerate() {
+            for &owner in owners {
+                heights[owner] = heights[owner].max(heights[dependent] + 1).min(HEIGHT_MAX);
+            }
+        }
+    }
+    heights
 }
 
 /// Joins the writes of consecutive keys that are not Kubernetes objects.

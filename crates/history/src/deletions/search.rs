@@ -104,7 +104,9 @@ pub fn find(excerpt: &Excerpt, filter: &Filter, criteria: &Criteria) -> Result<D
 
     let mut seen = 0;
     for (index, part) in excerpt.parts.iter().enumerate() {
-        if index == 0 || excerpt.parts[index - 1].cluster_id != part.cluster_id || seen < part.first {
+        let continues_previous =
+            index > 0 && excerpt.parts[index - 1].cluster_id == part.cluster_id && seen >= part.first;
+        if !continues_previous {
             search.cross_gap(index, seen)?;
             seen = part.first;
         }
@@ -205,6 +207,12 @@ impl Search<'_> {
         };
         self.existing.insert(key.to_vec(), existing);
 
+        self.update_fate(change, metadata)
+    }
+
+    /// Records whether a write to a deleted key has restored or replaced the deleted object.
+    fn update_fate(&mut self, change: &Change, metadata: Option<Metadata>) -> Result<(), Error> {
+        let key = &change.key[..];
         if let Some(deleted) = self.deleted.get_mut(key).filter(|found| found.fate != Fate::Restored) {
             let same_object = metadata.filter(|found| !found.uid.is_empty() && found.uid == deleted.uid);
             deleted.fate = match same_object {
@@ -333,10 +341,8 @@ impl Search<'_> {
             }
 
             // Dependents that are deleted later join this object's run.
-            if let Some(start) = deleted
-                .start
-                .filter(|_| deleted.skip.is_none() && !deleted.uid.is_empty())
-            {
+            let is_restorable_object = deleted.skip.is_none() && !deleted.uid.is_empty();
+            if is_restorable_object && let Some(start) = deleted.start {
                 self.owners.insert(deleted.uid.clone(), start);
             }
             self.deleted.insert(key, deleted);
