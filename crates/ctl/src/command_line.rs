@@ -537,50 +537,70 @@ fn read_flags(found: &ResolvedCommand, line: Vec<Vec<u8>>) -> Result<(Flags, Vec
             continue;
         }
 
-        let mut next = || line.next().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        if let Some(name) = word.strip_prefix("--") {
-            if name.starts_with(['-', '=']) {
-                return Err(format!("bad flag syntax: {word}"));
-            }
-            let (name, given) = match name.split_once('=') {
-                Some((name, value)) => (name, Some(value.to_owned())),
-                None => (name, None),
-            };
-            let flag = found.long(name).ok_or_else(|| format!("unknown flag: --{name}"))?;
-            let value = match given {
-                Some(value) => value,
-                None if flag.kind == Kind::Bool => "true".into(),
-                None => next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
-            };
-            put(&mut values, flag, value)?;
-            continue;
-        }
-
-        let shorts = &word[1..];
-        let mut left = shorts;
-        while let Some(short) = left.chars().next() {
-            let flag = found
-                .short(short)
-                .ok_or_else(|| format!("unknown shorthand flag: '{short}' in -{left}"))?;
-            let after = &left[short.len_utf8()..];
-            let value;
-            if let Some(given) = after.strip_prefix('=').filter(|given| !given.is_empty()) {
-                value = given.to_owned();
-                left = "";
-            } else if flag.kind == Kind::Bool {
-                value = "true".into();
-                left = after;
-            } else if !after.is_empty() {
-                value = after.to_owned();
-                left = "";
-            } else {
-                value = next().ok_or_else(|| format!("flag needs an argument: '{short}' in -{left}"))?;
-                left = "";
-            }
-            put(&mut values, flag, value)?;
+        let next = || line.next().map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        match word.strip_prefix("--") {
+            Some(name) => read_long_flag(found, name, next, &mut values)?,
+            None => read_short_flags(found, &word[1..], next, &mut values)?,
         }
     }
     Ok((values, arguments))
+}
+
+/// Reads `name` or `name=value`. `next` takes the following word, if that is the value.
+fn read_long_flag(
+    found: &ResolvedCommand,
+    name: &str,
+    next: impl FnOnce() -> Option<String>,
+    values: &mut Flags,
+) -> Result<(), String> {
+    if name.starts_with(['-', '=']) {
+        return Err(format!("bad flag syntax: --{name}"));
+    }
+
+    let (name, given) = match name.split_once('=') {
+        Some((name, value)) => (name, Some(value.to_owned())),
+        None => (name, None),
+    };
+    let flag = found.long(name).ok_or_else(|| format!("unknown flag: --{name}"))?;
+    let value = match given {
+        Some(value) => value,
+        None if flag.kind == Kind::Bool => "true".into(),
+        None => next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
+    };
+    put(values, flag, value)
+}
+
+/// Reads a group of one-letter flags. The first one with a value ends the group.
+fn read_short_flags(
+    found: &ResolvedCommand,
+    shorts: &str,
+    mut next: impl FnMut() -> Option<String>,
+    values: &mut Flags,
+) -> Result<(), String> {
+    let mut left = shorts;
+    while let Some(short) = left.chars().next() {
+        let flag = found
+            .short(short)
+            .ok_or_else(|| format!("unknown shorthand flag: '{short}' in -{left}"))?;
+        let after = &left[short.len_utf8()..];
+
+        let value;
+        if let Some(given) = after.strip_prefix('=').filter(|given| !given.is_empty()) {
+            value = given.to_owned();
+            left = "";
+        } else if flag.kind == Kind::Bool {
+            value = "true".into();
+            left = after;
+        } else if !after.is_empty() {
+            value = after.to_owned();
+            left = "";
+        } else {
+            value = next().ok_or_else(|| format!("flag needs an argument: '{short}' in -{left}"))?;
+            left = "";
+        }
+        put(values, flag, value)?;
+    }
+    Ok(())
 }
 
 fn put(values: &mut Flags, flag: &'static Flag, text: String) -> Result<(), String> {

@@ -84,16 +84,25 @@ fn places(program: &'static Program) -> Vec<(String, Vec<String>)> {
 pub(crate) fn script(program: &'static Program, shell: &str) -> String {
     let name = program.root.name();
     let places = places(program);
-    let cases = || {
-        places
-            .iter()
-            .map(|(path, words)| format!("    \"{path}\") words=\"{}\" ;;\n", words.join(" ")))
-            .collect::<String>()
-    };
-
     match shell {
-        "bash" => format!(
-            "# bash completion for {name}
+        "bash" => bash(name, &places),
+        "zsh" => zsh(name, &places),
+        "fish" => fish(name, &places),
+        _ => powershell(name, &places),
+    }
+}
+
+/// Formats the branches of a `case` statement that sets `words` for each command path.
+fn cases(places: &[(String, Vec<String>)]) -> String {
+    places
+        .iter()
+        .map(|(path, words)| format!("    \"{path}\") words=\"{}\" ;;\n", words.join(" ")))
+        .collect()
+}
+
+fn bash(name: &str, places: &[(String, Vec<String>)]) -> String {
+    format!(
+        "# bash completion for {name}
 __{name}_complete() {{
   local path=\"\" word words i
   for ((i = 1; i < COMP_CWORD; i++)); do
@@ -107,10 +116,13 @@ __{name}_complete() {{
 }}
 complete -o default -F __{name}_complete {name}
 ",
-            cases()
-        ),
-        "zsh" => format!(
-            "#compdef {name}
+        cases(places)
+    )
+}
+
+fn zsh(name: &str, places: &[(String, Vec<String>)]) -> String {
+    format!(
+        "#compdef {name}
 _{name}() {{
   local path_words=\"\" word words_here i
   for ((i = 2; i < CURRENT; i++)); do
@@ -124,11 +136,13 @@ _{name}() {{
 }}
 compdef _{name} {name}
 ",
-            cases().replace("words=", "words_here=")
-        ),
-        "fish" => {
-            let mut out = format!(
-                "# fish completion for {name}
+        cases(places).replace("words=", "words_here=")
+    )
+}
+
+fn fish(name: &str, places: &[(String, Vec<String>)]) -> String {
+    let mut out = format!(
+        "# fish completion for {name}
 function __{name}_path
   set -l path
   for word in (commandline -opc)[2..-1]
@@ -138,36 +152,35 @@ function __{name}_path
 end
 complete -c {name} -f
 "
-            );
-            for (path, words) in &places {
-                out.push_str(&format!(
-                    "complete -c {name} -n 'test (__{name}_path) = \"{path}\"' -a '{}'\n",
-                    words.join(" ")
-                ));
-            }
-            out
-        }
-        _ => {
-            let mut out = format!(
-                "# powershell completion for {name}
+    );
+    for (path, words) in places {
+        out.push_str(&format!(
+            "complete -c {name} -n 'test (__{name}_path) = \"{path}\"' -a '{}'\n",
+            words.join(" ")
+        ));
+    }
+    out
+}
+
+fn powershell(name: &str, places: &[(String, Vec<String>)]) -> String {
+    let mut out = format!(
+        "# powershell completion for {name}
 Register-ArgumentCompleter -Native -CommandName '{name}' -ScriptBlock {{
   param($wordToComplete, $commandAst, $cursorPosition)
   $places = @{{
 "
-            );
-            for (path, words) in &places {
-                let words: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
-                out.push_str(&format!("    '{path}' = @({})\n", words.join(", ")));
-            }
-            out.push_str(
-                "  }
+    );
+    for (path, words) in places {
+        let words: Vec<String> = words.iter().map(|word| format!("'{word}'")).collect();
+        out.push_str(&format!("    '{path}' = @({})\n", words.join(", ")));
+    }
+    out.push_str(
+        "  }
   $given = @($commandAst.CommandElements | Select-Object -Skip 1 | ForEach-Object { $_.ToString() })
   $path = ($given | Where-Object { $_ -notlike '-*' -and $_ -ne $wordToComplete }) -join ' '
   $places[$path] | Where-Object { $_ -like \"$wordToComplete*\" }
 }
 ",
-            );
-            out
-        }
-    }
+    );
+    out
 }

@@ -293,6 +293,11 @@ fn environment(call: &mut Invocation) -> Result<(), Exit> {
     }
 
     // As in etcdctl, a variable that a flag shadows is fatal, and an unknown one is only logged.
+    check_unused_variables(&used, &given)
+}
+
+/// Checks the variables that are not in `used`. `given` lists those whose flags are on the command line.
+fn check_unused_variables(used: &[String], given: &[String]) -> Result<(), Exit> {
     for (name, value) in std::env::vars_os() {
         let (name, value) = (
             name.to_string_lossy().into_owned(),

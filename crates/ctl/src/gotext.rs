@@ -46,40 +46,44 @@ pub(crate) fn unquote(text: &str) -> Option<(Vec<u8>, &str)> {
         match c {
             '"' => return Some((out, rest)),
             '\n' => return None,
-            '\\' => {
-                let escape = rest.chars().next()?;
-                rest = &rest[escape.len_utf8()..];
-                let mut digits = |count: usize, radix: u32| {
-                    let digits = rest.get(..count)?;
-                    rest = &rest[count..];
-                    u32::from_str_radix(digits, radix).ok()
-                };
-
-                match escape {
-                    'a' => out.push(7),
-                    'b' => out.push(8),
-                    'f' => out.push(12),
-                    'n' => out.push(b'\n'),
-                    'r' => out.push(b'\r'),
-                    't' => out.push(b'\t'),
-                    'v' => out.push(11),
-                    '\\' | '"' => out.push(escape as u8),
-                    'x' => out.push(digits(2, 16)? as u8),
-                    'u' | 'U' => {
-                        let c = char::from_u32(digits(if escape == 'u' { 4 } else { 8 }, 16)?)?;
-                        out.extend_from_slice(c.to_string().as_bytes());
-                    }
-                    '0'..='7' => {
-                        let more = digits(2, 8)?;
-                        let value = (escape as u32 - '0' as u32) * 64 + more;
-                        out.push(u8::try_from(value).ok()?);
-                    }
-                    _ => return None,
-                }
-            }
+            '\\' => rest = unescape(rest, &mut out)?,
             c => out.extend_from_slice(c.to_string().as_bytes()),
         }
     }
+}
+
+/// Decodes the escape sequence after a backslash into `out`. Returns the rest of the text.
+fn unescape<'a>(mut rest: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
+    let escape = rest.chars().next()?;
+    rest = &rest[escape.len_utf8()..];
+    let mut digits = |count: usize, radix: u32| {
+        let digits = rest.get(..count)?;
+        rest = &rest[count..];
+        u32::from_str_radix(digits, radix).ok()
+    };
+
+    match escape {
+        'a' => out.push(7),
+        'b' => out.push(8),
+        'f' => out.push(12),
+        'n' => out.push(b'\n'),
+        'r' => out.push(b'\r'),
+        't' => out.push(b'\t'),
+        'v' => out.push(11),
+        '\\' | '"' => out.push(escape as u8),
+        'x' => out.push(digits(2, 16)? as u8),
+        'u' | 'U' => {
+            let c = char::from_u32(digits(if escape == 'u' { 4 } else { 8 }, 16)?)?;
+            out.extend_from_slice(c.to_string().as_bytes());
+        }
+        '0'..='7' => {
+            let more = digits(2, 8)?;
+            let value = (escape as u32 - '0' as u32) * 64 + more;
+            out.push(u8::try_from(value).ok()?);
+        }
+        _ => return None,
+    }
+    Some(rest)
 }
 
 /// Formats a duration like Go's `String`: `1m30s`, `2.5ms`, `0s`.

@@ -52,28 +52,7 @@ impl ResolvedCommand {
             out.push_str(&format!("\n\nExamples:\n{}", command.example));
         }
         if !commands.is_empty() {
-            let width = commands
-                .iter()
-                .map(|command| command.name().len())
-                .max()
-                .unwrap_or(0)
-                .max(11);
-            let show = |out: &mut String, command: &&Command| {
-                out.push_str(&format!("\n  {:width$} {}", command.name(), command.short));
-            };
-            let shown = || commands.iter().filter(|command| !command.hidden);
-
-            if self.chain.len() > 1 || self.program.groups.is_empty() {
-                out.push_str("\n\nAvailable Commands:");
-                shown().for_each(|command| show(&mut out, command));
-            } else {
-                for group in self.program.groups {
-                    out.push_str(&format!("\n\n{group}"));
-                    shown()
-                        .filter(|command| command.group == *group)
-                        .for_each(|command| show(&mut out, command));
-                }
-            }
+            self.write_subcommands(&mut out, &commands);
         }
 
         let own = command.flags.iter().chain(command.persistent);
@@ -100,6 +79,32 @@ impl ResolvedCommand {
         }
         out.push('\n');
         out
+    }
+
+    /// Lists the visible subcommands. Those of the root command are grouped, if the program has groups.
+    fn write_subcommands(&self, out: &mut String, commands: &[&Command]) {
+        let width = commands
+            .iter()
+            .map(|command| command.name().len())
+            .max()
+            .unwrap_or(0)
+            .max(11);
+        let show = |out: &mut String, command: &&Command| {
+            out.push_str(&format!("\n  {:width$} {}", command.name(), command.short));
+        };
+        let shown = || commands.iter().filter(|command| !command.hidden);
+
+        if self.chain.len() > 1 || self.program.groups.is_empty() {
+            out.push_str("\n\nAvailable Commands:");
+            shown().for_each(|command| show(out, command));
+        } else {
+            for group in self.program.groups {
+                out.push_str(&format!("\n\n{group}"));
+                shown()
+                    .filter(|command| command.group == *group)
+                    .for_each(|command| show(out, command));
+            }
+        }
     }
 }
 

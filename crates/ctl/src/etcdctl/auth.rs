@@ -125,25 +125,8 @@ fn new_user(call: &Invocation) -> Result<(String, String), Exit> {
 
 pub(super) async fn user(run: &mut Session, command: &str) -> Result<(), Exit> {
     let name = run.call.argument(0);
-    let role = run.call.argument(1);
     match command {
-        "add" => {
-            check_argument_count(run, 1, "user add command requires user name as its argument")?;
-            let (name, password) = new_user(&run.call)?;
-
-            let (client, printer) = run.client().await?;
-            let request = pb::AuthUserAddRequest {
-                name: name.clone(),
-                password,
-                options: Some(UserAddOptions {
-                    no_password: run.call.bool("no-password"),
-                }),
-                hashed_password: String::new(),
-            };
-            let method = "/etcdserverpb.Auth/UserAdd";
-            let response: pb::AuthUserAddResponse = client.call(method, Policy::Once, &request, None).await?;
-            print_message(printer, format!("User {name} created"), response.header)
-        }
+        "add" => user_add(run).await,
         "delete" => {
             check_argument_count(run, 1, "user delete command requires user name as its argument")?;
             let (client, printer) = run.client().await?;
@@ -161,66 +144,91 @@ pub(super) async fn user(run: &mut Session, command: &str) -> Result<(), Exit> {
             let response = client.call(method, Policy::Repeatable, &request, None).await?;
             printer.print(&print::UserList(response))
         }
-        "passwd" => {
-            check_argument_count(run, 1, "user passwd command requires user name as its argument")?;
-            let password = if run.call.bool("interactive") {
-                new_password(&name)?
-            } else {
-                password_from_stdin()
-            };
-
-            let (client, printer) = run.client().await?;
-            let request = pb::AuthUserChangePasswordRequest {
-                name,
-                password,
-                hashed_password: String::new(),
-            };
-            let method = "/etcdserverpb.Auth/UserChangePassword";
-            let response: pb::AuthUserChangePasswordResponse =
-                client.call(method, Policy::Once, &request, None).await?;
-            print_message(printer, "Password updated".into(), response.header)
-        }
-        "grant-role" => {
-            check_argument_count(
-                run,
-                2,
-                "user grant command requires user name and role name as its argument",
-            )?;
-
-            let (client, printer) = run.client().await?;
-            let request = pb::AuthUserGrantRoleRequest {
-                user: name.clone(),
-                role: role.clone(),
-            };
-            let method = "/etcdserverpb.Auth/UserGrantRole";
-            let response: pb::AuthUserGrantRoleResponse = client.call(method, Policy::Once, &request, None).await?;
-            print_message(
-                printer,
-                format!("Role {role} is granted to user {name}"),
-                response.header,
-            )
-        }
-        _ => {
-            check_argument_count(
-                run,
-                2,
-                "user revoke-role requires user name and role name as its argument",
-            )?;
-
-            let (client, printer) = run.client().await?;
-            let request = pb::AuthUserRevokeRoleRequest {
-                name: name.clone(),
-                role: role.clone(),
-            };
-            let method = "/etcdserverpb.Auth/UserRevokeRole";
-            let response: pb::AuthUserRevokeRoleResponse = client.call(method, Policy::Once, &request, None).await?;
-            print_message(
-                printer,
-                format!("Role {role} is revoked from user {name}"),
-                response.header,
-            )
-        }
+        "passwd" => user_change_password(run, name).await,
+        "grant-role" => user_grant_role(run, name).await,
+        _ => user_revoke_role(run, name).await,
     }
+}
+
+async fn user_add(run: &mut Session) -> Result<(), Exit> {
+    check_argument_count(run, 1, "user add command requires user name as its argument")?;
+    let (name, password) = new_user(&run.call)?;
+
+    let (client, printer) = run.client().await?;
+    let request = pb::AuthUserAddRequest {
+        name: name.clone(),
+        password,
+        options: Some(UserAddOptions {
+            no_password: run.call.bool("no-password"),
+        }),
+        hashed_password: String::new(),
+    };
+    let method = "/etcdserverpb.Auth/UserAdd";
+    let response: pb::AuthUserAddResponse = client.call(method, Policy::Once, &request, None).await?;
+    print_message(printer, format!("User {name} created"), response.header)
+}
+
+async fn user_change_password(run: &mut Session, name: String) -> Result<(), Exit> {
+    check_argument_count(run, 1, "user passwd command requires user name as its argument")?;
+    let password = if run.call.bool("interactive") {
+        new_password(&name)?
+    } else {
+        password_from_stdin()
+    };
+
+    let (client, printer) = run.client().await?;
+    let request = pb::AuthUserChangePasswordRequest {
+        name,
+        password,
+        hashed_password: String::new(),
+    };
+    let method = "/etcdserverpb.Auth/UserChangePassword";
+    let response: pb::AuthUserChangePasswordResponse = client.call(method, Policy::Once, &request, None).await?;
+    print_message(printer, "Password updated".into(), response.header)
+}
+
+async fn user_grant_role(run: &mut Session, name: String) -> Result<(), Exit> {
+    check_argument_count(
+        run,
+        2,
+        "user grant command requires user name and role name as its argument",
+    )?;
+    let role = run.call.argument(1);
+
+    let (client, printer) = run.client().await?;
+    let request = pb::AuthUserGrantRoleRequest {
+        user: name.clone(),
+        role: role.clone(),
+    };
+    let method = "/etcdserverpb.Auth/UserGrantRole";
+    let response: pb::AuthUserGrantRoleResponse = client.call(method, Policy::Once, &request, None).await?;
+    print_message(
+        printer,
+        format!("Role {role} is granted to user {name}"),
+        response.header,
+    )
+}
+
+async fn user_revoke_role(run: &mut Session, name: String) -> Result<(), Exit> {
+    check_argument_count(
+        run,
+        2,
+        "user revoke-role requires user name and role name as its argument",
+    )?;
+    let role = run.call.argument(1);
+
+    let (client, printer) = run.client().await?;
+    let request = pb::AuthUserRevokeRoleRequest {
+        name: name.clone(),
+        role: role.clone(),
+    };
+    let method = "/etcdserverpb.Auth/UserRevokeRole";
+    let response: pb::AuthUserRevokeRoleResponse = client.call(method, Policy::Once, &request, None).await?;
+    print_message(
+        printer,
+        format!("Role {role} is revoked from user {name}"),
+        response.header,
+    )
 }
 
 async fn user_get(run: &mut Session, name: String) -> Result<(), Exit> {
@@ -311,59 +319,61 @@ pub(super) async fn role(run: &mut Session, command: &str) -> Result<(), Exit> {
             let response = client.call(method, Policy::Repeatable, &request, None).await?;
             printer.print(&print::RoleList(response))
         }
-        "grant-permission" => {
-            if run.call.arguments.len() < 3 {
-                let text = "role grant command requires role name, permission type, and key [endkey] as its argument";
-                return Err(Exit::arguments(text));
-            }
-            let kind = run.call.argument(1);
-            let perm_type = match kind.to_uppercase().as_str() {
-                "READ" => Type::Read,
-                "WRITE" => Type::Write,
-                "READWRITE" => Type::Readwrite,
-                _ => return Err(Exit::arguments(format!("invalid permission type: {kind}"))),
-            };
-            let (key, range_end) = permission_range(&run.call, &run.call.arguments[2..])?;
-
-            let (client, printer) = run.client().await?;
-            let request = pb::AuthRoleGrantPermissionRequest {
-                name: name.clone(),
-                perm: Some(Permission {
-                    perm_type: perm_type.into(),
-                    key,
-                    range_end,
-                }),
-            };
-            let method = "/etcdserverpb.Auth/RoleGrantPermission";
-            let response: pb::AuthRoleGrantPermissionResponse =
-                client.call(method, Policy::Once, &request, None).await?;
-            print_message(printer, format!("Role {name} updated"), response.header)
-        }
-        _ => {
-            if run.call.arguments.len() < 2 {
-                let text = "role revoke-permission command requires role name and key [endkey] as its argument";
-                return Err(Exit::arguments(text));
-            }
-            let (key, range_end) = permission_range(&run.call, &run.call.arguments[1..])?;
-
-            let (client, printer) = run.client().await?;
-            let given = run.call.argument(1);
-            let end = String::from_utf8_lossy(&range_end).into_owned();
-            let text = match end.as_str() {
-                "" => format!("Permission of key {given} is revoked from role {name}"),
-                "\0" => format!("Permission of range [{given}, <open ended> is revoked from role {name}"),
-                end => format!("Permission of range [{given}, {end}) is revoked from role {name}"),
-            };
-
-            let request = pb::AuthRoleRevokePermissionRequest {
-                role: name,
-                key,
-                range_end,
-            };
-            let method = "/etcdserverpb.Auth/RoleRevokePermission";
-            let response: pb::AuthRoleRevokePermissionResponse =
-                client.call(method, Policy::Once, &request, None).await?;
-            print_message(printer, text, response.header)
-        }
+        "grant-permission" => role_grant_permission(run, name).await,
+        _ => role_revoke_permission(run, name).await,
     }
+}
+
+async fn role_grant_permission(run: &mut Session, name: String) -> Result<(), Exit> {
+    if run.call.arguments.len() < 3 {
+        let text = "role grant command requires role name, permission type, and key [endkey] as its argument";
+        return Err(Exit::arguments(text));
+    }
+    let kind = run.call.argument(1);
+    let perm_type = match kind.to_uppercase().as_str() {
+        "READ" => Type::Read,
+        "WRITE" => Type::Write,
+        "READWRITE" => Type::Readwrite,
+        _ => return Err(Exit::arguments(format!("invalid permission type: {kind}"))),
+    };
+    let (key, range_end) = permission_range(&run.call, &run.call.arguments[2..])?;
+
+    let (client, printer) = run.client().await?;
+    let request = pb::AuthRoleGrantPermissionRequest {
+        name: name.clone(),
+        perm: Some(Permission {
+            perm_type: perm_type.into(),
+            key,
+            range_end,
+        }),
+    };
+    let method = "/etcdserverpb.Auth/RoleGrantPermission";
+    let response: pb::AuthRoleGrantPermissionResponse = client.call(method, Policy::Once, &request, None).await?;
+    print_message(printer, format!("Role {name} updated"), response.header)
+}
+
+async fn role_revoke_permission(run: &mut Session, name: String) -> Result<(), Exit> {
+    if run.call.arguments.len() < 2 {
+        let text = "role revoke-permission command requires role name and key [endkey] as its argument";
+        return Err(Exit::arguments(text));
+    }
+    let (key, range_end) = permission_range(&run.call, &run.call.arguments[1..])?;
+
+    let (client, printer) = run.client().await?;
+    let given = run.call.argument(1);
+    let end = String::from_utf8_lossy(&range_end).into_owned();
+    let text = match end.as_str() {
+        "" => format!("Permission of key {given} is revoked from role {name}"),
+        "\0" => format!("Permission of range [{given}, <open ended> is revoked from role {name}"),
+        end => format!("Permission of range [{given}, {end}) is revoked from role {name}"),
+    };
+
+    let request = pb::AuthRoleRevokePermissionRequest {
+        role: name,
+        key,
+        range_end,
+    };
+    let method = "/etcdserverpb.Auth/RoleRevokePermission";
+    let response: pb::AuthRoleRevokePermissionResponse = client.call(method, Policy::Once, &request, None).await?;
+    print_message(printer, text, response.header)
 }

@@ -216,6 +216,11 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
     }
     defragment(run).await?;
 
+    judge_performance(&report, rate, elapsed)
+}
+
+/// Prints the verdicts of `check perf`, which has attempted `rate` writes per second for `elapsed` seconds.
+fn judge_performance(report: &Report, rate: u64, elapsed: f64) -> Result<(), Exit> {
     report.show_errors();
     let mut good = report.errors.is_empty();
     let throughput = report.seconds.len() as f64 / elapsed;

@@ -118,8 +118,8 @@ pub(super) enum ConfigError {
 impl Client {
     /// Reads certificates and authenticates.
     pub async fn new(config: Config) -> Result<Client, ConfigError> {
-        let made = config.tls.as_ref().map(tls::config).transpose();
-        let made = made.map_err(ConfigError::Arguments)?;
+        let tls_config = config.tls.as_ref().map(tls::config).transpose();
+        let tls_config = tls_config.map_err(ConfigError::Arguments)?;
 
         if config.endpoints.is_empty() {
             let text = "etcdclient: no available endpoints";
@@ -137,7 +137,7 @@ impl Client {
         }
 
         let dial = DialOptions {
-            tls: made.map(Arc::new),
+            tls: tls_config.map(Arc::new),
             timeout: config.dial_timeout,
             keepalive_time: config.keepalive_time,
             keepalive_timeout: config.keepalive_timeout,

@@ -126,27 +126,28 @@ async fn add(run: &mut Session) -> Result<(), Exit> {
 
     // Like etcdctl, print the settings with which the new member must start.
     if printer.format == Format::Simple {
-        let of_member = |member: &pb::Member| {
-            let name = if member.id == new_id {
-                name.clone()
-            } else {
-                member.name.clone()
-            };
-            let urls = member.peer_ur_ls.iter();
-            urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>()
-        };
-        let cluster: Vec<String> = members.iter().flat_map(of_member).collect();
-        let text = |text: &str| quote(text.as_bytes());
-        let out = format!(
-            "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
-             ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-            text(name),
-            text(&cluster.join(",")),
-            text(&urls)
-        );
-        crate::write_out(out);
+        crate::write_out(join_settings(name, new_id, &urls, &members));
     }
     Ok(())
+}
+
+/// Formats the environment variables of a new member. The cluster does not know its name until it has started.
+fn join_settings(name: &str, new_id: u64, urls: &str, members: &[pb::Member]) -> String {
+    let of_member = |member: &pb::Member| {
+        let name = if member.id == new_id { name } else { &member.name };
+        let urls = member.peer_ur_ls.iter();
+        urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>()
+    };
+    let cluster: Vec<String> = members.iter().flat_map(of_member).collect();
+
+    let text = |text: &str| quote(text.as_bytes());
+    format!(
+        "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
+         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
+        text(name),
+        text(&cluster.join(",")),
+        text(urls)
+    )
 }
 
 pub(super) async fn alarm(run: &mut Session, command: &str) -> Result<(), Exit> {

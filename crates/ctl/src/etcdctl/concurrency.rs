@@ -89,30 +89,7 @@ pub(super) async fn lock(run: &mut Session) -> Result<(), Exit> {
 
     let (client, printer) = run.client().await?;
     let mut lease = LeaseSession::start(&client, ttl).await?;
-    let (key, create_revision, response) = create_key(&client, &prefix, lease.id, b"").await?;
-    let mut acquired_revision = revision(response.header.as_ref());
-    let owner = match response.responses.get(1).and_then(|op| op.response.as_ref()) {
-        Some(Response::ResponseRange(owner)) => owner.kvs.first().map(|kv| kv.create_revision),
-        _ => None,
-    };
-    if owner.is_some_and(|owner| owner != create_revision) {
-        let waited = tokio::select! {
-            waited = wait_deletes(&client, &prefix, create_revision - 1) => waited,
-            () = interrupted() => Err(CallError::Other("context canceled".into())),
-        };
-        if let Err(failure) = waited {
-            // If the key cannot be deleted now, it is deleted when the lease expires.
-            let _ignored = remove(&client, &key).await;
-            return Err(failure.into());
-        }
-
-        // The lease may have expired during the wait, and then another client may hold the lock.
-        let own = range(&client, &get_key(&key)).await?;
-        if own.kvs.is_empty() {
-            return Err(Exit::new(ERROR, "mutex: session is expired"));
-        }
-        acquired_revision = revision(own.header.as_ref());
-    }
+    let (key, acquired_revision) = acquire(&client, &prefix, lease.id).await?;
 
     if !program.is_empty() {
         let code = run_locked(&program, &key, acquired_revision, &mut lease).await;
@@ -134,6 +111,35 @@ pub(super) async fn lock(run: &mut Session) -> Result<(), Exit> {
         () = interrupted() => Ok(remove(&client, &key).await?),
         () = lease.lost() => Err(Exit::new(ERROR, "session expired")),
     }
+}
+
+/// Queues for a lock and waits for all earlier keys to be deleted. Returns the key and the revision of the acquisition.
+async fn acquire(client: &Client, prefix: &[u8], lease: i64) -> Result<(Vec<u8>, i64), Exit> {
+    let (key, create_revision, response) = create_key(client, prefix, lease, b"").await?;
+    let owner = match response.responses.get(1).and_then(|op| op.response.as_ref()) {
+        Some(Response::ResponseRange(owner)) => owner.kvs.first().map(|kv| kv.create_revision),
+        _ => None,
+    };
+    if owner.is_none_or(|owner| owner == create_revision) {
+        return Ok((key, revision(response.header.as_ref())));
+    }
+
+    let waited = tokio::select! {
+        waited = wait_deletes(client, prefix, create_revision - 1) => waited,
+        () = interrupted() => Err(CallError::Other("context canceled".into())),
+    };
+    if let Err(failure) = waited {
+        // If the key cannot be deleted now, it is deleted when the lease expires.
+        let _ignored = remove(client, &key).await;
+        return Err(failure.into());
+    }
+
+    // The lease may have expired during the wait, and then another client may hold the lock.
+    let own = range(client, &get_key(&key)).await?;
+    if own.kvs.is_empty() {
+        return Err(Exit::new(ERROR, "mutex: session is expired"));
+    }
+    Ok((key, revision(own.header.as_ref())))
 }
 
 /// Runs a program while the lock is held. Unlike etcdctl's, it is terminated when the lock is lost.

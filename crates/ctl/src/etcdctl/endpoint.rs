@@ -67,9 +67,9 @@ pub(super) async fn health(run: &mut Session) -> Result<(), Exit> {
         healths.push(health.map_err(|error| Exit::new(ERROR, error))??);
     }
 
-    let bad = healths.iter().any(|health| !health.error.is_empty());
+    let is_unhealthy = healths.iter().any(|health| !health.error.is_empty());
     printer.print(&print::Healths(healths))?;
-    if bad {
+    if is_unhealthy {
         Err(Exit::new(ERROR, "unhealthy cluster"))
     } else {
         Ok(())

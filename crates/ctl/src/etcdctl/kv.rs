@@ -65,6 +65,29 @@ pub(super) fn range_request(call: &Invocation) -> Result<pb::RangeRequest, Exit>
         return Err(Exit::arguments(TOO_MANY));
     }
 
+    let (sort_order, sort_target) = sorting(call)?;
+    check_revision_filters(call)?;
+
+    let bound = |name: &str| call.int(name).max(0);
+    let (key, range_end) = range(call, key_of(call, 0), key_of(call, 1));
+    Ok(pb::RangeRequest {
+        key,
+        range_end,
+        limit: call.int("limit"),
+        revision: bound("rev"),
+        sort_order: sort_order.into(),
+        sort_target: sort_target.into(),
+        serializable,
+        keys_only: call.bool("keys-only"),
+        count_only: call.bool("count-only"),
+        min_create_revision: bound("min-create-rev"),
+        max_create_revision: bound("max-create-rev"),
+        min_mod_revision: bound("min-mod-rev"),
+        max_mod_revision: bound("max-mod-rev"),
+    })
+}
+
+fn sorting(call: &Invocation) -> Result<(SortOrder, SortTarget), Exit> {
     let order = call.text("order");
     let mut sort_order = match order.to_uppercase().as_str() {
         "ASCEND" => SortOrder::Ascend,
@@ -86,8 +109,10 @@ pub(super) fn range_request(call: &Invocation) -> Result<pb::RangeRequest, Exit>
         // Ranges are sorted by key anyway. Requesting the order makes the server read the whole range first.
         sort_order = SortOrder::None;
     }
+    Ok((sort_order, sort_target))
+}
 
-    let bound = |name: &str| call.int(name).max(0);
+fn check_revision_filters(call: &Invocation) -> Result<(), Exit> {
     for (low, high, names) in [
         (
             "min-create-rev",
@@ -102,23 +127,7 @@ pub(super) fn range_request(call: &Invocation) -> Result<pb::RangeRequest, Exit>
             return Err(Exit::new(BAD_FEATURE, text));
         }
     }
-
-    let (key, range_end) = range(call, key_of(call, 0), key_of(call, 1));
-    Ok(pb::RangeRequest {
-        key,
-        range_end,
-        limit: call.int("limit"),
-        revision: bound("rev"),
-        sort_order: sort_order.into(),
-        sort_target: sort_target.into(),
-        serializable,
-        keys_only: call.bool("keys-only"),
-        count_only: call.bool("count-only"),
-        min_create_revision: bound("min-create-rev"),
-        max_create_revision: bound("max-create-rev"),
-        min_mod_revision: bound("min-mod-rev"),
-        max_mod_revision: bound("max-mod-rev"),
-    })
+    Ok(())
 }
 
 pub(super) async fn get(run: &mut Session) -> Result<(), Exit> {

@@ -20,12 +20,12 @@ fn id_of(text: &str) -> Result<i64, Exit> {
 }
 
 pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> {
-    let one = run.call.arguments.len() == 1;
+    let has_one_argument = run.call.arguments.len() == 1;
     let argument = run.call.argument(0);
 
     match command {
         "grant" => {
-            if !one {
+            if !has_one_argument {
                 return Err(Exit::arguments("lease grant command needs TTL argument"));
             }
             let ttl = parse_int(&argument, 10).map_err(|reason| Exit::arguments(format!("bad TTL ({reason})")))?;
@@ -39,7 +39,7 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
             printer.print(&print::Grant(response))
         }
         "revoke" => {
-            if !one {
+            if !has_one_argument {
                 return Err(Exit::arguments("lease revoke command needs 1 argument"));
             }
             let id = id_of(&argument)?;
@@ -53,7 +53,7 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
             printer.print(&print::Revoke(id, response))
         }
         "timetolive" => {
-            if !one {
+            if !has_one_argument {
                 return Err(Exit::arguments("lease timetolive command needs lease ID as argument"));
             }
 
@@ -77,7 +77,7 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
             printer.print(&print::Leases(response))
         }
         _ => {
-            if !one {
+            if !has_one_argument {
                 return Err(Exit::arguments("lease keep-alive command needs lease ID as argument"));
             }
             let id = id_of(&argument)?;

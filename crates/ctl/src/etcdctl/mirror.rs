@@ -101,8 +101,8 @@ fn destination(run: &Session, source: &Config) -> Result<Config, Exit> {
         cacert: call.text("dest-cacert"),
         skip_verify: false,
     };
-    let files = !tls.cert.is_empty() || !tls.key.is_empty() || !tls.cacert.is_empty();
-    let wanted = files || !call.bool("dest-insecure-transport");
+    let has_tls_files = !tls.cert.is_empty() || !tls.key.is_empty() || !tls.cacert.is_empty();
+    let uses_tls = has_tls_files || !call.bool("dest-insecure-transport");
 
     let (name, password) = (call.text("dest-user"), call.text("dest-password"));
     let user = match (name.as_str(), password.as_str()) {
@@ -119,7 +119,7 @@ fn destination(run: &Session, source: &Config) -> Result<Config, Exit> {
 
     Ok(Config {
         endpoints: vec![call.argument(0)],
-        tls: wanted.then_some(tls),
+        tls: uses_tls.then_some(tls),
         user,
         token: String::new(),
         ..source.clone()
@@ -181,7 +181,8 @@ async fn copy_changes(
         let mut last = 0;
         for event in response.events {
             let kv: KeyValue = event.kv.clone().unwrap_or_default();
-            if !ops.is_empty() && (kv.mod_revision > last || ops.len() == max_ops) {
+            let ends_transaction = kv.mod_revision > last || ops.len() == max_ops;
+            if !ops.is_empty() && ends_transaction {
                 commit(to, std::mem::take(&mut ops)).await?;
             }
             last = kv.mod_revision;

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::Write;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -65,28 +65,7 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
         _ => exit,
     })?;
 
-    let mut name = path.clone().into_os_string();
-    name.push(".part");
-    let part = TemporaryFile(name.into());
-    let opened = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&part.0);
-    let mut file = opened.map_err(|error| {
-        let reason = match error.kind() {
-            std::io::ErrorKind::NotFound => "no such file or directory".into(),
-            std::io::ErrorKind::PermissionDenied => "permission denied".into(),
-            _ => error.to_string(),
-        };
-        failed(format!("could not open {0} (open {0}: {reason})", part.0.display()))
-    })?;
-    info(
-        None,
-        "created temporary db file",
-        &[("path", Json::text(part.0.display().to_string()))],
-    );
+    let (part, mut file) = create_part_file(&path).map_err(failed)?;
 
     let start = Instant::now();
     let method = "/etcdserverpb.Maintenance/Snapshot";
@@ -138,6 +117,35 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
     }
     crate::write_out(out);
     Ok(())
+}
+
+/// Creates the file that receives the snapshot until it is renamed to `path`.
+fn create_part_file(path: &Path) -> Result<(TemporaryFile, File), String> {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".part");
+    let part = TemporaryFile(name.into());
+
+    let opened = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&part.0);
+    let file = opened.map_err(|error| {
+        let reason = match error.kind() {
+            std::io::ErrorKind::NotFound => "no such file or directory".into(),
+            std::io::ErrorKind::PermissionDenied => "permission denied".into(),
+            _ => error.to_string(),
+        };
+        format!("could not open {0} (open {0}: {reason})", part.0.display())
+    })?;
+
+    info(
+        None,
+        "created temporary db file",
+        &[("path", Json::text(part.0.display().to_string()))],
+    );
+    Ok((part, file))
 }
 
 /// `snapshot status` and `snapshot restore`, which have moved to etcdutl, are still supported and call it.

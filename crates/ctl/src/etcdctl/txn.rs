@@ -169,7 +169,7 @@ pub(super) fn split(line: &str) -> Result<Vec<Vec<u8>>, Exit> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
-        let end = match first {
+        let closing_quote = match first {
             '"' => {
                 let mut escaped = false;
                 rest.char_indices().skip(1).find(|(_, c)| {
@@ -182,7 +182,7 @@ pub(super) fn split(line: &str) -> Result<Vec<Vec<u8>>, Exit> {
             _ => None,
         };
 
-        match (first, end) {
+        match (first, closing_quote) {
             ('"', Some((end, _))) => {
                 let Some((word, _)) = unquote(&rest[..=end]) else {
                     return Err(Exit::new(INVALID_INPUT, "invalid syntax"));

@@ -125,32 +125,7 @@ struct OpenStream {
 }
 
 async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result<OpenStream, String> {
-    let (stream, peer, local): (Box<dyn Stream>, String, String) = match &target.address {
-        Address::Tcp(address) => {
-            let failed = |error: io::Error| format!("Error while dialing: dial tcp {address}: {}", in_go(&error));
-            if !matches!(address.rsplit_once(':'), Some((_, port)) if port.parse::<u16>().is_ok()) {
-                return Err(format!(
-                    "Error while dialing: dial tcp: address {address}: missing port in address"
-                ));
-            }
-            let stream = connect_tcp(address, options.timeout).await.map_err(failed)?;
-            let peer = stream
-                .peer_addr()
-                .map(|address| address.to_string())
-                .unwrap_or_default();
-            let local = stream
-                .local_addr()
-                .map(|address| address.to_string())
-                .unwrap_or_default();
-            (Box::new(stream), peer, local)
-        }
-        Address::Unix(path) => {
-            let failed =
-                |error: io::Error| format!("Error while dialing: dial unix {}: {}", path.display(), in_go(&error));
-            let stream = UnixStream::connect(path).await.map_err(failed)?;
-            (Box::new(stream), path.display().to_string(), "@".into())
-        }
-    };
+    let (stream, peer, local) = open_socket(target, options).await?;
 
     let config = match (&target.tls, &options.tls) {
         (TlsMode::Never, _) | (TlsMode::IfConfigured, None) => None,
@@ -179,6 +154,37 @@ async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result
         peer,
         local,
     })
+}
+
+/// Returns an unencrypted stream, the peer's address and the local address.
+async fn open_socket(target: &Target, options: &DialOptions) -> Result<(Box<dyn Stream>, String, String), String> {
+    match &target.address {
+        Address::Tcp(address) => {
+            let failed = |error: io::Error| format!("Error while dialing: dial tcp {address}: {}", in_go(&error));
+            if !matches!(address.rsplit_once(':'), Some((_, port)) if port.parse::<u16>().is_ok()) {
+                return Err(format!(
+                    "Error while dialing: dial tcp: address {address}: missing port in address"
+                ));
+            }
+
+            let stream = connect_tcp(address, options.timeout).await.map_err(failed)?;
+            let peer = stream
+                .peer_addr()
+                .map(|address| address.to_string())
+                .unwrap_or_default();
+            let local = stream
+                .local_addr()
+                .map(|address| address.to_string())
+                .unwrap_or_default();
+            Ok((Box::new(stream), peer, local))
+        }
+        Address::Unix(path) => {
+            let failed =
+                |error: io::Error| format!("Error while dialing: dial unix {}: {}", path.display(), in_go(&error));
+            let stream = UnixStream::connect(path).await.map_err(failed)?;
+            Ok((Box::new(stream), path.display().to_string(), "@".into()))
+        }
+    }
 }
 
 /// Connects to `host:port`. If the name has addresses of both families, the other one is tried after 300 ms, as in Go.

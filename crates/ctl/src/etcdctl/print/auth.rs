@@ -97,30 +97,35 @@ fn role_get_text(role: &str, permissions: &[Permission]) -> Vec<u8> {
             kind == wanted || kind == Type::Readwrite
         });
         for permission in matching {
-            let (key, end) = (&permission.key[..], &permission.range_end[..]);
             out.push(b'\t');
-            if end.is_empty() {
-                out.extend_from_slice(key);
-            } else {
-                out.push(b'[');
-                out.extend_from_slice(key);
-                out.extend_from_slice(b", ");
-                if end == b"\0" {
-                    out.extend_from_slice(b"<open ended>");
-                } else {
-                    out.extend_from_slice(end);
-                    out.push(b')');
-                }
-                if !key.is_empty() && prefix_end(key) == end {
-                    out.extend_from_slice(b" (prefix ");
-                    out.extend_from_slice(key);
-                    out.push(b')');
-                }
-            }
+            write_range(&mut out, &permission.key, &permission.range_end);
             out.push(b'\n');
         }
     }
     out
+}
+
+fn write_range(out: &mut Vec<u8>, key: &[u8], end: &[u8]) {
+    if end.is_empty() {
+        out.extend_from_slice(key);
+        return;
+    }
+
+    out.push(b'[');
+    out.extend_from_slice(key);
+    out.extend_from_slice(b", ");
+    if end == b"\0" {
+        out.extend_from_slice(b"<open ended>");
+    } else {
+        out.extend_from_slice(end);
+        out.push(b')');
+    }
+
+    if !key.is_empty() && prefix_end(key) == end {
+        out.extend_from_slice(b" (prefix ");
+        out.extend_from_slice(key);
+        out.push(b')');
+    }
 }
 
 fn type_name(permission: &Permission) -> String {
