@@ -26,11 +26,12 @@ impl Timeline {
         let mut runs = Vec::new();
         for segment in self.segments.iter().filter(|segment| period(segment).is_some()) {
             let fits = |merged: &Segment| {
-                (period(merged), merged.auth, merged.clock, merged.kind == Kind::Late)
-                    == (period(segment), segment.auth, segment.clock, segment.kind == Kind::Late)
-                    // Recent restores repeat the exact compaction that the cluster had.
-                    && (merged.compacted == segment.compacted
-                        || period(segment).is_some_and(|(length, _)| length == MERGE_PERIODS[0]))
+                // The result has only one value for each of these, which must be true of all its parts.
+                let attributes = |part: &Segment| (period(part), part.auth, part.clock, part.kind == Kind::Late);
+                // Recent restores repeat the exact compaction that the cluster had.
+                let is_old = period(segment).is_some_and(|(length, _)| length == MERGE_PERIODS[0]);
+                attributes(merged) == attributes(segment)
+                    && (merged.compacted == segment.compacted || is_old)
                     && merged.bytes.saturating_add(segment.bytes) <= MERGED_BYTES_MAX
             };
 
