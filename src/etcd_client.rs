@@ -341,10 +341,10 @@ impl Connections {
         // The settings may have changed during the dial. Caching the connection would then keep stale certificates or a
         // stale login in use.
         let mut state = self.state.lock();
-        if state.access_for(endpoint) == access
+        let is_current = state.access_for(endpoint) == access
             && state.names.get(endpoint) == name.as_ref()
-            && state.login() == login.as_ref()
-        {
+            && state.login() == login.as_ref();
+        if is_current {
             state.open.insert(endpoint.to_owned(), member.clone());
         }
         Ok(member)

@@ -56,11 +56,10 @@ pub(super) async fn scan(members: &[&Member]) -> Scan {
         let contents = join_all(readable.iter().map(|i| once_applied(|| read(members[*i], &part)))).await;
 
         // A compaction of the part's revision is no fault of a member. The part is read again at a newer revision.
-        if attempt < ATTEMPTS
-            && contents
-                .iter()
-                .any(|read| read.as_ref().is_err_and(Error::is_compacted))
-        {
+        let is_compacted = contents
+            .iter()
+            .any(|read| read.as_ref().is_err_and(Error::is_compacted));
+        if is_compacted && attempt < ATTEMPTS {
             attempt += 1;
             continue;
         }
