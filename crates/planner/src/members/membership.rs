@@ -36,6 +36,7 @@ use crate::input::journal::Journal;
 use crate::input::spec::Engine;
 use crate::input::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
 use crate::input::view::ClusterView;
+use crate::report::estimate;
 use crate::report::reason::{Reason, ReplacementCause, rounded};
 use crate::{Next, safety};
 pub(crate) use causes::cause;
@@ -337,6 +338,11 @@ fn stays_until_promotion(
     !cause.is_repair() && is_intact && view.voters().count() == voter_set.desired
 }
 
+/// How long a snapshot of the largest database may take to reach a member.
+fn transfer_time(view: &ClusterView<'_>) -> Duration {
+    Duration::from_secs(estimate::largest_database(view.state) / SNAPSHOT_BYTES_PER_SECOND_MIN)
+}
+
 /// How long the learner has made no progress, if that is too long. Its successor may fare no better, so every failed
 /// attempt doubles the timeout. A scale-out has no record of attempts, but each leaves a volume behind.
 fn stalled_for(view: &ClusterView<'_>, journal: &Journal, learner: &str) -> Option<Duration> {
@@ -345,9 +351,7 @@ fn stalled_for(view: &ClusterView<'_>, journal: &Journal, learner: &str) -> Opti
         .iter()
         .find(|learner_progress| learner_progress.member == learner)?;
     let idle = view.now.since(known.at);
-    let reports = view.state.members.iter().filter_map(|m| m.report.as_ref());
-    let database = reports.map(|a| a.db_bytes).max().unwrap_or(0);
-    let once = view.spec.progress_deadline + Duration::from_secs(database / SNAPSHOT_BYTES_PER_SECOND_MIN);
+    let once = view.spec.progress_deadline + transfer_time(view);
     let failed = match &view.replacements.current {
         Some(record) => record.attempts.saturating_sub(1) as usize,
         None => view.state.retired.len(),

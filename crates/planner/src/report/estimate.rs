@@ -51,7 +51,7 @@ pub(crate) fn duration(step: &Step, state: &ClusterState) -> Duration {
     Duration::from_secs(fixed + copied)
 }
 
-fn largest_database(state: &ClusterState) -> u64 {
+pub(crate) fn largest_database(state: &ClusterState) -> u64 {
     let reports = state.members.iter().filter_map(|member| member.report.as_ref());
     reports.map(|report| report.db_bytes).max().unwrap_or(0)
 }

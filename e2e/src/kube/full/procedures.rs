@@ -124,9 +124,7 @@ impl Full {
             futures_util::future::try_join_all(deletions).await?;
         }
 
-        self.edit(json!({"paused": false, "repair": {"after": "1m"}})).await?;
-        self.cluster.wait_settled(3, TIMEOUT).await?;
-        self.edit(json!({"repair": null})).await
+        self.cluster.resume().await
     }
 
     /// Writes history until the alarm is raised. It is disarmed only below 90%, so some keys are deleted too.

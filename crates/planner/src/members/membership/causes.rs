@@ -68,8 +68,13 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     if matches!(member.process, Process::Running { .. }) && commits::have_just_resumed(view) {
         return None;
     }
-    (unreachable >= view.spec.repair.after && !is_on_trial(view, member))
-        .then_some(ReplacementCause::Unreachable(unreachable))
+
+    // A learner does not respond before it has its snapshot, and its successor would need just as long.
+    let mut patience = view.spec.repair.after;
+    if listed.learner && matches!(member.process, Process::Running { .. }) {
+        patience = patience.saturating_add(super::transfer_time(view));
+    }
+    (unreachable >= patience && !is_on_trial(view, member)).then_some(ReplacementCause::Unreachable(unreachable))
 }
 
 /// How long the member has been down, not counting the time before its last start. `None` if it is healthy.
