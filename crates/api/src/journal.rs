@@ -1,12 +1,13 @@
 //! The serialized form of the planner's journal, in the record of a cluster or a file of the local runtime.
 //!
 //! Invariants: a written journal reads back unchanged (times to the millisecond). An unreadable entry is dropped, which
-//! is harmless, see [`planner::journal`].
+//! is harmless, see [`planner::journal`]. [`JournalRecord::check`] detects that.
 
 pub mod resolver;
 mod updates;
 
 pub use resolver::ResolverRecord;
+pub use updates::SettingsRecord;
 pub mod verification;
 
 use planner::backup::Fingerprint;
@@ -17,6 +18,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::etcd_cluster as spec;
+use super::stored::{self, Unreadable};
 use planner::journal::{
     BootstrapDecision, Defragmentation, Downgrade, Journal, KnownMember, LastLeader, LearnerProgress, Progress,
     RecoveryDecision, RecoverySource, Setbacks, StepFailure, StoreCheck,
@@ -144,6 +146,26 @@ pub struct JournalRecord {
     /// Conditions with the time of their last change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<ConditionRecord>,
+}
+
+/// Fields of earlier releases that are ignored on purpose, or derived from other fields.
+const OBSOLETE: [&str; 8] = [
+    ".moveStarted",
+    ".drainWithoutRoom",
+    ".failedWithGoodSettings",
+    ".recovery.target",
+    ".recovery.expected",
+    ".updates.image",
+    ".updates.previous",
+    ".updates.previousImage",
+];
+
+impl JournalRecord {
+    /// Checks that everything in a stored journal reaches the planner.
+    pub fn check(content: &[u8]) -> Result<(), Unreadable> {
+        let journal = Journal::from(&serde_json::from_slice::<JournalRecord>(content)?);
+        stored::compare(content, &JournalRecord::from(&journal), &OBSOLETE)
+    }
 }
 
 /// What has worked against an attempt of an adoption.

@@ -112,6 +112,8 @@ keys! {
     CLUSTER_UID = "quorate.dev/cluster-uid", Internal Annotation on "PersistentVolumeClaim";
     /// The state of the volume, as JSON.
     VOLUME = "quorate.dev/volume", Internal Annotation on "PersistentVolumeClaim";
+    /// The last state of the volume that the operator could not read completely.
+    UNREADABLE_VOLUME = "quorate.dev/unreadable-volume", Published Annotation on "PersistentVolumeClaim";
     /// The storage class in the spec when the claim was created.
     REQUESTED_CLASS = "quorate.dev/requested-class", Internal Annotation on "PersistentVolumeClaim";
     /// The namespace and the name of the Lease of the operator that wrote a cluster's record.

@@ -26,6 +26,7 @@ pub mod schedule;
 mod schema;
 pub mod spelling;
 pub mod status;
+pub mod stored;
 
 pub use etcd_backup::{EtcdBackup, EtcdBackupSpec};
 pub use etcd_cluster::{EtcdCluster, EtcdClusterSpec};

@@ -30,6 +30,7 @@ pub use manifests::{containers, names, network_policy, render};
 pub use publish::events;
 
 use crate::api::decode::Decoded;
+use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::reconciler::access::AccessSync;
 use crate::operator::reconciler::certificates::Rotations;
@@ -414,9 +415,11 @@ impl Runtime for KubernetesRuntime {
             // The stored record may differ from this one: read it again.
             self.observer.record = None;
             // Nothing can be created in a namespace that is being deleted, and a deletion needs no journal.
-            if !deleting {
-                return Err(failure.into());
-            }
+            return if deleting { Ok(()) } else { Err(failure.into()) };
+        }
+
+        for warning in std::mem::take(&mut record.unreadable.warnings) {
+            self.emit(&Event::warning(EventReason::StateUnreadable, warning)).await;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@
 //! clients   credentials of clients in the spec   external   external members
 //! upstream  etcd's programs on PATH              observer   everything that only reads
 //! surveys        reads the stores                passwords  the root password and the token key
-//! arguments, ports, journal, lock
+//! arguments, ports, journal, lock, unreadable
 //! ```
 //! Invariants:
 //! 1. Members outlive the operator. An operator that was killed at any moment resumes from what it observes: nothing that
@@ -32,6 +32,7 @@ pub mod presence;
 pub mod records;
 pub mod secure;
 mod surveys;
+mod unreadable;
 pub mod up;
 mod upstream;
 
@@ -93,8 +94,7 @@ impl LocalRuntime {
         verbose: bool,
     ) -> Result<LocalRuntime, files::Error> {
         let observer = LocalObserver::open(directory, name, programs)?;
-        observer.record.save(&observer.layout)?;
-        Ok(LocalRuntime {
+        let mut runtime = LocalRuntime {
             observer,
             wake,
             verbose,
@@ -103,7 +103,10 @@ impl LocalRuntime {
             rotations: Rotations::default(),
             sources: Arc::default(),
             learners: Vec::new(),
-        })
+        };
+        runtime.keep_unreadable_records()?;
+        runtime.observer.record.save(runtime.layout())?;
+        Ok(runtime)
     }
 
     pub fn layout(&self) -> &Layout {
@@ -205,6 +208,7 @@ impl Runtime for LocalRuntime {
     }
 
     async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
+        self.keep_unreadable_journal()?;
         Ok(journal::save(&self.observer.layout, journal)?)
     }
 

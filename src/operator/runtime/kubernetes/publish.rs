@@ -1,5 +1,6 @@
 //! Writes the results of a plan: the record, the status and events.
 
 pub mod events;
-pub(super) mod record;
+pub mod record;
 pub(super) mod status;
+pub mod unreadable;

@@ -1,5 +1,6 @@
 //! The writes that follow from an observation. They come before the plan is made, and disrupt no member.
 
+use crate::api::stored::Unreadable;
 use crate::operator::reconciler::volume::VolumeState;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
@@ -20,6 +21,8 @@ pub(crate) enum Chore {
     Label(Box<Pod>, BTreeMap<String, String>),
     /// From its next start on, the container of this pod resumes from its data or exits.
     ResumeOnly(Box<Pod>),
+    /// Precedes [`Chore::SaveVolume`], which replaces the state.
+    KeepUnreadableState(Box<PersistentVolumeClaim>, Unreadable),
     SaveVolume {
         member: String,
         uid: String,
@@ -61,6 +64,7 @@ impl KubernetesRuntime {
                     report("restore the labels of pod", pod.name_any(), labelled);
                 }
                 Chore::ResumeOnly(pod) => self.resume_only(&pod).await?,
+                Chore::KeepUnreadableState(claim, cause) => self.keep_unreadable_state(&claim, &cause).await?,
                 Chore::SaveVolume { member, uid, state } => self.write_state(&member, &uid, *state).await?,
                 Chore::RemoveInstanceLabel(claim) => {
                     let removed = self.remove_instance_label(&claim).await;

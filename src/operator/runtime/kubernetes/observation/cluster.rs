@@ -15,6 +15,7 @@ use crate::operator::runtime::kubernetes::manifests::{containers, pod_settings};
 use crate::operator::runtime::kubernetes::members::chores::Chore;
 use crate::operator::runtime::kubernetes::members::volumes::{self, is_unbound};
 use crate::operator::runtime::kubernetes::publish::record::{Record, VolumeRecord, state_of};
+use crate::operator::runtime::kubernetes::publish::unreadable;
 use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
@@ -89,6 +90,10 @@ impl KubernetesObserver {
         }
         self.adopt_volumes(&claims);
         for (name, claim) in &claims {
+            if let Some(cause) = unreadable::uncopied_state(claim, &render.desired.uid) {
+                self.chores
+                    .push(Chore::KeepUnreadableState(Box::new(claim.clone()), cause));
+            }
             if claim.labels().contains_key(INSTANCE) && self.recorded_volume(name).is_some() {
                 self.chores.push(Chore::RemoveInstanceLabel(Box::new(claim.clone())));
             }

@@ -9,6 +9,7 @@
 //! 3. A volume belongs to the cluster if the record contains its uid. An unrecorded volume is adopted if it carries the
 //!    cluster's uid and the journal says that it was being created, or if there is no record at all.
 
+use super::unreadable::UnreadableEntries;
 use crate::api::journal::JournalRecord;
 use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
 use crate::operator::runtime::kubernetes::Failure;
@@ -61,6 +62,7 @@ pub struct Record {
     pub missing: bool,
     /// The release of the operator that wrote it.
     pub release: Option<String>,
+    pub unreadable: UnreadableEntries,
     written: Option<Written>,
 }
 
@@ -75,7 +77,7 @@ struct Written {
 
 impl Record {
     /// Reads the record `name` from the API server. It must be owned by the cluster with the uid `owner`.
-    pub async fn read(api: &ReadApi<ConfigMap>, name: &str, owner: &str) -> Result<Record, Failure> {
+    pub(crate) async fn read(api: &ReadApi<ConfigMap>, name: &str, owner: &str) -> Result<Record, Failure> {
         let Some(map) = api.get_opt(name).await? else {
             return Ok(Record {
                 missing: true,
@@ -83,6 +85,15 @@ impl Record {
             });
         };
         apply::must_be_ours(&map, owner)?;
+        let record = Record::decode(&map);
+        // The event follows the next write, which may never happen.
+        for warning in &record.unreadable.warnings {
+            tracing::warn!(namespace = map.namespace(), "{warning}");
+        }
+        Ok(record)
+    }
+
+    pub fn decode(map: &ConfigMap) -> Record {
         let data = map.data.clone().unwrap_or_default();
         let journal: Option<JournalRecord> = data.get("journal").and_then(|text| serde_json::from_str(text).ok());
         let volumes: Option<BTreeMap<String, VolumeRecord>> =
@@ -96,10 +107,11 @@ impl Record {
             accepted: data.get("spec").cloned(),
             missing,
             release: map.annotations().get(RELEASE).cloned(),
+            unreadable: UnreadableEntries::of(map),
             written: None,
         };
-        record.note_written(&map, &journal);
-        Ok(record)
+        record.note_written(map, &journal);
+        record
     }
 
     pub fn resource_version(&self) -> Option<&str> {
@@ -140,9 +152,9 @@ impl Record {
             ])),
             ..ConfigMap::default()
         };
-        map.data
-            .get_or_insert_default()
-            .extend(self.accepted.clone().map(|spec| ("spec".to_owned(), spec)));
+        let data = map.data.get_or_insert_default();
+        data.extend(self.accepted.clone().map(|spec| ("spec".to_owned(), spec)));
+        self.unreadable.add_to(data);
         let stored = match &self.written {
             Some(written) => {
                 map.metadata.resource_version = Some(written.resource_version.clone());
@@ -179,7 +191,7 @@ impl Record {
     }
 
     fn has_relevant_change(&self, written: &Written, text: &JournalRecord) -> bool {
-        if self.decisions(text) != written.decisions {
+        if self.decisions(text) != written.decisions || !self.unreadable.warnings.is_empty() {
             return true;
         }
         let moved = text.revision_high_water - written.revision_high_water;
