@@ -20,6 +20,8 @@ mod continuous;
 mod credentials;
 mod etcd_chart;
 mod etcd_chart_releases;
+#[cfg(feature = "local")]
+mod formats;
 mod kubernetes_api;
 mod kubernetes_clients;
 mod life;

@@ -187,6 +187,9 @@ mod tests {
         // A retry must not overwrite the stored target.
         let switched = patched(&patched(&original, true), true);
         assert_eq!(route(&switched, &own()), Route::NewMembers);
+        // A later release reads this annotation, so its form must not change.
+        let stored = r#"{"selector":{"app.kubernetes.io/instance":"app"},"targetPort":"client"}"#;
+        assert_eq!(switched.annotations()[PREVIOUS_TARGET], stored);
         let port = &switched.spec.as_ref().unwrap().ports.as_ref().unwrap()[1];
         assert_eq!((port.port, port.node_port), (4001, Some(30001)));
         assert_eq!(patched(&switched, false), original);
