@@ -322,6 +322,17 @@ pub fn pem_blocks(text: &str) -> Vec<&str> {
     blocks
 }
 
+/// Moves the CA with this key to the start of a bundle, for a client that pairs the key with the first certificate.
+pub fn with_signer_first(bundle: &str, key: &str) -> String {
+    let Ok(pair) = KeyPair::from_pem(key) else {
+        return bundle.to_owned();
+    };
+    let has_key = |ca: &X509Certificate<'_>| *ca.public_key().subject_public_key.data == *pair.public_key_raw();
+    let mut cas = pem_blocks(bundle);
+    cas.sort_by_key(|ca| !inspect(ca, "the CA", has_key).unwrap_or(false));
+    cas.concat()
+}
+
 fn inspect<T>(certificate: &str, what: &str, read: impl FnOnce(&X509Certificate<'_>) -> T) -> Result<T, Error> {
     let pem = parse(certificate, what)?;
     let parsed = pem.parse_x509().map_err(|error| Error::Unreadable {

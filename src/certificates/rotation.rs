@@ -44,16 +44,16 @@ impl CertificateAuthority {
         }
     }
 
-    /// All trusted CAs as PEM. The one that signs for clients comes first.
+    /// All trusted CAs as PEM. The one that the members present comes first, because some clients read no other.
     pub fn bundle(&self) -> String {
-        let signing = &self.signing(Usage::Client).certificate;
-        let all = [&self.current.certificate].into_iter();
-        let all = all
-            .chain(self.next.iter().map(|next| &next.certificate))
-            .chain(&self.previous);
-        let mut bundle = signing.clone();
-        for more in all.filter(|more| *more != signing) {
-            bundle.push_str(more);
+        let mut bundle = self.current.certificate.clone();
+        let others = self.next.iter().map(|next| &next.certificate).chain(&self.previous);
+        for other in others.filter(|other| **other != self.current.certificate) {
+            // An adopted CA may lack the final line break.
+            if !bundle.ends_with('\n') {
+                bundle.push('\n');
+            }
+            bundle.push_str(other);
         }
         bundle
     }
@@ -235,7 +235,7 @@ impl CertificateAuthority {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::{Signer, has_issued, pem_blocks};
+    use crate::certificates::{Signer, has_issued, pem_blocks, with_signer_first};
 
     const DAY: Duration = Duration::from_secs(86400);
 
@@ -290,7 +290,7 @@ mod tests {
             .issue("demo-b", &local(), Usage::Member, &policy, now)
             .expect("the new CA signs for new members");
         assert_eq!(trust.reason_to_renew(&new, &local(), Usage::Member, &policy, now), None);
-        assert!(trust.bundle().contains(&lost) && !trust.bundle().starts_with(&lost));
+        assert!(trust.bundle().starts_with(&lost) && trusts(&trust.bundle(), &new));
         assert!(trust.advance("demo clients", &policy, now, true).expect("advance"));
         assert_eq!(
             trust
@@ -460,7 +460,15 @@ mod tests {
                 assert!(signer.now + RESERVE_MAX >= *ca_end || trusts(old_bundle, &member));
                 assert!(signer.now >= *client_end || trusts(&bundle, old_client));
             }
-            let [ca_end, client_end] = [&bundle, &client.certificate].map(|pem| expiry(pem, "").expect("expiry"));
+            assert!(
+                trusts(pem_blocks(&bundle)[0], &member),
+                "keytool imports only the first CA"
+            );
+            let signing = signer.ca.signing(Usage::Client);
+            let for_signers = with_signer_first(&bundle, &signing.key);
+            assert!(for_signers.starts_with(&signing.certificate) && trusts(&for_signers, &member));
+            let [ca_end, client_end] =
+                [&signing.certificate, &client.certificate].map(|pem| expiry(pem, "").expect("expiry"));
             assert!(
                 client_end > signer.now + DAY * 360,
                 "a rotation shortens no client certificate"

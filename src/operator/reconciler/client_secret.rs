@@ -17,9 +17,9 @@ const CLUSTER_API_LABEL: &str = "cluster.x-k8s.io/cluster-name";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
     pub identity: Identity,
-    /// PEM bundle of the trusted CAs. The first one signs.
+    /// PEM bundle of the trusted CAs. The first one has issued the members' certificates.
     pub ca_bundle: String,
-    /// Key of the first CA. Only Kamaji gets it.
+    /// Key of the CA that signs for clients. Only Kamaji gets it.
     pub ca_key: Option<String>,
     /// Client URLs inside the Kubernetes cluster.
     pub endpoints: Vec<String>,
@@ -121,7 +121,7 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
             // Releases before July 2026, such as the one in Cozystack, reject PKCS#8.
             let key = credentials.ca_key.clone().unwrap_or_default();
             add(&[
-                ("ca.crt", ca_bundle.clone()),
+                ("ca.crt", certificates::with_signer_first(ca_bundle, &key)),
                 ("ca.key", certificates::to_sec1(&key).unwrap_or(key)),
             ]);
             // A DataStore has hosts and ports, not URLs.
