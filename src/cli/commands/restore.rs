@@ -389,13 +389,26 @@ fn summary(plan: &Plan) -> Vec<String> {
     lines
 }
 
+/// The manifest describes one restore. Without any bootstrap, a rebuild would start empty.
+fn rebuild_advice(policies: &[Value]) -> String {
+    let policy = policies
+        .iter()
+        .find(|policy| policy["spec"]["continuous"].is_object())
+        .or(policies.first());
+    let (preparation, name) = match policy.and_then(|policy| policy["metadata"]["name"].as_str()) {
+        Some(name) => ("", name),
+        None => ("give it a backup policy and ", "POLICY"),
+    };
+    format!(
+        "once the new cluster runs, {preparation}replace its bootstrap, so that a rebuild gets its latest state:\n  \
+         bootstrap: {{restore: {{backupRef: {{name: {name}}}, optional: true}}}}"
+    )
+}
+
 fn text(plan: &Plan) -> String {
     let mut lines = summary(plan);
     lines.extend(plan.alternatives.iter().map(|other| format!("or --backup {other}")));
-    lines.push(
-        "once the new cluster runs, remove its bootstrap, or a later rebuild will ask whether to go back to this state"
-            .to_owned(),
-    );
+    lines.push(rebuild_advice(&plan.policies));
     lines.push("nothing was restored; apply this manifest to restore:".to_owned());
     let mut text = String::new();
     // A message with a line break must not end the comment.
@@ -412,6 +425,15 @@ fn text(plan: &Plan) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advice_keeps_a_bootstrap_from_the_new_policy() {
+        let advice = rebuild_advice(&[serde_json::json!({"metadata": {"name": "new-daily"}})]);
+        let spec: Value = serde_yaml::from_str(advice.lines().last().unwrap()).unwrap();
+        let expected = serde_json::json!({"backupRef": {"name": "new-daily"}, "optional": true});
+        assert_eq!(spec["bootstrap"]["restore"], expected);
+        assert!(rebuild_advice(&[]).contains("give it a backup policy"));
+    }
 
     #[test]
     fn a_backup_from_after_a_mass_deletion_is_not_the_default() {
