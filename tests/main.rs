@@ -35,6 +35,8 @@ mod metadata_reference;
 #[cfg(feature = "local")]
 mod monitoring;
 #[cfg(feature = "local")]
+mod old_bucket;
+#[cfg(feature = "local")]
 mod passwords;
 #[cfg(feature = "local")]
 mod plugin;

@@ -6,6 +6,7 @@
 //! predecessor the backups of an earlier cluster that a new one does not descend from
 //! retention   the snapshots that a policy can rely on, and the segments that have expired
 //! latest      the end of a branch                        thinning    leaves out the segments that others contain
+//! replays     the revisions for which deleted segments are listed
 //! ```
 //! Invariants:
 //! 1. An object that cannot be read costs only the points that need it.
@@ -16,6 +17,7 @@ mod branches;
 mod inventory;
 mod latest;
 mod predecessor;
+mod replays;
 mod retention;
 mod routes;
 mod scope;
@@ -24,12 +26,14 @@ mod thinning;
 pub use branches::Marker;
 pub use inventory::{Draft, inventory};
 pub use predecessor::predecessor;
+pub use replays::Replays;
 pub use retention::RecordedCluster;
 pub use routes::{Lookups, Unread};
 pub use scope::{Place, exclude_unencrypted};
 pub use thinning::Thinning;
 
 use super::Manifest;
+use super::artifact::manifest::SUFFIX;
 use crate::planner::backup::Parent;
 use crate::planner::continuous::Window;
 use crate::planner::resolver::graph::{Graph, Share};
@@ -128,6 +132,11 @@ impl Contents {
         let mut accepted: Vec<&Manifest> = usable.filter(|manifest| accepts(manifest)).collect();
         accepted.sort_by_key(|manifest| manifest.position());
         accepted.into_iter().map(base).collect()
+    }
+
+    /// Whether a snapshot or its manifest is read from a deleted version.
+    fn is_deleted(&self, artifact: &str) -> bool {
+        self.hidden.contains(artifact) || self.hidden.contains(&format!("{artifact}{SUFFIX}"))
     }
 
     /// Whether the snapshot is verified, and can be decrypted.

@@ -35,7 +35,7 @@ pub fn record_links(cloud: &mut Cloud, access: &Access, question: &Question, now
     let (true, Subject::Known(identity)) = (question.records_links, &question.subject) else {
         return;
     };
-    for marker in missing_markers(&cloud.contents(access), identity, Timestamp(now)) {
+    for marker in missing_markers(&cloud.contents_below(access, "db/"), identity, Timestamp(now)) {
         let position = (
             marker.cluster_id.0,
             marker.parent.as_ref().map_or(0, |parent| parent.start),

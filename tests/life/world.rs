@@ -648,12 +648,7 @@ impl World {
     }
 
     pub fn inventory(&self, access: &Access, question: &Question) -> Inventory {
-        let contents = if question.records_links {
-            self.cloud.contents(access)
-        } else {
-            self.contents_for_restore(access)
-        };
-        self.inventory_of(access, &contents, question)
+        self.inventory_of(access, &self.contents_for_restore(access), question)
     }
 
     pub fn inventory_of(&self, access: &Access, contents: &Contents, question: &Question) -> Inventory {

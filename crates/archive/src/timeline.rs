@@ -8,7 +8,7 @@
 mod cleanup;
 mod windows;
 
-pub use cleanup::contained;
+pub use cleanup::{MERGE_PERIOD_MAX, contained};
 pub use windows::{Lookup, Window};
 
 use crate::segment::Kind;

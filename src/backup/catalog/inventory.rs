@@ -86,6 +86,8 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
             continue;
         };
         (branch.verified_revision, branch.doubt) = (objects.verified_revision(), objects.doubt());
+        let is_hidden = |base: &Base| contents.is_deleted(&base.name);
+        branch.is_deleted = !objects.bases.is_empty() && objects.bases.iter().all(is_hidden);
         match &question.request {
             Request::State(Target::Latest) => {
                 branch.routes.extend(objects.end(&objects.bases));

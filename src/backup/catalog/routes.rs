@@ -128,7 +128,7 @@ impl<'a> BranchObjects<'a> {
         let hidden = &self.contents.hidden;
         let is_hidden = |segment: &&Segment| segment.after < revision && hidden.contains(&timeline.key(segment));
         if !hidden.is_empty()
-            && (hidden.contains(&start.base.name) || timeline.chain(start.base.revision).iter().any(is_hidden))
+            && (self.contents.is_deleted(&start.base.name) || timeline.chain(start.base.revision).iter().any(is_hidden))
         {
             notes.push(Note::Hidden);
         }
@@ -142,7 +142,7 @@ impl<'a> BranchObjects<'a> {
 
     fn snapshot_route(&self, base: &Base) -> Route {
         Route {
-            notes: Vec::from_iter(self.contents.hidden.contains(&base.name).then_some(Note::Hidden)),
+            notes: Vec::from_iter(self.contents.is_deleted(&base.name).then_some(Note::Hidden)),
             ..Route::to_snapshot(self.contents.snapshot(base))
         }
     }

@@ -16,13 +16,13 @@ const GARBAGE_MAX: usize = 2000;
 const OVERLAP: i64 = 20;
 
 /// The segments of one directory with one encryption key.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Group {
     segments: Vec<Segment>,
     hidden: BTreeSet<Segment>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Thinning {
     keys: BTreeSet<String>,
     hidden: BTreeSet<String>,
@@ -120,6 +120,34 @@ impl Thinning {
         }
         let resume = reach.saturating_sub(OVERLAP.saturating_mul((listed.last - listed.after).max(1)));
         Some(format!("{directory}/{:012}", resume.max(0))).filter(|later| later.as_str() > key)
+    }
+
+    /// The last revision to which the segments of a timeline may lead from `start`.
+    pub fn reach(&self, directory: &str, start: i64) -> i64 {
+        let groups = self
+            .groups
+            .iter()
+            .filter(|((known, _), _)| known == directory.trim_end_matches('/'));
+        let segments = groups.flat_map(|(_, group)| &group.segments);
+        let mut spans = Vec::from_iter(segments.map(|segment| (segment.after, segment.last)));
+        spans.sort_unstable();
+        let extend = |reach: i64, (after, last)| if after <= reach { reach.max(last) } else { reach };
+        spans.into_iter().fold(start, extend)
+    }
+
+    /// Where a usable segment with this encryption key starts that leads through a revision.
+    pub fn start_of(&self, directory: &str, key_id: Option<String>, revision: i64) -> Option<i64> {
+        let group = self.groups.get(&(directory.trim_end_matches('/').to_owned(), key_id))?;
+        let has_revision = |segment: &&Segment| {
+            (segment.after < revision && revision <= segment.last)
+                && !self.defects.contains(&format!("{directory}{}", segment.name()))
+        };
+        group
+            .segments
+            .iter()
+            .filter(has_revision)
+            .map(|segment| segment.after)
+            .min()
     }
 
     /// Replaces the keys of `contents`.

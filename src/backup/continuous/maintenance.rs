@@ -9,8 +9,8 @@ use super::recorder::Recording;
 use super::{failure, now, read_segment, spool_segment, upload};
 use crate::backup::Error;
 use crate::backup::artifact::worker::blocking;
-use crate::backup::recovery::listing::Listing;
-use crate::backup::storage::store;
+use crate::backup::recovery::listing::{Listing, unlisted};
+use crate::backup::storage::store::{self, Store};
 use archive::recorder::HEARTBEAT;
 use archive::timeline::contained;
 use archive::{Segment, Timeline, TimelineId, replay, segment};
@@ -31,7 +31,7 @@ const ROUND_BYTES: u64 = 256 << 20;
 /// Verified segments are kept for their next merge, up to this size in total and for this long.
 const CACHE_BYTES: usize = 24 << 20;
 const CACHE_TIME: Duration = Duration::from_secs(20 * 60);
-/// When a lock has refused this many deletions in a timeline, the others are postponed for this long.
+/// When the store has refused this many deletions in a timeline, the others are postponed for this long.
 const REFUSALS_MAX: usize = 10;
 const LOCK_PAUSE: Duration = Duration::from_secs(3600);
 
@@ -74,7 +74,12 @@ async fn list(recording: &Recording) -> Result<(), Error> {
     listing.contents.defects = before.defects;
     listing.garbage_prefix = Some(recording.directory(&listing));
     listing.refresh().await?;
-    recording.state().finish_listing(listing, known);
+
+    // The previous keys include the recorder's own uploads.
+    let mut suspects = unlisted(before.keys.iter(), &listing.contents.keys);
+    suspects.extend(recording.state().omission.as_ref().map(|known| known.key.clone()));
+    let omission = listing.find_omission(&suspects).await?;
+    recording.state().finish_listing(listing, known, omission);
     Ok(())
 }
 
@@ -116,8 +121,8 @@ struct Maintenance<'a> {
     recording: &'a Recording,
     /// The files of recently verified segments, by key.
     cache: BTreeMap<String, (Instant, Vec<u8>)>,
-    /// When a lock last refused a deletion.
-    postponed: BTreeMap<TimelineId, Instant>,
+    /// When and how the store last refused a deletion.
+    postponed: BTreeMap<TimelineId, (Instant, store::Error)>,
     /// The bytes that were due in this round.
     merged: u64,
     verified: u64,
@@ -128,7 +133,7 @@ impl Maintenance<'_> {
     async fn round(&mut self) -> Result<(), Error> {
         (self.merged, self.verified) = (0, 0);
         self.cache.retain(|_, (at, _)| at.elapsed() < CACHE_TIME);
-        self.postponed.retain(|_, at| at.elapsed() < LOCK_PAUSE);
+        self.postponed.retain(|_, (at, _)| at.elapsed() < LOCK_PAUSE);
         let mut result = Ok(());
         if let Some((listing, timelines)) = own_timelines(self.recording) {
             for timeline in timelines {
@@ -143,6 +148,11 @@ impl Maintenance<'_> {
                 }
             }
         }
+
+        // A lock is intended. Any other refusal may be a missing permission, which lets the archive grow without limit.
+        let mut refusals = self.postponed.values().map(|(_, refusal)| refusal);
+        let unexplained = refusals.find(|refusal| !matches!(refusal, store::Error::Retained { .. }));
+        self.recording.state().refused_deletion = unexplained.map(ToString::to_string);
         result
     }
 
@@ -228,12 +238,10 @@ impl Maintenance<'_> {
         // While nothing is recorded, the archive may be all that is left of the cluster.
         let is_recording = state.stored.is_some_and(|(_, (_, time))| time > horizon);
         match &state.cluster {
-            // A manifest that was not read may show that the timeline belongs to another cluster.
-            Some(cluster) if is_recording && listing.incomplete.is_none() => {
-                listing
-                    .contents
-                    .expired(timeline, &state.bases(self.recording.policy()), cluster, horizon)
-            }
+            // A manifest that was not listed or read may show that the timeline belongs to another cluster.
+            Some(cluster) if is_recording && listing.incomplete.is_none() && state.omission.is_none() => listing
+                .contents
+                .expired(timeline, &state.bases(self.recording.policy()), cluster, horizon),
             _ => Vec::new(),
         }
     }
@@ -255,18 +263,34 @@ impl Maintenance<'_> {
                 {
                     return Ok(());
                 }
-                match listing.location.store.delete(&key).await {
-                    // The store hides a locked object, and its lifecycle rule removes it later.
-                    Ok(()) | Err(store::Error::Locked { .. }) => self.recording.state().remove_key(&key),
-                    Err(store::Error::Retained { .. }) => {
-                        refusals += 1;
-                        self.postponed.insert(timeline.id, Instant::now());
-                    }
-                    Err(error) => return Err(error.into()),
+                if let Some(refusal) = delete(&listing.location.store, &key).await? {
+                    refusals += 1;
+                    self.postponed.insert(timeline.id, (Instant::now(), refusal));
+                } else {
+                    self.recording.state().remove_key(&key);
                 }
             }
         }
         Ok(())
+    }
+}
+
+/// Deletes an object. Returns the refusal if a store that works keeps it.
+async fn delete(store: &Store, key: &str) -> Result<Option<store::Error>, store::Error> {
+    let error = match store.delete(key).await {
+        // The store hides a locked object, and its lifecycle rule removes it later.
+        Ok(()) | Err(store::Error::Locked { .. }) => return Ok(None),
+        Err(refusal @ store::Error::Retained { .. }) => return Ok(Some(refusal)),
+        Err(error) => error,
+    };
+    // Each server has its own codes for a lock, so only another request can tell a refusal from an outage.
+    match store.get(key).await {
+        Ok(Some(_)) | Err(store::Error::Inaccessible { .. }) => Ok(Some(error)),
+        Ok(None) => {
+            tracing::warn!(%error, "the deleted object may stay in the store as an old version");
+            Ok(None)
+        }
+        Err(_) => Err(error),
     }
 }
 

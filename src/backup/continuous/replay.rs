@@ -7,7 +7,7 @@ mod holes;
 use super::{failure, read_segment};
 use crate::backup::Error;
 use crate::backup::artifact::worker::blocking;
-use crate::backup::catalog::exclude_unencrypted;
+use crate::backup::catalog::{Replays, exclude_unencrypted};
 use crate::backup::recovery::fetch;
 use crate::backup::recovery::listing::Listing;
 use crate::backup::snapshot::structure;
@@ -40,6 +40,7 @@ impl Replay {
     pub async fn open(location: &StoreLocation, route: &Route) -> Result<Replay, Error> {
         let mut listing = Listing::new(location.clone(), route.timeline.clone().unwrap_or_default());
         if route.timeline.is_some() {
+            listing.replays = Replays::From(route.snapshot.revision);
             listing.refresh().await?;
         }
         Ok(Replay { listing })

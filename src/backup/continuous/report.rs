@@ -10,7 +10,7 @@ use crate::api::status::ConditionReason;
 use crate::backup::Error;
 use crate::backup::catalog::{Contents, RecordedCluster};
 use crate::backup::jobs::pod::REPORT_PORT;
-use crate::backup::recovery::listing::Listing;
+use crate::backup::recovery::listing::{Listing, Omission};
 use crate::planner::Timestamp;
 use crate::planner::cause::abridge;
 use crate::planner::continuous::Window;
@@ -54,6 +54,9 @@ pub struct Report {
     pub archive: Option<ArchiveStatus>,
     /// Reason and message of the condition, unless all is well.
     pub problem: Option<(String, String)>,
+    /// What needs attention, although every write is archived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub caveat: Option<String>,
     /// The recorder has seen all backups that the operator knows, and none of them will do.
     pub needs_snapshot: bool,
     /// The number of segments that wait for the store, or 0 if the uploads keep up.
@@ -112,6 +115,9 @@ pub(super) struct State {
     upload_problem: Option<String>,
     listing_problem: Option<String>,
     pub maintenance_problem: Option<String>,
+    pub refused_deletion: Option<String>,
+    /// An object that the last listing has lacked.
+    pub omission: Option<Omission>,
 }
 
 /// Logs a problem unless it is the same as before.
@@ -177,7 +183,8 @@ impl State {
         (contents.unwrap_or_default(), self.known.clone())
     }
 
-    pub fn finish_listing(&mut self, mut listing: Listing, known: Known) {
+    pub fn finish_listing(&mut self, mut listing: Listing, known: Known, omission: Option<Omission>) {
+        self.omission = omission;
         for (key, exists) in self.changed.drain(..) {
             if exists {
                 listing.contents.keys.insert(key)
@@ -305,10 +312,12 @@ impl State {
     /// One segment in the backlog is normal while it is uploaded.
     fn queued_revision(&self) -> Option<i64> {
         let usual = usize::from(self.upload_problem.is_none());
-        if self.backlog.count() <= usual {
-            return None;
-        }
         let cluster = self.cluster.as_ref()?;
+        if self.backlog.count() <= usual {
+            // The windows lack what a listing omits, and a recovery must not discard that without approval.
+            let (timeline, (revision, _)) = self.stored?;
+            return (self.omission.is_some() && timeline.cluster_id == cluster.id).then_some(revision);
+        }
         Some(self.backlog.newest_of(cluster.id)?.segment.last)
     }
 
@@ -434,12 +443,20 @@ impl Recording {
                 )
             }),
         };
+        let omission = state.omission.as_ref().map(|omission| {
+            problem(
+                ConditionReason::ListingFailed,
+                &format!("a restore may not find every write, because {omission}"),
+            )
+        });
+        let refusal = state.refused_deletion.as_ref().map(|why| abridge(why, TEXT_BYTES_MAX));
         let is_reachable = store.is_none() && state.watch_problem.is_none();
         Report {
             archive: Some(state.status(listing, &timelines, &bases)),
             backlog,
             time: Some(Timestamp(now())),
             needs_snapshot: is_reachable && missing_base.is_some() && state.listed_for.as_ref() == Some(&state.known),
+            caveat: refusal.map(|why| format!("the store refuses deletions, which are retried every hour ({why})")),
             problem: store
                 .or_else(|| {
                     state
@@ -447,6 +464,7 @@ impl Recording {
                         .as_ref()
                         .map(|why| problem(ConditionReason::NotRecording, why))
                 })
+                .or(omission)
                 .or_else(|| {
                     missing_base.map(|why| {
                         problem(

@@ -2,14 +2,20 @@
 //!
 //! Invariant: a store that cannot be read is an error, and never an empty store.
 
+mod omissions;
+mod versions;
+
+pub use omissions::{Omission, unlisted};
+
 use super::fetch;
 use crate::backup::Error;
 use crate::backup::artifact::manifest::SUFFIX;
-use crate::backup::catalog::{self, Contents, Thinning, Unreadable};
+use crate::backup::catalog::{self, Contents, Replays, Thinning, Unreadable};
 use crate::backup::storage::location::StoreLocation;
 use crate::backup::storage::store::{self, ErrorCause, Store};
 use crate::planner::Timestamp;
 use futures_util::StreamExt;
+use versions::{LongTimeline, TimelinePass};
 
 /// Manifests that are read at the same time.
 const CONCURRENCY: usize = 16;
@@ -25,6 +31,10 @@ pub struct Listing {
     pub garbage_prefix: Option<String>,
     /// The number of visible objects, including those that were left out.
     pub objects: u64,
+    /// The replays for which deleted segments are listed.
+    pub replays: Replays,
+    /// Some live keys that only the version listing had. They may have been written after the plain listing.
+    pub unlisted: Vec<String>,
 }
 
 /// Why the store has not returned some manifests. They may be intact, and newer than all others.
@@ -50,6 +60,8 @@ impl Listing {
             incomplete: None,
             garbage_prefix: None,
             objects: 0,
+            replays: Replays::All,
+            unlisted: Vec::new(),
         }
     }
 
@@ -61,7 +73,7 @@ impl Listing {
         Ok(listing)
     }
 
-    async fn list(&mut self) -> Result<(), Error> {
+    async fn list(&mut self) -> Result<Thinning, Error> {
         let store = &self.location.store;
         let (mut keys, mut objects) = (Thinning::new(&self.contents, self.garbage_prefix.clone()), 0_u64);
         let mut add = |key| {
@@ -73,28 +85,74 @@ impl Listing {
         };
         store.list_each(&self.prefix, &mut add).await?;
         (self.incomplete, self.objects) = (None, objects);
-        if let Store::S3(bucket) = store
-            && bucket.shows_hidden
-            && let Err(error) = bucket.list_hidden(&self.prefix, &mut keys).await
-        {
+        Ok(keys)
+    }
+
+    /// Lists the store, and reads the manifests.
+    pub async fn refresh(&mut self) -> Result<(), Error> {
+        let keys = self.list().await?;
+        if matches!(&self.location.store, Store::S3(bucket) if bucket.shows_hidden) {
+            Box::pin(self.read_with_versions(keys)).await?;
+        } else {
+            keys.finish(&mut self.contents);
+            self.read_manifests().await?;
+        }
+        let Contents { keys, defects, .. } = &mut self.contents;
+        defects.retain(|key, _| keys.contains(key));
+        Ok(())
+    }
+
+    /// Adds the deleted objects to `keys`, and the live ones that only the version listing has.
+    async fn read_with_versions(&mut self, mut keys: Thinning) -> Result<(), Error> {
+        let mut plain = Contents::default();
+        keys.clone().finish(&mut plain);
+        let timelines = match &mut self.location.store {
+            Store::S3(bucket) => versions::list(bucket, &self.prefix, &mut keys).await,
+            Store::Cloud(_) | Store::Directory(_) => Ok(Vec::new()),
+        };
+        keys.clone().finish(&mut self.contents);
+        self.read_manifests().await?;
+
+        let listed = async { self.list_timelines(&timelines?, &mut keys).await }.await;
+        if let Err(error) = listed {
             self.incomplete = Some(Incomplete {
                 why: error.to_string(),
                 is_lasting: !error.retryable(),
             });
         }
         keys.finish(&mut self.contents);
+
+        let Contents { keys, hidden, .. } = &mut self.contents;
+        // A merge between the two listings must not look like a loss of its parts.
+        hidden.retain(|key| !plain.keys.contains(key));
+        self.unlisted = unlisted(keys.iter().filter(|key| !hidden.contains(*key)), &plain.keys);
         Ok(())
     }
 
-    /// Lists the store. Manifests never change, so only new ones are read.
-    pub async fn refresh(&mut self) -> Result<(), Error> {
-        self.list().await?;
+    async fn list_timelines(&self, timelines: &[LongTimeline], keys: &mut Thinning) -> Result<(), store::Error> {
+        let Store::S3(bucket) = &self.location.store else {
+            return Ok(());
+        };
+        for timeline in timelines {
+            let pass = TimelinePass {
+                bucket,
+                prefix: &self.prefix,
+                timeline,
+                replays: self.replays.revisions(&self.contents, &timeline.directory),
+                key_id: self.contents.key_ids.first().cloned(),
+            };
+            pass.run(keys).await?;
+        }
+        Ok(())
+    }
+
+    /// Manifests never change, so only new ones are read.
+    async fn read_manifests(&mut self) -> Result<(), Error> {
         let (store, contents) = (&self.location.store, &mut self.contents);
         let keys = &contents.keys;
         contents
             .manifests
             .retain(|artifact, _| keys.contains(&format!("{artifact}{SUFFIX}")));
-        contents.defects.retain(|key, _| keys.contains(key));
         contents
             .unreadable
             .retain(|artifact, known| known.is_inaccessible && keys.contains(&format!("{artifact}{SUFFIX}")));

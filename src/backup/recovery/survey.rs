@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A store that cannot be read is an error, and a part that cannot be read is named in the inventory.
+//! - The status and a restore of the latest state read the same objects.
 //! - Only the markers of the asking cluster are ever written, and only into its own directory.
 
 pub mod message;
@@ -9,7 +10,7 @@ pub mod message;
 use super::fetch;
 use super::listing::{Incomplete, Listing};
 use crate::backup::artifact::manifest::SUFFIX;
-use crate::backup::catalog::{self, Contents, Lookups, Marker, Place, Unread};
+use crate::backup::catalog::{self, Contents, Lookups, Marker, Place, Replays, Unread};
 use crate::backup::continuous::{revision_at, upload_empty};
 use crate::backup::storage::location::StoreLocation;
 use crate::backup::{Error, Store};
@@ -53,14 +54,16 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
             replay: Some(*target).filter(|target| *target != Target::Latest),
         };
     }
-    let question = &question;
-    // The status does not count on deleted backups, because their versions expire.
-    let location = &if question.records_links {
-        location.clone()
-    } else {
-        location.with_hidden()
-    };
+    let (question, location) = (&question, &location.with_hidden());
     let mut listing = read(location, &place, question).await?;
+    // Only the status reports an omission. A restore has found the objects, and need not wait for another listing.
+    let suspects = if question.records_links {
+        listing.unlisted.as_slice()
+    } else {
+        &[]
+    };
+    let omission = listing.find_omission(suspects).await?;
+
     let mut unrecorded = None;
     if let (true, Subject::Known(identity)) = (question.records_links, &question.subject) {
         for marker in missing_markers(&listing.contents, identity, SystemEnvironment.timestamp()) {
@@ -69,6 +72,7 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
                 unrecorded = Some(error.to_string());
                 break;
             }
+            listing.contents.hidden.remove(&key);
             listing.contents.keys.insert(key);
         }
     }
@@ -109,6 +113,7 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
             return Ok(Inventory {
                 incomplete: listing.incomplete.map(|incomplete| incomplete.why),
                 unrecorded,
+                omission: omission.map(|omission| omission.to_string()),
                 only_key: match location.store {
                     Store::Directory(_) => location.key.clone(),
                     Store::S3(_) | Store::Cloud(_) => None,
@@ -122,6 +127,7 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
 /// Lists the store. If that is denied, the snapshots whose keys are known are read instead.
 async fn read(location: &StoreLocation, place: &Place, question: &Question) -> Result<Listing, Error> {
     let mut listing = Listing::new(location.clone(), place.directory(question));
+    listing.replays = Replays::of(question);
     let defects = question.defects.iter().cloned();
     listing
         .contents
@@ -205,7 +211,9 @@ fn note_missing_keys(listing: &mut Listing) {
 
 /// The markers that a store needs, so that a cluster without a record finds the current branch of this one.
 pub fn missing_markers(contents: &Contents, identity: &Identity, now: Timestamp) -> Vec<Marker> {
-    let stored: Vec<Marker> = contents.markers().map(|(_, marker)| marker).collect();
+    // A deleted marker is written again, because its version will expire.
+    let visible = contents.markers().filter(|(key, _)| !contents.hidden.contains(*key));
+    let stored: Vec<Marker> = visible.map(|(_, marker)| marker).collect();
     let marker = |cluster_id, at, parent| Marker {
         cluster_id,
         uid: identity.uid.clone(),

@@ -6,6 +6,8 @@
 //! - Requests are signed and use TLS; plain http only if the manifest allows it.
 //! - Credentials never appear in errors, logs or `Debug` output.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use aws_credential_types::Credentials;
@@ -33,7 +35,7 @@ use crate::system::address;
 use crate::system::proxy::Proxies;
 
 mod errors;
-mod hidden;
+pub(in crate::backup) mod hidden;
 pub(crate) mod location;
 pub(crate) mod profile;
 mod versions;
@@ -136,6 +138,8 @@ pub struct Bucket {
     endpoint_has_path: bool,
     /// Deleted objects are read from their last versions.
     pub(crate) shows_hidden: bool,
+    /// The deleted objects whose last versions a listing has named.
+    pub(in crate::backup) known_versions: Arc<BTreeMap<String, hidden::Version>>,
 }
 
 impl Bucket {
@@ -176,6 +180,7 @@ impl Bucket {
             credentials_origin: location.credentials_origin,
             endpoint_has_path: location.endpoint.as_deref().is_some_and(has_path),
             shows_hidden: false,
+            known_versions: Arc::default(),
         })
     }
 
@@ -279,25 +284,40 @@ impl Bucket {
         F: Future<Output = Result<T, SdkError<E>>>,
         E: ProvideErrorMetadata + std::error::Error + 'static,
     {
-        let status = |error: &SdkError<E>| error.raw_response().map(|response| response.status().as_u16());
-        let written = match write(Some("*".to_owned())).await.map(drop) {
-            Err(error) if status(&error) == Some(501) || error.code() == Some("NotImplemented") => None,
-            written => Some(written.map_err(|error| match status(&error) {
-                Some(412) => Error::Exists { uri: self.uri(key) },
-                _ => self.error("writing", key, error),
-            })),
+        let describe = |error: SdkError<E>| {
+            let status = match error.code() {
+                Some("NotImplemented") => Some(501),
+                _ => error.raw_response().map(|response| response.status().as_u16()),
+            };
+            (status, self.error("writing", key, error))
         };
-        match written {
-            Some(written) => written,
-            None => write(None)
-                .await
-                .map(drop)
-                .map_err(|error| self.error("writing", key, error)),
+        let mut written = write(Some("*".to_owned())).await.map(drop).map_err(describe);
+        if matches!(written, Err((Some(501), _))) {
+            written = write(None).await.map(drop).map_err(describe);
         }
+        let Err((status, error)) = written else { return Ok(()) };
+
+        // A lock may refuse the write before the condition is evaluated, and each server has its own code for that.
+        let is_refusal = status.is_some_and(|status| (400..500).contains(&status) && !matches!(status, 408 | 429));
+        let may_be_lock = is_refusal && error.cause().is_none_or(|cause| cause == ErrorCause::Unavailable);
+        if status == Some(412) || (may_be_lock && self.confirms(key).await) {
+            return Err(Error::Exists { uri: self.uri(key) });
+        }
+        Err(error)
+    }
+
+    /// Whether the server reports that an object exists and is not deleted.
+    pub(super) async fn confirms(&self, key: &str) -> bool {
+        Box::pin(self.client.head_object().bucket(&self.name).key(key).send())
+            .await
+            .is_ok()
     }
 
     /// Opens an object; `None` if it does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Reader>, Error> {
+        if self.known_versions.contains_key(key) {
+            return Box::pin(self.get_hidden(key)).await;
+        }
         match self.client.get_object().bucket(&self.name).key(key).send().await {
             Ok(object) => Ok(Some(Box::pin(object.body.into_async_read()))),
             Err(error) if error.as_service_error().is_some_and(|error| error.is_no_such_key()) => {
@@ -311,7 +331,7 @@ impl Bucket {
         let head = self.client.head_object().bucket(&self.name).key(key).send().await;
         let time = match head.map_err(|error| self.error("reading", key, error)) {
             Ok(head) => head.last_modified,
-            Err(error) => self.hidden_version(key).await?.ok_or(error)?.last_modified,
+            Err(error) => self.hidden_version(key).await?.ok_or(error)?.modified,
         };
         Ok(time.and_then(|time| jiff::Timestamp::from_second(time.secs()).ok()))
     }
@@ -332,19 +352,21 @@ impl Bucket {
             match (page.is_truncated, next) {
                 (Some(false), _) | (None, None) => break,
                 (_, Some(next)) if token.as_ref() != Some(&next) => token = Some(next),
-                _ => {
-                    return Err(Error::Remote {
-                        cause: ErrorCause::Incomplete,
-                        field: ENDPOINT_FIELD,
-                        doing: errors::LISTING,
-                        uri: self.uri(prefix),
-                        reason: IncompleteListing::NoToken.to_string(),
-                        remedy: IncompleteListing::REMEDY,
-                    });
-                }
+                _ => return Err(self.truncated(errors::LISTING, prefix)),
             }
         }
         Ok(())
+    }
+
+    fn truncated(&self, doing: &'static str, prefix: &str) -> Error {
+        Error::Remote {
+            cause: ErrorCause::Incomplete,
+            field: ENDPOINT_FIELD,
+            doing,
+            uri: self.uri(prefix),
+            reason: IncompleteListing::NoToken.to_string(),
+            remedy: IncompleteListing::REMEDY,
+        }
     }
 
     /// The field and the remedy if a listing lacks an object that exists.

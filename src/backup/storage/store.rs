@@ -169,7 +169,7 @@ fn until_text(until: &Option<Timestamp>) -> String {
 }
 
 impl Error {
-    /// The error for a code of S3, Google or Azure that concerns only one object.
+    /// The error for a code of S3, R2, Google or Azure that concerns only one object.
     pub(crate) fn of_object(code: &str, uri: String) -> Option<Error> {
         match code {
             "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => {
@@ -177,6 +177,7 @@ impl Error {
             }
             "RetentionPolicyNotMet"
             | "ObjectUnderActiveHold"
+            | "ObjectLockedByBucketPolicy"
             | "BlobImmutableDueToPolicy"
             | "BlobImmutableDueToLegalHold" => Some(Error::Retained { uri }),
             _ => None,
@@ -277,6 +278,14 @@ impl Store {
             Store::S3(bucket) => Box::pin(bucket.modified(key)).await,
             Store::Cloud(container) => Box::pin(container.modified(key)).await,
             Store::Directory(root) => directory::modified(root, key).await,
+        }
+    }
+
+    /// Whether the store reports that an object exists and is not deleted. `false` proves nothing.
+    pub(crate) async fn confirms(&self, key: &str) -> bool {
+        match self {
+            Store::S3(bucket) => bucket.confirms(key).await,
+            Store::Cloud(_) | Store::Directory(_) => matches!(self.modified(key).await, Ok(Some(_))),
         }
     }
 

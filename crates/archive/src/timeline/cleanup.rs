@@ -10,7 +10,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Segments are merged within periods of these lengths, once the period has ended.
-const MERGE_PERIODS: [u64; 3] = [6 * 3_600_000, 900_000, 60_000];
+const MERGE_PERIODS: [u64; 3] = [MERGE_PERIOD_MAX, 900_000, 60_000];
+/// Readers rely on this limit when they search the deleted segments of any release.
+pub const MERGE_PERIOD_MAX: u64 = 6 * 3_600_000;
 const MERGED_BYTES_MAX: u64 = 16 << 20;
 
 impl Timeline {

@@ -62,7 +62,7 @@ pub enum Reading<'a> {
 }
 
 impl<'a> Source<'a> {
-    fn inventory(&self) -> Option<&'a Inventory> {
+    pub(crate) fn inventory(&self) -> Option<&'a Inventory> {
         match self.reading {
             Reading::Read(inventory) => Some(inventory),
             Reading::Pending | Reading::Failed(_) => None,
@@ -270,6 +270,11 @@ impl<'a> Resolver<'a> {
             let mut text = format!("clusterID {} ({name}", tip.id);
             if let Some(parent) = self.graph.origin(tip).parent.and_then(|parent| parent.cluster_id) {
                 text += &format!(", restored from {parent}");
+            }
+            if entries().any(|(_, branch)| branch.is_deleted)
+                && entries().all(|(_, branch)| branch.is_deleted || !branch.has_snapshots)
+            {
+                text += ", deleted but kept as versions";
             }
             text += &format!("): revision {} at {}", tip.rank(), tip.end_time());
             let summaries = entries().filter_map(|(_, branch)| branch.newest.as_ref());

@@ -4,7 +4,7 @@
 //! Invariant: once a store has been read, only its content counts, and not what the status of its backups claims.
 
 use super::resolver::{
-    self, Caveat, Choice, Inventory, KnownStore, Link, Reading, RefusalCause, Request, RestorePlan, Source, Subject,
+    self, Caveat, Choice, Inventory, KnownStore, Link, Note, RefusalCause, Request, RestorePlan, Source, Subject,
     Unread,
 };
 use super::survey::{Inquiry, Outcome, Purpose, Schedule};
@@ -30,6 +30,8 @@ pub(crate) enum Latest {
     Missing(String),
     /// No store that can be read does.
     Unreadable(String),
+    /// A restore works only until the versions of deleted backups expire.
+    Deleted,
     /// A restore would lack stored writes, or may have wrong data.
     Doubtful(Caveat),
 }
@@ -203,9 +205,10 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
             let (serious, minor): (Vec<_>, Vec<_>) = resolution.caveats.into_iter().partition(Caveat::is_serious);
             warnings.extend(minor.iter().map(ToString::to_string));
             warnings.extend(list(&resolution.unread));
-            warnings.extend(empty_stores(&inquiry.subject, &sources));
+            warnings.extend(sources.iter().filter_map(|source| weakness(&inquiry.subject, source)));
             match (serious.into_iter().next(), resolution.choice) {
                 (Some(caveat), _) => Latest::Doubtful(caveat),
+                (None, Choice::Backup(plan)) if is_deleted(&plan, &sources) => Latest::Deleted,
                 (None, Choice::Backup(plan)) => Latest::Restorable(plan),
                 (None, Choice::Survivor) => return None,
             }
@@ -217,16 +220,27 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
     Some(Assessment { latest, warnings })
 }
 
-/// The stores that could not stand in for the others.
-fn empty_stores(subject: &Subject, sources: &[Source<'_>]) -> Vec<String> {
-    let is_empty = |source: &&Source<'_>| {
-        matches!(source.reading, Reading::Read(_))
-            && resolver::resolve(subject, &[**source], None, &Request::LATEST).is_err()
-    };
-    let empty = sources.iter().filter(is_empty);
-    empty
-        .map(|source| format!("{} has no usable backup of this cluster", source.store.name))
-        .collect()
+/// Whether every snapshot of the plan's branch was deleted, in all stores.
+fn is_deleted(plan: &RestorePlan, sources: &[Source<'_>]) -> bool {
+    let branches = sources
+        .iter()
+        .filter_map(Source::inventory)
+        .flat_map(|inventory| &inventory.branches);
+    let mut usable = branches.filter(|branch| Some(branch.id) == plan.cluster_id && !branch.routes.is_empty());
+    usable.all(|branch| branch.is_deleted)
+}
+
+/// Why a store could not stand in for the others, or may soon be unable to.
+fn weakness(subject: &Subject, source: &Source<'_>) -> Option<String> {
+    let (inventory, name) = (source.inventory()?, &source.store.name);
+    let choice = resolver::resolve(subject, &[*source], None, &Request::LATEST).map(|resolution| resolution.choice);
+    match choice {
+        Err(_) => Some(format!("{name} has no usable backup of this cluster")),
+        Ok(Choice::Backup(plan)) if plan.route.notes.contains(&Note::Hidden) => Some(format!(
+            "the latest state in {name} uses deleted objects, whose versions may expire: take a backup"
+        )),
+        Ok(_) => inventory.omission.clone(),
+    }
 }
 
 /// Says why the same manifests would not bring the cluster back, if another cluster has written to its directory.

@@ -491,6 +491,11 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
             };
             return Some(Draft::new(kind, false, reason, caveat.to_string()));
         }
+        Some(Latest::Deleted) => {
+            let message =
+                "all backups were deleted, and a restore works only until their versions expire: take a backup";
+            return Some(Draft::new(kind, false, ConditionReason::DestinationEmpty, message));
+        }
         Some(Latest::Missing(why)) if !why.is_empty() => {
             return Some(Draft::new(
                 kind,

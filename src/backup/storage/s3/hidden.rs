@@ -1,76 +1,145 @@
 //! Finds and reads the objects that a delete marker hides in a bucket with versioning.
 //!
-//! Invariant: a server or credentials that cannot list versions have no hidden objects. An outage is an error.
+//! Invariant: a server or credentials that cannot list versions have no hidden objects. An outage is an error, and
+//! so is a listing that cannot be continued.
 
 use aws_sdk_s3::operation::list_object_versions::ListObjectVersionsOutput;
+use aws_sdk_s3::primitives::DateTime;
 use aws_sdk_s3::types::ObjectVersion;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Bucket;
-use crate::backup::catalog::Thinning;
 use crate::backup::storage::store::{Error, ErrorCause, Reader};
 
+const LISTING_VERSIONS: &str = "listing the versions of";
 const FORBIDDEN: &str = "was deleted, and its last version may not be read: allow GetObjectVersion";
 
+/// The last version of an object.
+#[derive(Clone, Debug)]
+pub(in crate::backup) struct Version {
+    id: Option<String>,
+    pub(super) modified: Option<DateTime>,
+}
+
+impl From<ObjectVersion> for Version {
+    fn from(version: ObjectVersion) -> Version {
+        Version {
+            id: version.version_id,
+            modified: version.last_modified,
+        }
+    }
+}
+
 /// The key and the version after which a listing continues.
-type Position = (Option<String>, Option<String>);
+#[derive(Clone, Debug, Default)]
+pub(in crate::backup) struct Position {
+    key: Option<String>,
+    version: Option<String>,
+    /// The last key with a delete marker. Its versions may be on the next page.
+    deleted: Option<String>,
+}
+
+impl Position {
+    /// The key need not exist.
+    pub fn after(key: String) -> Position {
+        Position {
+            key: Some(key),
+            ..Position::default()
+        }
+    }
+
+    pub fn precedes(&self, key: &str) -> bool {
+        self.key.as_deref() < Some(key)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::backup) struct VersionPage {
+    /// All keys, including those of which only a delete marker is left.
+    pub keys: BTreeSet<String>,
+    pub live: Vec<String>,
+    pub hidden: BTreeMap<String, Version>,
+    /// `None` on the last page.
+    pub next: Option<Position>,
+}
+
+impl VersionPage {
+    fn new(output: ListObjectVersionsOutput, position: &Position) -> VersionPage {
+        let (mut page, mut deleted) = (VersionPage::default(), BTreeSet::from_iter(position.deleted.clone()));
+        for marker in output.delete_markers.into_iter().flatten() {
+            page.keys.extend(marker.key.clone());
+            deleted.extend(marker.key.filter(|_| marker.is_latest == Some(true)));
+        }
+        for mut version in output.versions.into_iter().flatten() {
+            let Some(key) = version.key.take() else { continue };
+            page.keys.insert(key.clone());
+            if deleted.remove(&key) {
+                page.hidden.insert(key, version.into());
+            } else if version.is_latest == Some(true) && !key.ends_with('/') {
+                page.live.push(key);
+            }
+        }
+        page.next = (output.is_truncated == Some(true)).then(|| Position {
+            key: output.next_key_marker.filter(|key| !key.is_empty()),
+            version: output.next_version_id_marker,
+            deleted: deleted.pop_last(),
+        });
+        page
+    }
+}
 
 impl Bucket {
     /// `None` if versions cannot be listed.
     async fn page_of_versions(
         &self,
         prefix: &str,
-        (key, version): Position,
+        position: &Position,
+        entries_max: Option<i32>,
     ) -> Result<Option<ListObjectVersionsOutput>, Error> {
         let request = self.client.list_object_versions().bucket(&self.name).prefix(prefix);
-        match Box::pin(request.set_key_marker(key).set_version_id_marker(version).send()).await {
+        let request = request
+            .set_key_marker(position.key.clone())
+            .set_version_id_marker(position.version.clone());
+        match Box::pin(request.set_max_keys(entries_max).send()).await {
             Ok(page) => Ok(Some(page)),
             Err(error) => match error.raw_response().map(|response| response.status().as_u16()) {
                 // Some servers ignore the parameter, and return another document.
-                Some(200 | 400 | 403..=405 | 501) => Ok(None),
-                _ => Err(self.error("listing the versions of", prefix, error)),
+                Some(200 | 400 | 403..=405 | 501) if position.key.is_none() => Ok(None),
+                _ => Err(self.error(LISTING_VERSIONS, prefix, error)),
             },
         }
     }
 
-    /// Adds the hidden objects to the visible ones, whose revisions it skips.
-    pub(in crate::backup) async fn list_hidden(&self, prefix: &str, keys: &mut Thinning) -> Result<(), Error> {
-        let (mut position, mut deleted) = (Position::default(), BTreeSet::new());
-        while let Some(page) = self.page_of_versions(prefix, position.clone()).await? {
-            let markers = page.delete_markers.into_iter().flatten();
-            deleted.extend(
-                markers
-                    .filter(|marker| marker.is_latest == Some(true))
-                    .filter_map(|marker| marker.key),
-            );
-            let mut last = None;
-            for key in page.versions.into_iter().flatten().filter_map(|version| version.key) {
-                if let Some(key) = deleted.take(&key) {
-                    keys.add_hidden(key);
-                }
-                last = Some(key);
-            }
-            // The versions of the last key may be on the next page.
-            deleted = BTreeSet::from_iter(deleted.pop_last());
-            let next = (page.next_key_marker, page.next_version_id_marker);
-            if page.is_truncated != Some(true) || next.0.is_none() || next == position {
-                break;
-            }
-            let skipped = last.and_then(|last| keys.skip(&last));
-            position = if skipped > next.0 { (skipped, None) } else { next };
+    /// One page of versions. The first one is empty if versions cannot be listed.
+    pub(in crate::backup) async fn list_versions(
+        &self,
+        prefix: &str,
+        position: &Position,
+        entries_max: Option<i32>,
+    ) -> Result<VersionPage, Error> {
+        let output = self.page_of_versions(prefix, position, entries_max).await?;
+        let page = output
+            .map(|output| VersionPage::new(output, position))
+            .unwrap_or_default();
+        let is_stuck =
+            |next: &Position| next.key.is_none() || (&next.key, &next.version) == (&position.key, &position.version);
+        if page.next.as_ref().is_some_and(is_stuck) {
+            return Err(self.truncated(LISTING_VERSIONS, prefix));
         }
-        Ok(())
+        Ok(page)
     }
 
     async fn last_version(&self, key: &str) -> Result<Option<ObjectVersion>, Error> {
-        let page = self.page_of_versions(key, Position::default()).await?;
+        let page = self.page_of_versions(key, &Position::default(), None).await?;
         let mut versions = page.and_then(|page| page.versions).into_iter().flatten();
         Ok(versions.find(|version| version.key() == Some(key)))
     }
 
-    pub(super) async fn hidden_version(&self, key: &str) -> Result<Option<ObjectVersion>, Error> {
-        if self.shows_hidden {
-            self.last_version(key).await
+    pub(super) async fn hidden_version(&self, key: &str) -> Result<Option<Version>, Error> {
+        if let Some(known) = self.known_versions.get(key) {
+            Ok(Some(known.clone()))
+        } else if self.shows_hidden {
+            Ok(self.last_version(key).await?.map(Version::from))
         } else {
             Ok(None)
         }
@@ -78,7 +147,7 @@ impl Bucket {
 
     pub(super) async fn get_hidden(&self, key: &str) -> Result<Option<Reader>, Error> {
         match self.hidden_version(key).await? {
-            Some(version) => self.get_version(key, version.version_id).await,
+            Some(version) => self.get_version(key, version.id).await,
             None => Ok(None),
         }
     }

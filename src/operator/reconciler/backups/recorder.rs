@@ -119,6 +119,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
             message.extend(
                 difference
                     .or(convert::verify_interval(object).err())
+                    .or(report.caveat)
                     .map(|caveat| format!(", but {caveat}")),
             );
             match report.problem {

@@ -165,6 +165,9 @@ pub struct Inventory {
     /// Why the links of the subject could not be stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unrecorded: Option<String>,
+    /// Describes an object that only the version listing has, although it is not deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub omission: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -193,6 +196,9 @@ pub struct Branch {
     /// The highest revision in segments and verified snapshots, whether they are usable or not.
     pub verified_revision: i64,
     pub has_snapshots: bool,
+    /// It has usable snapshots, but only as the versions of deleted objects.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub is_deleted: bool,
     /// Describes the newest verified snapshot, for a list of choices.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newest: Option<Summary>,
