@@ -21,12 +21,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-full e2e-zones e2e-ipv6 \
-  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days conformance
+  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days ageing conformance
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 \
-  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days bench bench-volumes bench-size large conformance
+  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days ageing bench bench-volumes bench-size large conformance
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
@@ -192,6 +192,9 @@ chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 bad-days: release ## count what clients notice on etcd and on our server when disks, CPUs and links are slow or fail (needs root and strace)
 	e2e/tools/build.sh $(TOOLS) etcd users
 	$(E2E) bad-days
+
+ageing: release tools ## compare the size of aged databases with etcd's (WORKLOADS=30; SEED= selects the first)
+	$(E2E) ageing --workloads $(or $(WORKLOADS),30) $(if $(SEED),--seed $(SEED))
 
 bench: ## benchmark etcd and our server in turn, fully optimised
 	e2e/tools/build.sh $(TOOLS) etcd benchmark kube newest

@@ -3,6 +3,7 @@
 //! Every suite prints its checks and figures as it runs. The exit code is 0 only if all checks passed.
 
 mod adoption;
+mod ageing;
 mod bad_days;
 mod bad_input;
 mod bench;
@@ -101,6 +102,8 @@ enum Suite {
     Overload(overload::Options),
     /// `kubectl quorate doctor` on etcd clusters that we do not manage, well and badly configured
     Doctor,
+    /// Values of mixed sizes through hundreds of compactions: the database is about as small as etcd's
+    Ageing(ageing::Options),
     /// Real power cuts under load, with a control that must lose data. Needs root
     PowerCuts(power_cuts::Options),
     /// A real Kubernetes with the shipped chart and images. Needs root
@@ -193,6 +196,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Consumers(options) => consumers::suite(&programs, &options).await,
         Suite::BadInput => bad_input::suite(&programs).await,
         Suite::Doctor => doctor::suite(&programs).await,
+        Suite::Ageing(options) => ageing::suite(&programs, &options).await,
         Suite::PowerCuts(options) => power_cuts::suite(&programs, &options).await,
         Suite::Kube(options) => kube::suite(&options).await,
         Suite::Overload(options) => overload::suite(&programs, &options).await,

@@ -113,7 +113,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         } else {
             self.writer
                 .freelist
-                .allocate_after(pages, self.allocated.last().copied())
+                .allocate_after(pages, self.allocated.last().copied(), self.high_water)
         };
         let extent = found.unwrap_or_else(|| {
             let start = self.high_water;

@@ -21,7 +21,7 @@ use crate::commit::CommitBuilder;
 use crate::db::Db;
 use crate::error::Error;
 use crate::link::Link;
-use crate::node::{MAX_SHARED_PAGES, Node, branch_item, leaf_item};
+use crate::node::{MAX_PACKED_PAGES, MAX_SHARED_PAGES, Node, branch_item, leaf_item};
 use crate::page::{BUCKET_FLAG, Kind, Page};
 use crate::read::{self, MAX_DEPTH};
 use crate::update::{Change, NewRoot, NodeEdit, Slot};
@@ -377,7 +377,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         let (mut used, mut pages) = (0, 0);
         for next in index..page.count().min(index + MAX_MERGED_LEAVES) {
             // Large values only form pairs, so a third leaf would be read in vain.
-            if leaves.len() >= 2 && pages > leaves.len() as u64 {
+            if leaves.len() >= 2 && pages > MAX_PACKED_PAGES {
                 break;
             }
             walk.reads_left = walk.reads_left.saturating_sub(1);
@@ -398,8 +398,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
                     .collect::<Vec<_>>()
             };
             let node = Node::Leaf(leaves.iter().flat_map(items).collect());
-            let pieces = node.clone().split(page_size, FILL);
-            if pieces.iter().map(|piece| piece.pages(page_size)).sum::<u64>() < pages {
+            if node.pages_after_split(page_size, FILL) < pages {
                 for leaf in &leaves {
                     walk.count(leaf);
                     self.free(leaf);

@@ -18,9 +18,12 @@ use mutant::Bug;
 use crate::error::Error;
 use crate::page::{FREELIST, HEADER, Header, u64_at};
 
-/// A commit prefers free extents of at least this length. A higher number saves few writes, and uses up the extents that
-/// large values need.
+/// A commit prefers free extents of at least this length, because each extent costs a write. A higher number saves few
+/// writes, and uses up the extents that large values need.
 const RUN_PAGES: u64 = 16;
+/// The shorter extents that a commit skips may add up to one page in so many. Without a limit, long-lived small pages
+/// would break up every long extent, and the file would grow for each large value although most of it is free.
+const FILE_PAGES_PER_SKIPPED: u64 = 8;
 
 /// Pages `start..start + len`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +44,8 @@ pub(crate) struct Extents {
     by_start: BTreeMap<u64, u64>,
     by_len: BTreeSet<(u64, u64)>,
     pages: u64,
+    /// The pages in extents of each length below [`RUN_PAGES`].
+    short_pages: [u64; RUN_PAGES as usize],
 }
 
 impl Extents {
@@ -69,6 +74,9 @@ impl Extents {
         self.by_start.remove(&extent.start);
         self.by_len.remove(&(extent.len, extent.start));
         self.pages -= extent.len;
+        if extent.len < RUN_PAGES {
+            self.short_pages[extent.len as usize] -= extent.len;
+        }
     }
 
     fn add_extent(&mut self, extent: Extent) {
@@ -76,6 +84,9 @@ impl Extents {
             self.by_start.insert(extent.start, extent.len);
             self.by_len.insert((extent.len, extent.start));
             self.pages += extent.len;
+            if extent.len < RUN_PAGES {
+                self.short_pages[extent.len as usize] += extent.len;
+            }
         }
     }
 
@@ -120,14 +131,27 @@ impl Extents {
         Some(self.take_from(found, len))
     }
 
-    /// Takes the `len` pages that follow `previous`. If they are not free, it starts in the shortest extent that has
-    /// room for a whole run, or else in the longest.
-    fn take_after(&mut self, len: u64, previous: Option<Extent>) -> Option<Extent> {
+    /// The length below which a file of `file_pages` can afford to skip extents.
+    fn preferred_len(&self, file_pages: u64) -> u64 {
+        let mut skipped = 0;
+        let exceeds_limit = |len: &u64| {
+            skipped += self.short_pages[*len as usize];
+            skipped > file_pages / FILE_PAGES_PER_SKIPPED
+        };
+        (1..RUN_PAGES).find(exceeds_limit).unwrap_or(RUN_PAGES)
+    }
+
+    /// Takes the `len` pages that follow `previous`. If they are not free, it starts in the shortest extent of at least
+    /// the preferred length, or else in the longest.
+    fn take_after(&mut self, len: u64, previous: Option<Extent>, file_pages: u64) -> Option<Extent> {
         let fits = |extent: &Extent| extent.len >= len;
         let adjacent = previous.and_then(|previous| self.by_start.get_key_value(&previous.end()));
         let adjacent = adjacent.map(|(&start, &len)| Extent { start, len });
+        let preferred = self.preferred_len(file_pages);
+        // While short extents must be filled, small pages do not follow a large value into a long one.
+        let adjacent = adjacent.filter(|extent| extent.len < RUN_PAGES || preferred == RUN_PAGES);
         let found = adjacent.filter(fits).or_else(|| {
-            let roomy = self.by_len.range((len.max(RUN_PAGES), 0)..).next();
+            let roomy = self.by_len.range((len.max(preferred), 0)..).next();
             let &(len, start) = roomy.or(self.by_len.last())?;
             Some(Extent { start, len }).filter(fits)
         })?;
@@ -231,8 +255,8 @@ impl Freelist {
     }
 
     /// Like [`Freelist::allocate`], but keeps the pages of a commit together, so that it needs few writes.
-    pub fn allocate_after(&mut self, len: u64, previous: Option<Extent>) -> Option<Extent> {
-        self.free.take_after(len, previous)
+    pub fn allocate_after(&mut self, len: u64, previous: Option<Extent>, file_pages: u64) -> Option<Extent> {
+        self.free.take_after(len, previous, file_pages)
     }
 
     /// Allocates the lowest free pages that are entirely below page `limit`.
@@ -390,6 +414,13 @@ mod tests {
         assert_eq!(free.take_below(4, 13), None);
         assert_eq!(free.take_below(4, 14), Some(Extent { start: 10, len: 4 }));
         assert_eq!(list(&free), [(14, 4)]);
+    }
+
+    #[test]
+    fn skips_short_extents_only_up_to_an_eighth_of_the_file() {
+        let free = extents(&[(2, 1), (4, 1), (6, 3), (10, 3), (14, 20)]);
+        let start = |file_pages| free.clone().take_after(1, None, file_pages).unwrap().start;
+        assert_eq!((start(64), start(63)), (14, 6));
     }
 
     #[test]

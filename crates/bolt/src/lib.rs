@@ -11,6 +11,7 @@
 //! link     checksums in references   verify  reads pages and remembers damage
 //! adopt    adds missing checksums    scrub   verifies the disk in steps
 //! salvage  reads a damaged file      reachable  the pages in use
+//! siblings merges nodes after deletions
 //! ```
 //!
 //! Invariants:
@@ -40,6 +41,7 @@ mod read;
 mod read_ahead;
 pub mod salvage;
 mod scrub;
+mod siblings;
 mod stream;
 mod update;
 mod verify;

@@ -9,6 +9,10 @@ use crate::page::{BRANCH, BUCKET_FLAG, ELEMENT, HEADER, Header, Kind, LEAF, Page
 
 /// Two large items share a leaf of at most this many pages. Beyond that, the saved page is not worth reading both.
 pub(crate) const MAX_SHARED_PAGES: u64 = 16;
+/// The same limit for more than two items.
+pub(crate) const MAX_PACKED_PAGES: u64 = 4;
+/// So many items may fill a page beyond the fill percentage. bbolt does not split such a leaf either.
+const FEW_ITEMS: usize = 4;
 
 /// An item of a leaf.
 #[derive(Debug, Clone)]
@@ -110,26 +114,40 @@ impl Node {
         if self.size() <= page_size {
             return vec![self];
         }
-        let threshold = (page_size as f64 * fill.clamp(0.1, 1.0)) as usize;
-        let min_items = if self.is_leaf() { 1 } else { 2 };
-        let pages = |size: usize| size.div_ceil(page_size) as u64;
-        let mut cuts = Vec::new();
-        let (mut start, mut size) = (0, HEADER);
-        for index in 0..self.len() {
-            let item = self.item_size(index);
-            let shared = pages(size + item);
-            let is_pair =
-                index - start == 1 && shared <= MAX_SHARED_PAGES && shared < pages(size) + pages(HEADER + item);
-            if size + item > threshold && !is_pair && index - start >= min_items && self.len() - index >= min_items {
-                cuts.push(index);
-                (start, size) = (index, HEADER);
-            }
-            size += item;
-        }
+        let (cuts, _) = self.plan_split(page_size, fill);
         match self {
             Node::Leaf(items) => pieces(items, &cuts).map(Node::Leaf).collect(),
             Node::Branch(items) => pieces(items, &cuts).map(Node::Branch).collect(),
         }
+    }
+
+    /// Number of pages that the results of [`Node::split`] need together.
+    pub fn pages_after_split(&self, page_size: usize, fill: f64) -> u64 {
+        if self.size() <= page_size {
+            return 1;
+        }
+        self.plan_split(page_size, fill).1
+    }
+
+    /// Returns the indexes of the items that start another node, and the pages of all nodes.
+    fn plan_split(&self, page_size: usize, fill: f64) -> (Vec<usize>, u64) {
+        let threshold = (page_size as f64 * fill.clamp(0.1, 1.0)) as usize;
+        let (mut cuts, mut pages) = (Vec::new(), 0);
+        let (mut count, mut size) = (0, HEADER);
+        for index in 0..self.len() {
+            let item = self.item_size(index);
+            let may_cut = || match self {
+                Node::Leaf(_) => count > 0 && !shares_leaf(size, count, item, page_size),
+                Node::Branch(_) => count >= 2 && self.len() - index >= 2,
+            };
+            if size + item > threshold && may_cut() {
+                cuts.push(index);
+                pages += size.div_ceil(page_size);
+                (count, size) = (0, HEADER);
+            }
+            (count, size) = (count + 1, size + item);
+        }
+        (cuts, (pages + size.div_ceil(page_size)) as u64)
     }
 
     /// Appends the node as the page (run) `id` with `pages` pages. If `pages` is 0, it is an inline page without padding.
@@ -195,6 +213,18 @@ pub(crate) fn branch_item(page: &Page, index: usize) -> BranchItem {
     }
 }
 
+/// Whether a leaf of `size` bytes with `count` items takes another item beyond the fill percentage, to save a page.
+fn shares_leaf(size: usize, count: usize, item: usize, page_size: usize) -> bool {
+    let pages = |size: usize| size.div_ceil(page_size) as u64;
+    let shared = pages(size + item);
+    let is_allowed = match (count, shared) {
+        (1, _) => shared <= MAX_SHARED_PAGES,
+        (_, 1) => count < FEW_ITEMS,
+        _ => shared <= MAX_PACKED_PAGES,
+    };
+    is_allowed && shared < pages(size) + pages(HEADER + item)
+}
+
 fn pieces<T>(items: Vec<T>, cuts: &[usize]) -> impl Iterator<Item = Vec<T>> {
     let ends: Vec<usize> = cuts.iter().copied().chain([items.len()]).collect();
     let mut items = items.into_iter();
@@ -257,8 +287,15 @@ mod tests {
 
     #[test]
     fn large_values_share_a_leaf_only_to_save_a_page() {
-        assert_eq!(lens(&leaf(&[4100; 4]).split(4096, 0.9)), [2, 2]);
+        assert_eq!(lens(&leaf(&[9000; 4]).split(4096, 0.9)), [2, 2]);
         assert_eq!(lens(&leaf(&[3000; 4]).split(4096, 0.9)), [1, 1, 1, 1]);
+    }
+
+    #[test]
+    fn small_values_fill_the_last_page_of_a_larger_one() {
+        let node = leaf(&[800, 5000, 800, 800, 800]);
+        assert_eq!(node.pages_after_split(4096, 0.9), 3);
+        assert_eq!(lens(&node.split(4096, 0.9)), [4, 1]);
     }
 
     #[test]

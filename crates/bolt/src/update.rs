@@ -1,8 +1,7 @@
 //! Applies a sorted batch of changes to a tree. Only the pages on the path to a change are copied.
 //!
 //! The tree is traversed once per batch, not per key, so each affected page is read and written once. A leaf that
-//! shrinks below a quarter of a page is merged with an adjacent one under the same branch, and a leaf that is larger
-//! than a page is split.
+//! shrinks may be merged with its siblings, and a leaf that is larger than a page is split.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -175,22 +174,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
 
     /// Merges and splits the changed children of a branch, and writes them.
     pub fn write_children(&mut self, slots: Vec<Slot>, fill: f64) -> Result<Vec<BranchItem>, Error> {
-        let mut merged: Vec<Slot> = Vec::with_capacity(slots.len());
-        for slot in slots {
-            if matches!(&slot, Slot::Dirty { node, .. } if node.is_empty()) {
-                continue;
-            }
-            match merged.pop() {
-                None => merged.push(slot),
-                Some(previous) => {
-                    if self.too_small(&previous) || self.too_small(&slot) {
-                        merged.extend(self.join(previous, slot)?)
-                    } else {
-                        merged.extend([previous, slot])
-                    }
-                }
-            }
-        }
+        let merged = self.merge_siblings(slots, fill)?;
         let mut items = Vec::with_capacity(merged.len());
         for slot in merged {
             match slot {
@@ -199,52 +183,6 @@ impl<D: Disk> CommitBuilder<'_, D> {
             }
         }
         Ok(items)
-    }
-
-    fn too_small(&self, slot: &Slot) -> bool {
-        match slot {
-            Slot::Clean(_) => false,
-            Slot::Dirty { node, shrunk } => {
-                let few = !node.is_leaf() && node.len() < 2;
-                *shrunk && (few || node.size() < self.shared.page_size / 4)
-            }
-        }
-    }
-
-    /// Merges two adjacent children of which one is too small, unless the other one is larger than a page.
-    fn join(&mut self, first: Slot, second: Slot) -> Result<Vec<Slot>, Error> {
-        let (first, second) = match (first, second) {
-            (Slot::Clean(item), Slot::Dirty { node: second, shrunk }) => match self.load(&item)? {
-                Some((page, first)) if first.is_leaf() == second.is_leaf() => {
-                    self.free(&page);
-                    (first, second)
-                }
-                _ => return Ok(vec![Slot::Clean(item), Slot::Dirty { node: second, shrunk }]),
-            },
-            (Slot::Dirty { node: first, shrunk }, Slot::Clean(item)) => match self.load(&item)? {
-                Some((page, second)) if first.is_leaf() == second.is_leaf() => {
-                    self.free(&page);
-                    (first, second)
-                }
-                _ => return Ok(vec![Slot::Dirty { node: first, shrunk }, Slot::Clean(item)]),
-            },
-            (Slot::Dirty { node: first, .. }, Slot::Dirty { node: second, .. })
-                if first.is_leaf() == second.is_leaf() =>
-            {
-                (first, second)
-            }
-            (first, second) => return Ok(vec![first, second]),
-        };
-        let mut node = first;
-        node.append(second);
-        Ok(vec![Slot::Dirty { node, shrunk: true }])
-    }
-
-    /// Returns the contents of an unchanged child, unless it is larger than a page.
-    fn load(&mut self, item: &BranchItem) -> Result<Option<(Page, Node)>, Error> {
-        let page = self.page(item.child)?;
-        let node = Node::of(&page);
-        Ok((page.overflow == 0).then_some((page, node)))
     }
 
     /// Frees all pages of a bucket and its nested buckets.

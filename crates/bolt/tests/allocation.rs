@@ -54,13 +54,13 @@ fn age(len: fn(usize) -> usize) -> Cost {
     }
 }
 
-/// An allocator that fills the smallest gaps first needs 56, 106 and 33 operations.
+/// An allocator that always fills the smallest gaps first needs several times as many operations.
 #[test]
 fn aged_file_takes_few_writes_and_stays_small() {
     let leases_and_pods = age(|object| if object < OBJECTS / 10 { 500 } else { 10_000 });
     let many_sizes = age(|object| 200 << (object % 8));
     let some_huge = age(|object| if object % 200 == 0 { 500_000 } else { 500 });
-    for (cost, operations_max) in [(leases_and_pods, 22), (many_sizes, 30), (some_huge, 10)] {
+    for (cost, operations_max) in [(leases_and_pods, 22), (many_sizes, 42), (some_huge, 10)] {
         assert!(
             cost.operations_per_commit <= operations_max && cost.size < 1.3,
             "{cost:?}"

@@ -2,6 +2,7 @@
 
 mod support;
 
+mod ageing;
 mod allocation;
 mod checksums;
 mod compact;

@@ -5,6 +5,7 @@
 //! - Servers listen only on loopback, and end when their value is dropped. If the test has failed, their logs are printed.
 //! - This crate depends on no other crate of the workspace, so all of them can use it.
 
+pub mod ageing;
 mod api_server;
 mod etcd;
 mod local_cluster;
