@@ -86,3 +86,31 @@ fn finished_compaction_starts_a_commit() {
     world.ticks(2);
     assert!(is_committed(&mut world, id));
 }
+
+#[test]
+fn scattered_deletions_do_not_double_the_file() {
+    let (mut world, id) = member_with_a_write(|config| config.compaction_batch = 10);
+    // Each value shares its leaf with a revision that the compaction deletes.
+    for n in 0..200 {
+        world.must_put(id, &n.to_string(), &"v".repeat(50_000));
+        world.must_put(id, "k", "v");
+    }
+    world.ticks(INTERVAL + 1);
+    let size = |world: &mut World| world.node(id).replica.state().backend().size();
+    let before = size(&mut world);
+
+    let request = InternalRaftRequest {
+        compaction: Some(CompactionRequest {
+            revision: 400,
+            physical: true,
+        }),
+        ..InternalRaftRequest::default()
+    };
+    world.propose(id, request);
+    for _ in 0..INTERVAL {
+        world.tick();
+        let now = size(&mut world);
+        assert!(now < before + before / 3, "{now} bytes after {before}");
+    }
+    assert!(world.node(id).replica.state().store().records_compacted() >= 200);
+}

@@ -66,6 +66,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn compaction_step_done(&mut self, result: CompactResult) {
         self.compaction.items = self.compaction.items.saturating_sub(result.items);
         self.compaction.bytes = self.compaction.bytes.saturating_sub(result.bytes);
+        self.commits.surviving_bytes += result.surviving_bytes as u64;
         let before = self.state.store().records_compacted();
         let status = self.state.compact_finish(result);
         if let Some(observer) = &self.config.observer {

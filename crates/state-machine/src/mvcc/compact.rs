@@ -70,6 +70,8 @@ pub struct CompactResult {
     pub items: usize,
     /// The size of those records.
     pub bytes: usize,
+    /// The size of the records that stay among deleted ones. The next commit may have to copy them.
+    pub surviving_bytes: usize,
 }
 
 /// The progress of the oldest compaction.
@@ -211,7 +213,7 @@ impl<D: Disk> CompactJob<D> {
     pub fn run(mut self) -> Result<CompactResult, Error> {
         let revision = self.compaction.revision;
         let (mut dropped, mut done) = (Vec::new(), false);
-        let (mut items, mut bytes) = (0, 0);
+        let (mut items, mut bytes, mut kept_bytes) = (0, 0, 0);
         match &mut self.compaction.phase {
             Phase::Index(from, kept) => {
                 items = self.budget;
@@ -236,7 +238,9 @@ impl<D: Disk> CompactJob<D> {
                     let (at, tombstone) = Revision::decode(&key)?;
                     self.shared.records_scanned.fetch_add(1, Ordering::Relaxed);
                     hasher.record(at, tombstone, &key, &value);
-                    if !hasher.keeps(at) {
+                    if hasher.keeps(at) {
+                        kept_bytes += key.len() + value.len();
+                    } else {
                         // Copy the key: a slice would keep its page in memory until the commit.
                         dropped.push(Bytes::copy_from_slice(&key));
                     }
@@ -261,6 +265,7 @@ impl<D: Disk> CompactJob<D> {
         }
         Ok(CompactResult {
             compaction: self.compaction,
+            surviving_bytes: if dropped.is_empty() { 0 } else { kept_bytes },
             dropped,
             done,
             items,
