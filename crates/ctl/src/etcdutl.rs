@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::command_line::{self, Invocation, ParseResult};
 use crate::migrate::{self, Migration, Outcome};
-use crate::salvage::{self, SalvageConfig};
+use crate::salvage::{self, Lag, SalvageConfig};
 use crate::snapshot::RestoreConfig;
 use crate::{API_VERSION, VERSION, completion, database, gotext, inspect, snapshot, write_out};
 use commands::PROGRAM;
@@ -153,10 +153,34 @@ fn run(call: &Invocation) -> Result<(), Exit> {
             check_exists(&path(call, 0))?;
             let format = print::Format::parse(&call.text("write-out"))?;
             format.status(&snapshot::status(&path(call, 0), timeout)?)?;
+            warn_if_stale(&path(call, 0))?;
         }
         _ => restore(call)?,
     }
     Ok(())
+}
+
+/// Unlike a snapshot, a member's database file may be behind its log.
+fn warn_if_stale(file: &Path) -> Result<(), Exit> {
+    if snapshot::layout(file)?.has_hash {
+        return Ok(());
+    }
+    let Lag { entries, mut uncertain } = salvage::lag(file, file)?;
+    if entries > 0 {
+        let sentence = format!("The database file lacks {entries} committed entries of the log beside it.");
+        uncertain.insert(0, sentence);
+    }
+    warn_of_missing_writes(file, &uncertain);
+    Ok(())
+}
+
+fn warn_of_missing_writes(database: &Path, sentences: &[String]) {
+    let command = salvage::command_for(database);
+    let remedy = format!("`{command}` makes a snapshot from a member's database and log");
+    for sentence in sentences {
+        let fields = [("remedy", remedy.as_str().into())];
+        log::warn(concat!("etcdutl.rs:", line!()), sentence, &fields);
+    }
 }
 
 fn restore(call: &Invocation) -> Result<(), Exit> {
@@ -191,9 +215,7 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
         let entries = [("entries", restored.catch_up.replayed.into())];
         log::info(concat!("etcdutl.rs:", line!()), "replayed the log", &entries);
     }
-    for sentence in &restored.catch_up.uncertain {
-        log::warn(concat!("etcdutl.rs:", line!()), sentence, &[]);
-    }
+    warn_of_missing_writes(&restored.snapshot, &restored.catch_up.uncertain);
     let cluster_id = format!("{:x}", restored.cluster_id);
     for member in &restored.members {
         log::info(

@@ -12,6 +12,7 @@
 
 mod alignment;
 mod catch_up;
+mod log_tail;
 mod mixture;
 mod output;
 mod progress;
@@ -30,6 +31,7 @@ use prost::Message;
 
 use crate::snapshot::Metadata;
 pub use catch_up::{CatchUp, catch_up};
+pub use log_tail::{Lag, command_for, lag};
 use output::Workspace;
 use progress::Progress;
 use records::Verifier;

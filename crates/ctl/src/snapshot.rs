@@ -7,7 +7,7 @@ mod identity;
 mod restore;
 mod status;
 
-pub(crate) use file::verify;
+pub(crate) use file::{layout, verify};
 pub(crate) use restore::Metadata;
 
 pub use file::FileError;

@@ -4,7 +4,8 @@
 //! - Snapshots that fail validation are not restored. The result is renamed to `member/` once everything is durable, so
 //!   a member never starts from partial data.
 //! - Keys, leases, alarms, users and roles are preserved. The members are those of the new cluster and have new ids.
-//! - A database that is restored from its place in a data directory includes the committed entries of its log.
+//! - The data of a cluster with several members depends only on the file and the flags. A database is refused for such
+//!   a cluster if the log beside it has further committed entries. A single member gets those entries.
 //! - The log starts with committed entries that add the N members at indexes 1 to N in term 1. The consistent index of
 //!   the database is N.
 //! - A bumped revision leaves a gap that clients see as a compaction, so watchers cannot confuse the new history with
@@ -30,7 +31,7 @@ use wal::{Snapshotter, Wal};
 
 use super::file::{FileError, copy_verified, layout};
 use super::identity::{FlagError, Identity};
-use crate::salvage::{self, CatchUp};
+use crate::salvage::{self, CatchUp, Lag};
 
 /// The directory in which a restore is prepared; it is then renamed to `member`. Leftovers of an interrupted restore
 /// are removed.
@@ -94,6 +95,17 @@ pub enum RestoreError {
         /// The latest revision in the snapshot.
         revision: i64,
         bump: u64,
+    },
+    #[error(
+        "{} lacks {entries} committed entries of the log beside it, and all members must start with the same data: run \
+         `{command}` once, and restore every member from that snapshot, also those that are restored already; to give \
+         up those entries instead, restore every member from a copy of the file",
+        path.display()
+    )]
+    BehindLog {
+        path: PathBuf,
+        entries: usize,
+        command: String,
     },
     #[error(transparent)]
     Database(#[from] bolt::Error),
@@ -247,8 +259,10 @@ fn build(
     }
     let catch_up = if is_snapshot {
         CatchUp::default()
-    } else {
+    } else if identity.members.members().count() == 1 {
         salvage::catch_up(&db_path, Some(&config.snapshot))?
+    } else {
+        check_complete(&db_path, &config.snapshot)?
     };
     let revision = update_database(config, identity, &db_path)?;
     let wal_dir = wal_dir.map_or_else(|| temporary_dir.join("wal"), Path::to_owned);
@@ -258,6 +272,20 @@ fn build(
         .sync_dir(temporary_dir)
         .map_err(io_error("sync", temporary_dir))?;
     Ok((revision, catch_up))
+}
+
+/// Other members may be restored from a copy of the file, or by etcd's tool. They get the same cluster ID and log
+/// index, so nothing would notice if only this one had replayed a log.
+fn check_complete(copy: &Path, original: &Path) -> Result<CatchUp, RestoreError> {
+    let Lag { entries, uncertain } = salvage::lag(copy, original)?;
+    if entries > 0 {
+        return Err(RestoreError::BehindLog {
+            path: original.to_owned(),
+            entries,
+            command: salvage::command_for(original),
+        });
+    }
+    Ok(CatchUp { replayed: 0, uncertain })
 }
 
 fn copy(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError> {
