@@ -138,6 +138,8 @@ impl Fatal {
             Fatal::Storage(error) | Fatal::State(ApplyError::Storage { error, .. }) => Damage::of_storage(error),
             Fatal::Database { source, .. } => Damage::of_database(source),
             Fatal::Raft(error) => Damage::of_raft(error),
+            Fatal::Uncommitted { is_disk_full: true } => Damage::DiskFull,
+            Fatal::Uncommitted { is_disk_full: false } => Damage::None,
             Fatal::ReceivedDatabase { .. } => Damage::Corrupt(Part::Database),
             Fatal::State(ApplyError::Entry {
                 reason: EntryError::Gap { .. },

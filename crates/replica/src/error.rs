@@ -152,6 +152,12 @@ pub enum Fatal {
         applied: u64,
         index: u64,
     },
+    /// The member has stopped without its last commit. Nothing is lost as long as the log is kept.
+    #[error(
+        "the database file lacks recent writes, because {}; they are in the log, and the next start applies them",
+        if *is_disk_full { "the disk is full" } else { "a commit has not finished in time" }
+    )]
+    Uncommitted { is_disk_full: bool },
     /// The caller reported jobs out of order.
     #[error("job {found} was persisted before job {expected}")]
     OutOfOrder { expected: u64, found: u64 },
@@ -165,6 +171,15 @@ impl Fatal {
             Fatal::Log(error) => error.is_no_space(),
             Fatal::Storage(error) => matches!(error, state_machine::Error::DiskFull(_)),
             _ => false,
+        }
+    }
+
+    /// What the error of a commit means while the member stops, and can no longer wait for space.
+    pub fn at_close(self) -> Fatal {
+        if self.is_no_space() {
+            Fatal::Uncommitted { is_disk_full: true }
+        } else {
+            self
         }
     }
 

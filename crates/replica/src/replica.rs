@@ -10,6 +10,7 @@
 
 mod apply;
 mod background;
+mod close;
 mod commits;
 mod compaction;
 mod failover;
@@ -238,21 +239,6 @@ impl<D: Disk> Replica<D> {
             }
         }
         Ok(())
-    }
-
-    /// Commits all applied entries to the database before the process exits. Does nothing if a commit is still running or the disk is
-    /// full: the log has what is missing.
-    ///
-    /// # Errors
-    /// As [`Replica::feed`].
-    pub fn close(&mut self) -> Result<(), Fatal> {
-        if self.snapshots.is_committing() {
-            return Ok(());
-        }
-        match self.state.commit() {
-            Err(Error::DiskFull(_)) => Ok(()),
-            result => Ok(result?),
-        }
     }
 
     /// The last message of a leader that stops after a [`Fatal`] error. It makes the most recent follower campaign without

@@ -2,6 +2,7 @@
 
 mod world;
 
+mod close;
 mod cluster;
 mod commits;
 mod disks;

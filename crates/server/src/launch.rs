@@ -169,7 +169,12 @@ async fn run_until_stopped(config: Config) -> ExitCode {
         }
         ExitReason::Failed(error) => {
             let damage = error.damage();
-            let remedy = remedy(damage, &salvage);
+            let remedy = match error {
+                replica::Fatal::Uncommitted { .. } => Some(format!(
+                    "to copy the data, take the whole data directory with its log, or run `{salvage}`"
+                )),
+                _ => remedy(damage, &salvage),
+            };
             tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), remedy, "fatal error, shutting down");
             ExitCode::FAILURE
         }

@@ -4,7 +4,8 @@
 //! Invariants:
 //! - The run loop uses no disk or socket, except to read what entries read, so ticks and heartbeats continue during a slow sync.
 //! - Everything that waits is handled at once: one round proposes all requests that have arrived, and one sync covers all log jobs.
-//! - A full disk is no error: its thread waits for space. Nothing waits for a disk that hangs, except the requests that need it.
+//! - A full disk is not fatal: its thread waits for space. Requests that need a database commit fail meanwhile.
+//! - Nothing waits for a disk that hangs, except the requests that need it.
 //! - The first fatal error ends the loop. Clients whose requests are pending get the error "server stopped", never a wrong result.
 
 mod commands;
@@ -136,7 +137,12 @@ pub fn start(
                 run_loop.resign();
                 Ok(())
             }
-            ExitReason::Stopped | ExitReason::Removed => run_loop.close(),
+            ExitReason::Stopped => run_loop.close().map_err(Fatal::at_close),
+            ExitReason::Removed => match run_loop.close().map_err(Fatal::at_close) {
+                // The data of a removed member is not used again.
+                Err(Fatal::Uncommitted { .. }) => Ok(()),
+                closed => closed,
+            },
         };
         // Dropping the job queues ends the worker threads. The log writer syncs its last records, and then all files are closed.
         drop(run_loop);

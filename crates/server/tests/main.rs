@@ -15,6 +15,7 @@ mod etcdctl;
 mod failover;
 mod flags;
 mod force_new_cluster;
+mod full_disk;
 mod gateway;
 mod handover;
 mod http2_debug;

@@ -37,11 +37,23 @@ pub(crate) struct NoSourceMember {
     problems: Vec<String>,
 }
 
+/// Lower is better. A member whose disk is full or stalled comes last: it may give no snapshot, or a stale one.
+fn rank(status: &Status, preference: Source) -> (bool, bool) {
+    let has_disk_fault = status.errors.iter().any(|error| error.starts_with("the disk is "));
+    let leads = status.leader == status.member_id;
+    let has_other_role = match preference {
+        Source::Follower => leads,
+        Source::Leader => !leads,
+        Source::Any => false,
+    };
+    (has_disk_fault, has_other_role)
+}
+
 impl SourceCluster {
     /// The cluster's id, and the members that respond in the order of preference.
     pub(crate) async fn members(&self, preference: Source) -> Result<(ClusterId, Vec<Voter>), NoSourceMember> {
         let (mut cluster_id, mut problems) = (self.cluster_id, Vec::new());
-        let mut members: Vec<(Voter, bool)> = Vec::new();
+        let mut members: Vec<(Voter, Status)> = Vec::new();
         let voter_found = CancellationToken::new();
         let responses = join_all(self.endpoints.iter().map(|url| self.wait_for_status(url, &voter_found))).await;
         for (url, response) in self.endpoints.iter().zip(responses) {
@@ -56,17 +68,13 @@ impl SourceCluster {
                 Ok((member, status)) => {
                     cluster_id = Some(status.cluster_id);
                     let id = status.member_id;
-                    members.push((Voter { id, member }, status.leader == id));
+                    members.push((Voter { id, member }, status));
                 }
                 Err(error) => problems.push(error.to_string()),
             }
         }
         // The sort is stable: members of equal preference keep their order.
-        members.sort_by_key(|(_, leads)| match preference {
-            Source::Follower => *leads,
-            Source::Leader => !*leads,
-            Source::Any => false,
-        });
+        members.sort_by_key(|(_, status)| rank(status, preference));
         match cluster_id {
             Some(id) if !members.is_empty() => Ok((id, members.into_iter().map(|(member, _)| member).collect())),
             _ => Err(NoSourceMember { problems }),

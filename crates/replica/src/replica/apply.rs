@@ -83,6 +83,16 @@ impl<D: Disk> Replica<D> {
         self.compact_memory_log(now)
     }
 
+    /// Completes a partly applied entry without reporting it, so that the last commit is possible.
+    pub(super) fn finish_long_entry(&mut self) -> Result<(), Fatal> {
+        let task = self.apply_queue.front_mut().filter(|_| self.state.is_applying());
+        if let Some(entry) = task.and_then(|task| task.entries.next()) {
+            // Only the first step of an entry uses the time.
+            self.state.apply(&entry, Uptime::ZERO)?;
+        }
+        Ok(())
+    }
+
     /// Runs one step of an entry, and returns its work.
     fn apply_normal(&mut self, entry: &Entry, may_wait: bool, now: Uptime) -> Result<usize, Fatal> {
         if let Some(observer) = &self.config.observer

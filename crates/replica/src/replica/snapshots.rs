@@ -95,10 +95,6 @@ impl Snapshots {
             loading: None,
         }
     }
-
-    pub fn is_committing(&self) -> bool {
-        self.committing
-    }
 }
 
 impl<D: Disk> Replica<D> {

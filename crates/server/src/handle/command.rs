@@ -76,6 +76,8 @@ pub enum Command {
     Versions(Vec<(u64, Option<String>)>),
     Persisted(Result<PersistReport, Fatal>),
     Database(Result<DatabaseReport<RealDisk>, Fatal>),
+    /// An attempt to commit has failed with this error for lack of space, and will be retried.
+    DatabaseFull(String),
     Prefetched,
     Stop,
 }

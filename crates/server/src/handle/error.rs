@@ -54,6 +54,9 @@ pub enum Error {
     /// A raft message from a removed member; answered with 403, upon which the sender shuts down.
     #[error("cannot process message from removed member")]
     RemovedMember,
+    /// The request needs a database commit. Its code is not `Unavailable`, which clients would retry silently.
+    #[error("the disk is full: {0}")]
+    DiskFull(String),
     /// A local failure that the client did not cause; the text names the operation.
     #[error("{0}")]
     Internal(String),
@@ -116,6 +119,7 @@ impl Error {
             | Error::TooManyRequests
             | Error::MismatchedMember
             | Error::RemovedMember
+            | Error::DiskFull(_)
             | Error::Internal(_) => Code::Unknown,
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! Invariants: probes never write. A check that gets no response within the request timeout fails.
 //! The linearizable checks also fail while writes are stalled. In etcd a hung disk blocks their read; here it does not.
+//! A full disk fails `/health`, as the alarm NOSPACE does. It fails `/readyz` only once writes stall: the disks of all
+//! members tend to fill together, and a Service would lose members that still work.
 
 use std::collections::BTreeSet;
 
@@ -50,6 +52,8 @@ impl Check {
         }
     }
 }
+
+const DISK_FULL: &str = "the disk is full: enlarge the volume, or delete other files on it";
 
 const LIVEZ: &[Check] = &[Check::SerializableRead];
 const READYZ: &[Check] = &[
@@ -105,10 +109,12 @@ async fn unhealthy_reason(member: &Member, excluded: &[String], serializable: bo
     if !serializable && member.leader() == 0 {
         return Some("RAFT NO LEADER".into());
     }
-    read(member, serializable)
-        .await
-        .err()
-        .map(|error| format!("RANGE ERROR:{error}"))
+    if let Err(error) = read(member, serializable).await {
+        return Some(format!("RANGE ERROR:{error}"));
+    }
+    // Liveness probes use these parameters, and a restart frees no space.
+    let ignores_space = serializable || excluded.iter().any(|name| name == AlarmType::Nospace.as_str_name());
+    (member.handle.status().is_disk_full && !ignores_space).then(|| DISK_FULL.into())
 }
 
 /// `GET /livez`, `/readyz` and their individual checks; `None` for other paths.
@@ -152,6 +158,9 @@ pub(super) async fn check(member: &Member, method: &Method, path: &str, query: &
             .with(&[kind, check.name()])
             .set(i64::from(result.is_ok()));
         member.metrics.health_checks.with(&[kind, check.name(), status]).inc();
+    }
+    if path == "/readyz" && member.handle.status().is_disk_full {
+        reason.push_str(&format!("[!]disk_space warning: {DISK_FULL}\n"));
     }
     if failed {
         tracing::error!(path, reason, "Health check error");

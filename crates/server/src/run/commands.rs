@@ -85,6 +85,10 @@ impl RunLoop {
             Command::Versions(versions) => self.feed(Input::Versions(versions)),
             Command::Persisted(result) => self.feed(Input::Persisted(result?)),
             Command::Database(result) => self.feed(Input::Database(result?)),
+            Command::DatabaseFull(cause) => {
+                self.waiters.commit_failed(&Error::DiskFull(cause));
+                Ok(())
+            }
             Command::Prefetched => self.feed(Input::Prefetched),
             Command::Stop => Ok(()),
         }

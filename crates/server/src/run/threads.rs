@@ -55,7 +55,11 @@ impl Stopping {
     }
 
     /// Runs a job until it no longer fails for lack of space. `None` if the member stops before.
-    fn retry_without_space<T>(&self, mut job: impl FnMut() -> Result<T, Fatal>) -> Option<Result<T, Fatal>> {
+    fn retry_without_space<T>(
+        &self,
+        mut job: impl FnMut() -> Result<T, Fatal>,
+        on_failure: impl Fn(&Fatal),
+    ) -> Option<Result<T, Fatal>> {
         let mut is_waiting = false;
         let result = loop {
             let fatal = match job() {
@@ -67,6 +71,7 @@ impl Stopping {
                 self.waiting_for_space.fetch_add(1, Ordering::Relaxed);
             }
             tracing::error!(error = %fatal, "the disk is full: writes wait until there is space");
+            on_failure(&fatal);
             if !self.sleep(SPACE_RETRY) {
                 break None;
             }
@@ -134,7 +139,7 @@ pub(super) fn start_log_writer(
             metrics.wal_write_bytes.add(size as i64);
             let write = || write_log(&mut writer, &mut batch, &metrics);
             // Otherwise nothing in this batch was acknowledged.
-            let Some(result) = stopping.retry_without_space(write) else {
+            let Some(result) = stopping.retry_without_space(write, |_| {}) else {
                 return Ok(());
             };
             let failed = result.is_err();
@@ -182,7 +187,12 @@ pub(super) fn start_database_writer(
     let thread = spawn("database", move || {
         while let Ok(job) = queue.recv() {
             let (started, is_commit) = (Instant::now(), job.is_commit());
-            let result = stopping.retry_without_space(|| job.run());
+            let report = |fatal: &Fatal| {
+                commands.send(Command::DatabaseFull(fatal.to_string())).ok();
+            };
+            let result = stopping.retry_without_space(|| job.run(), report);
+            // The member stops, and space may have been freed since the last attempt.
+            let result = result.unwrap_or_else(|| job.run());
             if is_commit {
                 // Alerts take this metric for the latency of the disk, so it must not grow with the size of a commit.
                 metrics
@@ -192,10 +202,7 @@ pub(super) fn start_database_writer(
             }
             // It keeps the database file open.
             drop(job);
-            // Otherwise the log has what is missing in the database.
-            if let Some(result) = result {
-                commands.send(Command::Database(result)).ok();
-            }
+            commands.send(Command::Database(result)).ok();
             unfinished.fetch_sub(1, Ordering::Release);
         }
     })?;
@@ -265,15 +272,16 @@ mod tests {
         let waiting = Arc::new(AtomicUsize::new(0));
         let stopping = Stopping::new(waiting.clone());
         let mut seen = Vec::new();
-        let result = stopping.retry_without_space(|| {
+        let job = || {
             seen.push(waiting.load(Ordering::Relaxed));
             if seen.len() < 2 { Err(no_space()) } else { Ok(()) }
-        });
+        };
+        let result = stopping.retry_without_space(job, |_| {});
         assert!(matches!(result, Some(Ok(()))));
         assert_eq!((seen, waiting.load(Ordering::Relaxed)), (vec![0, 1], 0));
 
         stopping.set();
-        let stopped = stopping.retry_without_space(|| Err::<(), _>(no_space()));
+        let stopped = stopping.retry_without_space(|| Err::<(), _>(no_space()), |_| {});
         assert!(stopped.is_none());
         assert_eq!(waiting.load(Ordering::Relaxed), 0);
     }

@@ -164,6 +164,17 @@ impl Waiters {
         }
     }
 
+    /// Fails every request that waits for a commit of the database.
+    pub fn commit_failed(&mut self, error: &Error) {
+        for reply in self.snapshots.drain(..) {
+            reply.send(Err(error.clone())).ok();
+        }
+        let compactions = std::mem::take(&mut self.compactions).into_values().flatten();
+        for reply in compactions.chain(self.defragmentations.drain(..)) {
+            reply.send(Err(error.clone())).ok();
+        }
+    }
+
     /// While a disk hangs: fails all proposals, and the reads that were waiting at the last call already. Returns the ids of the
     /// proposals.
     pub fn time_out(&mut self) -> Vec<u64> {

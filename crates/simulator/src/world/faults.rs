@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use disk::{Disk, File};
-use replica::Input;
+use replica::{Fatal, Input};
 
 use super::member::Pauses;
 use super::{Event, MS, SECOND, Time, World};
@@ -107,6 +107,7 @@ impl World {
             Fault::CleanRestart => {
                 if let Some(process) = self.process(target)
                     && let Err(fatal) = process.replica.close()
+                    && !matches!(fatal, Fatal::Uncommitted { .. })
                 {
                     self.process_failed(target, "replica", &fatal.to_string());
                     return true;
