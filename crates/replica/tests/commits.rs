@@ -101,7 +101,7 @@ fn scattered_deletions_do_not_double_the_file() {
 
     let request = InternalRaftRequest {
         compaction: Some(CompactionRequest {
-            revision: 400,
+            revision: 403,
             physical: true,
         }),
         ..InternalRaftRequest::default()
