@@ -21,9 +21,14 @@ async fn killed_member(dir: &Path, name: &str) -> (PathBuf, i64) {
     let mut workload = Workload::new(member.channel.clone(), History::default());
     workload.run(30).await;
     workload.compact(workload.history.revision()).await;
+
+    // The file is put back, in case the member commits once more before it is killed.
+    let database = data_dir.join("member/snap/db");
+    let compacted = fs::read(&database).unwrap();
     workload.put(super::put("last", b"only in the log")).await;
     drop(member);
-    (data_dir.join("member/snap/db"), workload.history.revision())
+    fs::write(&database, compacted).unwrap();
+    (database, workload.history.revision())
 }
 
 /// Returns the restored revision and the log of the command, or only the log if it fails.
