@@ -189,6 +189,10 @@ impl Workspace {
             }
         }
         command.env("TMPDIR", &data).env("EXPECT_DEBUG", "1");
+        // This test damages the keys in a killed member's file. With our default interval, it may have none yet.
+        if name == "TestHTTPLivezReadyzHandler" {
+            command.env("ETCD_BACKEND_BATCH_INTERVAL", "100ms");
+        }
         if self.minimal {
             command.env("E2E_TEST_MINIMAL", "1");
         }
