@@ -242,8 +242,8 @@ fn refuses_truncated_snapshots() {
             .contains("--skip-hash-check")
     );
     assert!(attempt(&bare[..8192], true).is_err());
-    assert!(attempt(bare, true).is_ok());
-    assert!(attempt(&whole, false).is_ok());
+    attempt(bare, true).unwrap();
+    attempt(&whole, false).unwrap();
     // Existing data is never overwritten.
     fs::create_dir_all(data_dir.join("member")).unwrap();
     let error = restore(&config(&file, &data_dir, &peer)).unwrap_err().to_string();

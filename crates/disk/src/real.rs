@@ -13,6 +13,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use self::read_ahead::BlockLoader;
@@ -47,6 +48,19 @@ pub struct RealFile {
     file: fs::File,
     /// `None` while the system reads ahead.
     read_ahead: Option<BlockLoader>,
+    lock: OnceLock<LockKind>,
+}
+
+impl Drop for RealFile {
+    /// Closing does not release a lock while a copy of the descriptor exists. A child process that another thread is
+    /// starting has such a copy until it calls exec.
+    fn drop(&mut self) {
+        let _released_by_the_last_close = match self.lock.get() {
+            Some(LockKind::Flock) => self.file.unlock(),
+            Some(LockKind::OpenFileDescription) => system::unlock_description(&self.file),
+            None => Ok(()),
+        };
+    }
 }
 
 impl Disk for RealDisk {
@@ -64,6 +78,7 @@ impl Disk for RealDisk {
         Ok(RealFile {
             file: options.open(path)?,
             read_ahead: None,
+            lock: OnceLock::new(),
         })
     }
 
@@ -197,9 +212,11 @@ impl File for RealFile {
 
     fn try_lock(&self, kind: LockKind) -> io::Result<()> {
         match kind {
-            LockKind::Flock => Ok(self.file.try_lock()?),
-            LockKind::OpenFileDescription => system::try_lock_description(&self.file),
+            LockKind::Flock => self.file.try_lock()?,
+            LockKind::OpenFileDescription => system::try_lock_description(&self.file)?,
         }
+        self.lock.get_or_init(|| kind);
+        Ok(())
     }
 }
 
@@ -220,6 +237,7 @@ mod tests {
                 io::ErrorKind::WouldBlock,
                 "{kind:?}"
             );
+            let _inherited_by_a_child = first.file.try_clone().unwrap();
             drop(first);
             second.try_lock(kind).unwrap();
         }

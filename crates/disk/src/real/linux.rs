@@ -88,8 +88,16 @@ fn fallocate(file: &File, flags: FallocateFlags, offset: u64, len: u64) -> io::R
 }
 
 pub fn try_lock_description(file: &File) -> io::Result<()> {
+    set_description_lock(file, nix::libc::F_WRLCK as i16)
+}
+
+pub fn unlock_description(file: &File) -> io::Result<()> {
+    set_description_lock(file, nix::libc::F_UNLCK as i16)
+}
+
+fn set_description_lock(file: &File, l_type: i16) -> io::Result<()> {
     let lock = nix::libc::flock {
-        l_type: nix::libc::F_WRLCK as i16,
+        l_type,
         l_whence: nix::libc::SEEK_SET as i16,
         l_start: 0,
         l_len: 0,

@@ -31,3 +31,7 @@ pub fn zero(_file: &File, _offset: u64, _len: u64) -> io::Result<()> {
 pub fn try_lock_description(file: &File) -> io::Result<()> {
     Ok(file.try_lock()?)
 }
+
+pub fn unlock_description(file: &File) -> io::Result<()> {
+    file.unlock()
+}
