@@ -332,7 +332,8 @@ async fn restore_from_the_volume_of_a_crashed_member_includes_its_log() {
     // A copy of the running member's files is what a crash leaves.
     let (crashed, members) = (tempfile::tempdir().unwrap(), old.cluster().join("members"));
     let member = std::fs::read_dir(members).unwrap().next().unwrap().unwrap().path();
-    quorate::system::files::copy_tree(&member.join("data/member"), &crashed.path().join("member")).unwrap();
+    let mut copy = std::process::Command::new("cp");
+    test_support::run(copy.arg("-R").arg(member.join("data/member")).arg(crashed.path()));
     old.stop();
     let restore = |file: &Path| {
         let source = format!("source: {{directory: {{path: '{}'}}}}", file.display());

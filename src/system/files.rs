@@ -154,27 +154,6 @@ pub fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Copies a directory with all that is in it, and syncs the copy, so that it can be relied upon at once.
-pub fn copy_tree(from: &Path, to: &Path) -> Result<(), Error> {
-    make_directory(to)?;
-    for entry in fs::read_dir(from).map_err(failed("list", from))? {
-        let entry = entry.map_err(failed("list", from))?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
-        let kind = entry.file_type().map_err(failed("inspect", &source))?;
-        if kind.is_dir() {
-            copy_tree(&source, &target)?;
-        } else if kind.is_file() {
-            fs::copy(&source, &target).map_err(failed("copy", &source))?;
-            File::open(&target)
-                .and_then(|file| file.sync_all())
-                .map_err(failed("sync", &target))?;
-        }
-    }
-    File::open(to)
-        .and_then(|directory| directory.sync_all())
-        .map_err(failed("sync", to))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -218,15 +197,5 @@ mod tests {
                 .to_string()
                 .contains("volume.json")
         );
-    }
-
-    #[test]
-    fn a_copied_tree_is_equal() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        write(&dir.path().join("a/wal/0.wal"), b"log").expect("writes");
-        write(&dir.path().join("a/snap/db"), b"db").expect("writes");
-        copy_tree(&dir.path().join("a"), &dir.path().join("b")).expect("copies");
-        assert_eq!(fs::read(dir.path().join("b/wal/0.wal")).expect("reads"), b"log");
-        assert_eq!(fs::read(dir.path().join("b/snap/db")).expect("reads"), b"db");
     }
 }

@@ -254,9 +254,6 @@ fn build(
     let db_path = snap_dir.join("db");
     let is_snapshot = layout(&config.snapshot)?.has_hash;
     transfer(config, &db_path)?;
-    if config.skip_hash_check {
-        check_database(config, &db_path)?;
-    }
     let catch_up = if is_snapshot {
         CatchUp::default()
     } else if identity.members.members().count() == 1 {
@@ -301,7 +298,11 @@ fn copy(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError> {
     layout.has_hash &= !config.skip_hash_check;
     copy_verified(&config.snapshot, layout, &mut out)?;
     out.flush().map_err(io_error("write", db_path))?;
-    out.sync_all().map_err(io_error("sync", db_path))
+    out.sync_all().map_err(io_error("sync", db_path))?;
+    if config.skip_hash_check {
+        check_database(config, db_path)?;
+    }
+    Ok(())
 }
 
 fn move_file(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreError> {
