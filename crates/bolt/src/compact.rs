@@ -1,4 +1,5 @@
 //! Online compaction: merges sparse leaves, moves pages from the end of the file to free space, and truncates the file.
+//! If large values fit into none of the gaps, all pages slide towards the start of the file, which joins the gaps.
 //!
 //! Each step is an ordinary commit of limited size. Readers and writers can run between steps, and a crash loses
 //! nothing. Merging and moving each visit the buckets in key order and remember their position, so
@@ -20,6 +21,7 @@ use crate::bucket::{BucketHeader, Root};
 use crate::commit::CommitBuilder;
 use crate::db::Db;
 use crate::error::Error;
+use crate::freelist::Freelist;
 use crate::link::Link;
 use crate::node::{MAX_PACKED_PAGES, MAX_SHARED_PAGES, Node, branch_item, leaf_item};
 use crate::page::{BUCKET_FLAG, Kind, Page};
@@ -44,6 +46,10 @@ fn slack(high_water: u64) -> u64 {
 /// is free, such a file gets more rounds, in which all of its pages move down.
 const SMALL_FILE_PAGES: u64 = 256;
 const SMALL_FILE_ROUNDS: u32 = 6;
+/// Sliding rewrites most of the file, so it runs only if more than one page in so many is still free.
+const FILE_PAGES_PER_GAP: u64 = 16;
+/// The file slides in this many parts, from its start. Each part costs a walk over the branches.
+const SLIDE_PARTS: u64 = 64;
 /// A step ends after reading this many pages per page in its budget, even if it wrote little.
 const READS_PER_WRITE: u64 = 16;
 /// The most that one step truncates. While a file system frees and discards blocks, syncs of the log wait.
@@ -66,6 +72,7 @@ pub(crate) struct Compaction {
     stage: Stage,
     /// How often pages were moved and the file was trimmed.
     rounds: u32,
+    has_slid: bool,
     /// The bucket and key to continue with. The root tree comes last.
     bucket: Option<Bytes>,
     key: Bytes,
@@ -77,6 +84,8 @@ enum Stage {
     Merge,
     /// Move pages with an id of at least `limit` below it.
     Move { limit: u64 },
+    /// Move the `len` pages from `start` to the lowest gaps. They leave a longer gap for the part that follows.
+    Slide { start: u64, len: u64 },
     /// Lower the high-water mark to the last page in use.
     Trim { high_water: u64 },
     /// Give the end of the file back to the file system.
@@ -103,36 +112,26 @@ impl<D: Disk> Db<D> {
     pub fn compact_step(&self, budget_pages: u64) -> Result<Progress, Error> {
         let tx = WriteTx::begin(&self.shared)?;
         let (mut writer, base) = tx.into_parts();
-        let compaction = writer.compaction.take().unwrap_or(Compaction::new(Stage::Merge, 0));
-        let rounds = compaction.rounds;
-        let budget = budget_pages.max(1);
+        let compaction = writer.compaction.take().unwrap_or(Compaction::START);
         let mut progress = Progress {
             moved_pages: 0,
             released_bytes: 0,
             done: false,
         };
+
         let next = match compaction.stage {
-            Stage::Merge | Stage::Move { .. } => {
+            Stage::Merge | Stage::Move { .. } | Stage::Slide { .. } => {
                 let commit = CommitBuilder::new(&self.shared, &mut writer, base);
-                let remaining = commit.compact(&compaction, budget, &mut progress)?;
-                match (remaining, compaction.stage) {
-                    (Some(remaining), _) => Some(remaining),
-                    // The limit depends on the number of free pages after merging.
-                    (None, Stage::Merge) => Some(Compaction::new(Stage::Move { limit: u64::MAX }, rounds)),
-                    (None, _) => Some(Compaction::new(
-                        Stage::Trim {
-                            high_water: base.high_water,
-                        },
-                        rounds,
-                    )),
-                }
+                let remaining = commit.compact(&compaction, budget_pages.max(1), &mut progress)?;
+                let high_water = self.shared.state().meta.high_water;
+                remaining
+                    .or_else(|| Some(compaction.after_walk(base.high_water, move_limit(high_water, &writer.freelist))))
             }
             Stage::Trim { high_water } => {
                 // The old pages of the previous step are free by now, so this commit lowers the high-water mark.
                 CommitBuilder::new(&self.shared, &mut writer, base).force(base.root)?;
                 let trimmed = self.shared.state().meta.high_water;
-                let stage = stage_after_trim(high_water, trimmed, writer.freelist.free().pages(), rounds);
-                Some(Compaction::new(stage, rounds + 1))
+                Some(compaction.after_trim(high_water, trimmed, &writer.freelist))
             }
             Stage::Release => {
                 progress.released_bytes = self.truncate()?;
@@ -140,15 +139,7 @@ impl<D: Disk> Db<D> {
                 has_more.then_some(compaction)
             }
         };
-        let next = next.map(|compaction| match compaction.stage {
-            Stage::Move { limit: u64::MAX } => {
-                let high_water = self.shared.state().meta.high_water;
-                let unused = writer.freelist.free().pages() + writer.freelist.pending_pages();
-                let limit = (high_water + slack(high_water)).saturating_sub(unused);
-                Compaction::new(Stage::Move { limit }, compaction.rounds)
-            }
-            Stage::Merge | Stage::Move { .. } | Stage::Trim { .. } | Stage::Release => compaction,
-        });
+
         progress.done = next.is_none();
         writer.compaction = next;
         Ok(progress)
@@ -169,26 +160,63 @@ impl<D: Disk> Db<D> {
     }
 }
 
-/// Another round or the end, after a round that took the high-water mark from `before` to `after`.
-fn stage_after_trim(before: u64, after: u64, free: u64, rounds: u32) -> Stage {
-    // Large values may not have found space in the last round.
-    if after < before - before / 64 && free > after / 8 && free > 2 * slack(before) {
-        Stage::Move { limit: u64::MAX }
-    } else if after <= SMALL_FILE_PAGES && free >= slack(after) && rounds < SMALL_FILE_ROUNDS {
-        Stage::Move { limit: 0 }
-    } else {
-        Stage::Release
-    }
+/// Where the file would end without its unused pages.
+fn move_limit(high_water: u64, freelist: &Freelist) -> u64 {
+    let unused = freelist.free().pages() + freelist.pending_pages();
+    (high_water + slack(high_water)).saturating_sub(unused)
 }
 
 impl Compaction {
-    fn new(stage: Stage, rounds: u32) -> Compaction {
+    const START: Compaction = Compaction {
+        stage: Stage::Merge,
+        rounds: 0,
+        has_slid: false,
+        bucket: None,
+        key: Bytes::new(),
+    };
+
+    fn enter(self, stage: Stage) -> Compaction {
         Compaction {
             stage,
-            rounds,
-            bucket: None,
-            key: Bytes::new(),
+            rounds: self.rounds + u32::from(matches!(self.stage, Stage::Trim { .. })),
+            has_slid: self.has_slid || matches!(stage, Stage::Slide { .. }),
+            ..Compaction::START
         }
+    }
+
+    /// The stage that follows a walk over all buckets.
+    fn after_walk(self, high_water: u64, limit: u64) -> Compaction {
+        let stage = match self.stage {
+            Stage::Slide { start, len } if start + len < limit => Stage::Slide {
+                start: start + len,
+                len,
+            },
+            Stage::Merge | Stage::Slide { .. } => Stage::Move { limit },
+            Stage::Move { .. } | Stage::Trim { .. } | Stage::Release => Stage::Trim { high_water },
+        };
+        self.enter(stage)
+    }
+
+    /// Another round or the end, after a round that took the high-water mark from `before` to `after`.
+    fn after_trim(self, before: u64, after: u64, freelist: &Freelist) -> Compaction {
+        let free = freelist.free().pages();
+        let has_gaps = free > after / FILE_PAGES_PER_GAP && free > 2 * slack(before);
+        let has_shrunk = after < before - before / 64;
+
+        let stage = if has_gaps && has_shrunk {
+            // Large values may not have found space in the last round.
+            let limit = move_limit(after, freelist);
+            Stage::Move { limit }
+        } else if after <= SMALL_FILE_PAGES && free >= slack(after) && self.rounds < SMALL_FILE_ROUNDS {
+            Stage::Move { limit: 0 }
+        } else if has_gaps && !self.has_slid && freelist.pending_pages() < free {
+            // With many pending pages a reader is open, which would keep the gaps from joining.
+            let len = after.div_ceil(SLIDE_PARTS);
+            Stage::Slide { start: 0, len }
+        } else {
+            Stage::Release
+        };
+        self.enter(stage)
     }
 }
 
@@ -266,7 +294,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         walk.leaf_depth = self.leaf_depth(&page)?;
         let edit = match self.compact_page(&page, walk, 0)? {
             Some(edit) => edit.node,
-            None if walk.moves(&page) => {
+            None if walk.moves(page.id) => {
                 walk.count(&page);
                 Node::of(&page)
             }
@@ -333,7 +361,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         let child = self.page(page.child(index))?;
         let edit = match self.compact_page(&child, walk, depth + 1)? {
             Some(edit) => edit,
-            None if walk.moves(&child) => NodeEdit {
+            None if walk.moves(child.id) => NodeEdit {
                 node: Node::of(&child),
                 shrunk: false,
             },
@@ -349,10 +377,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
 
     fn move_leaf(&mut self, page: &Page, index: usize, walk: &mut TreeWalk) -> Result<Slot, Error> {
         let item = branch_item(page, index);
-        let Stage::Move { limit } = walk.stage else {
-            return Ok(Slot::Clean(item));
-        };
-        if item.child.id < limit {
+        if !walk.moves(item.child.id) {
             return Ok(Slot::Clean(item));
         }
         walk.reads_left = walk.reads_left.saturating_sub(1);
@@ -411,9 +436,13 @@ impl<D: Disk> CommitBuilder<'_, D> {
 }
 
 impl TreeWalk {
-    /// Whether the page is at or above the limit of a move.
-    fn moves(&self, page: &Page) -> bool {
-        matches!(self.stage, Stage::Move { limit } if page.id >= limit)
+    /// Whether the page is in the part of the file that is being emptied.
+    fn moves(&self, id: u64) -> bool {
+        match self.stage {
+            Stage::Move { limit } => id >= limit,
+            Stage::Slide { start, len } => (start..start + len).contains(&id),
+            Stage::Merge | Stage::Trim { .. } | Stage::Release => false,
+        }
     }
 
     fn count(&mut self, page: &Page) {

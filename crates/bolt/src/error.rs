@@ -14,7 +14,7 @@ pub enum Error {
         source: io::Error,
     },
     /// The file system is full. The transaction was rolled back and can be repeated once there is space.
-    #[error("no space left to {verb} {} ({bytes} bytes needed): delete data, compact, or enlarge the volume", path.display())]
+    #[error("no space left to {verb} {} ({bytes} bytes needed): enlarge the volume, or remove other files from it", path.display())]
     NoSpace {
         /// The operation that failed.
         verb: &'static str,

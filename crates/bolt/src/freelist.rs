@@ -168,16 +168,16 @@ impl Extents {
         Extent { len, ..extent }
     }
 
-    /// Finds the lowest `len` contiguous pages that are entirely below page `limit`. This is a linear search, only used
-    /// by compaction.
+    /// Finds the lowest `len` contiguous pages that are entirely below page `limit`.
     fn find_below(&self, len: u64, limit: u64) -> Option<Extent> {
-        let below = self
-            .by_start
-            .iter()
-            .take_while(|(start, _)| **start < limit.saturating_sub(len - 1));
-        below
-            .map(|(&start, &len)| Extent { start, len })
-            .find(|extent| extent.len >= len)
+        let first = self.iter().next().filter(|extent| extent.len >= len);
+        let lowest = first.or_else(|| {
+            // There are far fewer lengths than extents.
+            let lowest_from = |len: u64| self.by_len.range((len, 0)..).next();
+            let lowest_of_each_length = std::iter::successors(lowest_from(len), |(len, _)| lowest_from(len + 1));
+            lowest_of_each_length.map(|&(len, start)| Extent { start, len }).min()
+        });
+        lowest.filter(|extent| extent.start + len <= limit)
     }
 
     /// Whether [`Freelist::allocate_below`] would succeed.

@@ -96,6 +96,43 @@ fn pairs_large_values_that_have_lost_their_neighbours() {
 }
 
 #[test]
+fn joins_gaps_that_are_too_short_for_the_last_values() {
+    let db = open(&MemoryDisk::new(1));
+    let mut random = Random::new(2);
+    let is_large = |revision: &u64| revision.is_multiple_of(100);
+    for revisions in [0..10_000_u64, 10_000..11_000] {
+        let large_len = if revisions.start == 0 { 60_000 } else { 500_000 };
+        let mut tx = db.write().unwrap();
+        tx.create_bucket(b"key").unwrap();
+        tx.set_fill_percent(b"key", 0.9).unwrap();
+        for revision in revisions {
+            let len = if is_large(&revision) {
+                large_len
+            } else {
+                100 + random.below(1000)
+            };
+            tx.put(b"key", &revision.to_be_bytes(), &vec![revision as u8; len])
+                .unwrap();
+        }
+        tx.commit().unwrap();
+    }
+    let mut tx = db.write().unwrap();
+    for revision in (0..10_000).filter(is_large) {
+        tx.delete(b"key", &revision.to_be_bytes()).unwrap();
+    }
+    tx.commit().unwrap();
+
+    let (before, size) = (contents(&db.read().unwrap()), db.size());
+    // Growth could raise the NOSPACE alarm, or fill the disk.
+    finish(&db, 64, || assert!(db.size() <= size));
+
+    assert_consistent(&db, "compacted");
+    assert_eq!(contents(&db.read().unwrap()), before);
+    let (size, in_use) = (db.size(), db.size_in_use());
+    assert!(size < in_use + in_use / 15, "{size} bytes for {in_use} in use");
+}
+
+#[test]
 fn readers_delay_truncation() {
     let db = open(&MemoryDisk::new(1));
     fill(&db, 10_000, 10);
