@@ -150,6 +150,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     if is_initialized && config.features.initial_corrupt_check {
         corruption::check_before_start(kv.clone(), transport.client(), &replica.members()).await?;
     }
+    let restored_peers = corruption::restored::peers(member_id, kv.current_revision(), &replica.members());
     let settings = run::Settings {
         clock,
         max_request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
@@ -178,5 +179,13 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         removed,
     });
     transport.start(handle, Arc::new(Arc::downgrade(&member)));
-    Ok(Server::new(member, sockets, client_tls, peer_tls, stop, ended))
+    Ok(Server::new(
+        member,
+        sockets,
+        client_tls,
+        peer_tls,
+        stop,
+        ended,
+        restored_peers,
+    ))
 }

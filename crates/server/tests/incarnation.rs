@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::fixture::member::{HttpResponse, TestMember, http, start, urls};
 use proto::etcdserverpb::lease_client::LeaseClient;
-use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::{AlarmType, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
 use server::config::Config;
 use server::start::Server;
 use test_support::{Identity, eventually, initial_cluster};
@@ -245,6 +245,32 @@ async fn restored_snapshot_replaces_all_members_or_none() {
         written.map(|last| last + 1)
     );
     tokio::join!(m0.stop(), m1.stop(), m2.stop());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn members_restored_from_different_files_raise_an_alarm() {
+    let cluster = Cluster::new();
+    let [m0, m1, m2] = cluster.start_all().await;
+    put(&m2, "in all files").await;
+    m2.stop().await;
+    put(&m0, "in the newer file").await;
+    tokio::join!(m0.stop(), m1.stop());
+    let [newer, older] = [0, 2].map(|n| {
+        let file = cluster.dir.path().join(format!("{n}.db"));
+        std::fs::copy(cluster.data_dir(n).join("member/snap/db"), &file).unwrap();
+        file
+    });
+
+    for files in [[&newer, &newer, &older], [&older, &older, &newer]] {
+        (0..3).for_each(|n| cluster.restore(n, files[n]));
+        let (m0, m1) = tokio::join!(cluster.start_and_connect(0), cluster.start_and_connect(1));
+        put(&m0, "the first two agree").await;
+
+        let m2 = cluster.start(2).await;
+        let alarm = eventually("an alarm is raised", async || m0.server.member().alarms().pop()).await;
+        assert_eq!(alarm.alarm(), AlarmType::Corrupt);
+        tokio::join!(m0.stop(), m1.stop(), m2.stop());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -6,6 +6,7 @@
 
 mod compare;
 mod monitor;
+pub(super) mod restored;
 
 use disk::RealDisk;
 use replica::state_machine::membership::Member as StoredMember;

@@ -44,6 +44,7 @@ impl Server {
         peer_tls: Option<Arc<Tls>>,
         stop: watch::Sender<bool>,
         ended: oneshot::Receiver<ExitReason>,
+        restored_peers: Vec<u64>,
     ) -> Server {
         let stop_peers = watch::Sender::new(false);
         let mut peer_tasks = JoinSet::new();
@@ -54,6 +55,7 @@ impl Server {
         let mut monitors = JoinSet::new();
         monitors.spawn(versions::monitor(member.clone()));
         monitors.spawn(corruption::monitor(member.clone()));
+        monitors.spawn(corruption::restored::check(member.clone(), restored_peers));
         monitors.spawn(scrub::repeat(member.clone()));
         monitors.spawn(leaderless::report(member.clone()));
         monitors.spawn(limits::share(member.clone()));

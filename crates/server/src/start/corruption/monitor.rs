@@ -70,7 +70,7 @@ fn is_leader(member: &Member) -> bool {
 
 async fn check_data(member: &Member) -> Result<(), Error> {
     let before = kv_hash(&member.hash_kv(0).await?);
-    let followers = fetch_hashes(member, before.revision).await;
+    let followers = fetch_hashes(member, before.revision, member.handle.limits().request_timeout).await;
     member.handle.read_barrier().await?;
     let after = kv_hash(&member.hash_kv(0).await?);
     if let Some((id, reason)) = compare::find_corrupt(member.handle.member_id(), before, after, &followers) {
@@ -108,7 +108,7 @@ async fn check_compactions(member: &Member, progress: &mut CompactionProgress) -
         if own.revision <= progress.checked_revision {
             return checked;
         }
-        let followers = fetch_hashes(member, own.revision).await;
+        let followers = fetch_hashes(member, own.revision, member.handle.limits().request_timeout).await;
         if followers.is_empty() {
             return checked;
         }
@@ -170,15 +170,14 @@ async fn check_compactions(member: &Member, progress: &mut CompactionProgress) -
     checked
 }
 
-async fn raise_alarm(member: &Member, id: u64) {
+pub(super) async fn raise_alarm(member: &Member, id: u64) {
     if let Err(error) = member.raise_alarm(id, AlarmType::Corrupt).await {
         tracing::warn!(%error, member_id = format!("{id:x}"), "failed to raise the CORRUPT alarm");
     }
 }
 
 /// Fetches the hashes of all other members at a revision.
-async fn fetch_hashes(member: &Member, revision: i64) -> Vec<(u64, Option<KvHash>)> {
-    let timeout = member.handle.limits().request_timeout;
+pub(super) async fn fetch_hashes(member: &Member, revision: i64, timeout: Duration) -> Vec<(u64, Option<KvHash>)> {
     let client = member.transport.client().with_timeout(timeout);
     let mut hashes = Vec::new();
     for peer in member.handle.members() {
@@ -197,7 +196,7 @@ async fn fetch_hashes(member: &Member, revision: i64) -> Vec<(u64, Option<KvHash
     hashes
 }
 
-fn kv_hash(response: &HashKvResponse) -> KvHash {
+pub(super) fn kv_hash(response: &HashKvResponse) -> KvHash {
     KvHash {
         hash: response.hash,
         current_revision: response.header.as_ref().map_or(0, |header| header.revision),
