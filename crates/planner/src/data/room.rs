@@ -8,6 +8,7 @@ use crate::report::reason::in_units;
 
 /// Six log segments of 64 MB, the log that a recovery creates beside them, and the file system's own structures.
 const LOG_BYTES: u64 = 512 << 20;
+const OVERSHOOT_BYTES: u64 = 16 << 20;
 
 /// The smallest volume on which a database of this size can be recovered, in bytes.
 pub fn needed_for(db_bytes: u64) -> u64 {
@@ -27,8 +28,14 @@ pub(crate) fn shortfall(view: &ClusterView<'_>) -> Option<String> {
     let mut own = view.state.members.iter().filter(|member| member.external_url.is_none());
     own.find_map(|member| {
         let (report, size) = (member.report.as_ref()?, volume_bytes(view, member));
-        let largest = maintenance::quota(view.spec, report).max(report.db_bytes);
-        (size < needed_for(report.db_bytes)).then(|| {
+        // The last writes take a database slightly beyond its quota, and the manual's rule allows for that.
+        let quota = maintenance::quota(view.spec, report);
+        let db_bytes = report
+            .db_bytes
+            .min(quota)
+            .max(report.db_bytes.saturating_sub(OVERSHOOT_BYTES));
+        let largest = quota.max(db_bytes).next_multiple_of(1 << 20);
+        (size < needed_for(db_bytes)).then(|| {
             format!(
                 "the volume of {} has {}, which may be too little for a recovery, because the log takes up to {} \
                  beside the database: raise spec.storage.size to at least {}",
