@@ -4,6 +4,7 @@
 
 pub mod placement;
 pub mod repair;
+pub mod updates;
 
 use crate::api::object::{Key, field, is_deleting, resource_version, text, uid};
 use crate::api::request::ApiRequest;
@@ -68,6 +69,12 @@ pub enum Invariant {
     ServesAgain,
     /// As many voters as the script has demanded keep running.
     VotersKept,
+    /// Members keep the settings that the script has demanded, and a quota that their data needs.
+    SettingsKept,
+    /// Every ready member admits a client that uses its current Secret.
+    SecretWorks,
+    /// A cluster whose spec works is down no longer than without any fallback, plus one restart.
+    FallbackIsHarmless,
     /// No more members are added than the script allows.
     MovesBounded,
     /// The only working member is not evicted from the node of its volume.
@@ -121,6 +128,7 @@ impl std::fmt::Display for Violation {
 pub struct Checks {
     pub violations: Vec<Violation>,
     pub repair: repair::RepairChecks,
+    pub updates: updates::UpdateChecks,
     /// How many more volumes the script allows.
     pub new_volumes_left: Option<u32>,
     /// Uid and version of each object as each caller last read them from the API server, not from a cache.
@@ -639,6 +647,7 @@ pub fn check_all(state: &mut State) {
         check_budget(state, &key, &cluster, needed);
         check_quorum_loss_reported(state, &key, &cluster);
         repair::check(state, &key, &cluster);
+        updates::check(state, &key, &cluster, has_leader);
         let disrupted = state.checks.disrupted.get(&owner).copied();
         if disrupted.is_some_and(|member| has_recovered(state, &owner, member)) {
             state.checks.disrupted.remove(&owner);

@@ -52,6 +52,8 @@ pub struct Kubernetes {
     pub forced_node: Option<String>,
     /// The flaw of members without the variable `FLAW`.
     pub default_flaw: Option<String>,
+    /// The flaws of settings that have stopped working, by an image or an argument that identifies them.
+    pub obsolete: BTreeMap<String, String>,
     /// Clients have stopped writing to the clusters.
     pub clients_stopped: bool,
     /// Jobs start but do not finish, and no kubelet enforces their deadline.

@@ -32,4 +32,5 @@ pub mod report;
 pub mod run;
 pub mod script;
 pub mod tls;
+pub mod updates;
 pub mod world;

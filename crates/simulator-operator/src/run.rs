@@ -41,6 +41,8 @@ pub struct Outcome {
     pub events: u64,
     pub fault_triggered: bool,
     pub simulated: Duration,
+    /// For how long the cluster had no leader, in a script with one cluster.
+    pub downtime: Duration,
 }
 
 /// How long the operator must stay idle at the end.
@@ -50,6 +52,8 @@ pub enum IdleCheck {
     Long,
     /// 4 resyncs.
     Short,
+    /// For scripts that may end while timers are still running.
+    Skip,
 }
 
 pub fn run(script: &Script, seed: u64, fault: Fault, idle_check: IdleCheck) -> Outcome {
@@ -104,6 +108,7 @@ where
         events: state.faults.events,
         fault_triggered: state.faults.triggered,
         simulated,
+        downtime: state.checks.updates.downtime,
     }
 }
 
@@ -185,6 +190,7 @@ async fn check_idle(world: &World, operators: &OperatorDeployment, idle_check: I
     let (rest, resyncs) = match idle_check {
         IdleCheck::Long => (400, 100),
         IdleCheck::Short => (70, 4),
+        IdleCheck::Skip => return Ok(()),
     };
     clock::sleep(Duration::from_secs(rest)).await;
     let (writes, revision) = {

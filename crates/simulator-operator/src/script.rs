@@ -31,6 +31,10 @@
 //! new-volumes-max COUNT        from now on, that many may be provisioned
 //! flaw NAME KIND               an edit with a hidden flaw, see `kubernetes::flaws`; `none` has none
 //! default-flaw [KIND]          of members without such an edit                until-serving   all members are ready
+//! obsolete TEXT KIND           members with this image or argument have that flaw from their next start
+//! keep-members [TEXT]          from now on, the container of every member contains the text
+//! use-secrets                  from now on, the first client uses its Secret          grow MIB   of all databases
+//! retry-if-failed NAME TOKEN   requests a restart if an update has failed, as the status advises
 //! forget-settings              the records look like those of a release that stored only hashes
 //! delete-storage N ...         PersistentVolumes, which stay until their claims are deleted
 //! delete-service NAME
@@ -484,6 +488,16 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             json!({"podTemplate": {"spec": {"env": [{"name": "FLAW", "value": kind}]}}}),
         )?,
         ["default-flaw", kind @ ..] => state.kubernetes.default_flaw = kind.first().map(|kind| (*kind).to_owned()),
+        ["obsolete", mark, kind] => drop(state.kubernetes.obsolete.insert((*mark).into(), (*kind).into())),
+        ["keep-members", kept @ ..] => state.checks.updates.kept_text = kept.first().map(|kept| (*kept).to_owned()),
+        ["use-secrets"] => state.checks.updates.has_clients = true,
+        ["grow", mib] => grow(state, parse::<u64>(mib)? << 20),
+        ["retry-if-failed", name, token] => {
+            let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;
+            if text(&cluster, "/status/problem").starts_with("UpdateFailed") {
+                annotate(state, "etcdclusters", name, "quorate.dev/restart", *token)?;
+            }
+        }
         ["forget-settings"] => forget_settings(state),
         ["delete-storage", members @ ..] => for_each_member(state, members, delete_storage),
         ["end-drains"] => drain::end_all(state),
@@ -666,6 +680,21 @@ fn fragment(state: &mut State, pod: &Value, mib: u64) {
             total: bytes,
             in_use: bytes / 10,
             compacted: bytes / 20,
+        };
+    }
+}
+
+fn grow(state: &mut State, bytes: u64) {
+    for data in state
+        .etcd
+        .volumes
+        .values_mut()
+        .filter_map(|volume| volume.data.as_mut())
+    {
+        data.database = DatabaseSize {
+            total: bytes,
+            in_use: bytes,
+            compacted: bytes,
         };
     }
 }

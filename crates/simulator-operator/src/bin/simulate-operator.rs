@@ -5,9 +5,9 @@ use clap::{Parser, Subcommand};
 use simulator_operator::campaign::{CampaignConfig, FailedRun, RandomRuns, explore, scenarios};
 use simulator_operator::checks::Violation;
 use simulator_operator::faults::Fault;
-use simulator_operator::run::{IdleCheck, run};
+use simulator_operator::run::{IdleCheck, Outcome};
 use simulator_operator::script::Script;
-use simulator_operator::{accidents, fleet, report};
+use simulator_operator::{accidents, fleet, report, updates};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -30,6 +30,9 @@ struct Arguments {
     /// Let seeds generate combined accidents, instead of selecting a scenario and a fault
     #[arg(long, conflicts_with = "faults")]
     accidents: bool,
+    /// Let seeds generate updates whose old settings stop working
+    #[arg(long, conflicts_with_all = ["faults", "accidents"])]
+    updates: bool,
     /// First seed
     #[arg(long, default_value_t = 1)]
     from: u64,
@@ -163,7 +166,17 @@ fn select(runs: &RandomRuns, seed: u64, arguments: &Arguments) -> Option<(Script
     if arguments.accidents {
         return Some((accidents::script(seed), Fault::None));
     }
+    if arguments.updates {
+        return Some((updates::script(seed), Fault::None));
+    }
     runs.select(seed, &arguments.faults)
+}
+
+fn run(script: &Script, seed: u64, fault: Fault, idle_check: IdleCheck) -> Outcome {
+    if script.name == updates::NAME {
+        return updates::run(script);
+    }
+    simulator_operator::run::run(script, seed, fault, idle_check)
 }
 
 fn run_seed(seed: u64, arguments: &Arguments) -> bool {
@@ -235,7 +248,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
         stats.failed_seeds
     );
     // A sample in which no fault occurred has tested nothing.
-    stats.failed_seeds.is_empty() && (stats.triggered > 0 || arguments.accidents)
+    stats.failed_seeds.is_empty() && (stats.triggered > 0 || arguments.accidents || arguments.updates)
 }
 
 fn run_script(script: &Script, fault: Fault, verbose: bool) -> bool {

@@ -38,7 +38,13 @@ pub fn of(state: &State, pod: &Value) -> Option<Flaw> {
     let own = variables
         .find(|variable| variable["name"] == "FLAW")
         .map(|variable| text(variable, "/value"));
-    let value = own.or(state.kubernetes.default_flaw.as_deref())?;
+    let arguments = container(pod)["args"].as_array()?.iter();
+    let mut marks = arguments.chain([&container(pod)["image"]]).filter_map(Value::as_str);
+    let obsolete = marks.find_map(|mark| state.kubernetes.obsolete.get(mark));
+    let value = obsolete
+        .map(String::as_str)
+        .or(own)
+        .or(state.kubernetes.default_flaw.as_deref())?;
     let is_odd = text(pod, "/spec/nodeName").ends_with(['1', '3', '5', '7', '9']);
     let kind = value.strip_suffix("@odd").filter(|_| is_odd).unwrap_or(value);
     NAMES.iter().find(|(name, _)| *name == kind).map(|(_, flaw)| *flaw)

@@ -6,7 +6,7 @@ use super::flaws::{self, Flaw};
 use super::{argument, claim_of, container, jobs};
 use crate::api::admission::{SIDECAR, own_container};
 use crate::api::object::{Key, field, is_deleting, resource_version, secret_data, text, timestamp, uid};
-use crate::checks::Invariant;
+use crate::checks::{Invariant, updates};
 use crate::etcd::Process;
 use crate::etcd::startup::InitialCluster;
 use crate::tls::CertificateSet;
@@ -230,7 +230,10 @@ fn start_member(state: &mut State, key: &Key, pod: &Value, record: &PodRecord) {
         token: argument(pod, "--initial-cluster-token").unwrap_or_default(),
     };
     match state.etcd.start(id, process, &initial) {
-        Ok(()) => report_running(state, key, pod, record, started, false),
+        Ok(()) => {
+            updates::check_quota(state, key, pod);
+            report_running(state, key, pod, record, started, false);
+        }
         Err(error) => container_exited(state, key, id, error),
     }
 }
