@@ -19,12 +19,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
-SUITES ?= ci simulate-operator simulate-accidents schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
+SUITES ?= ci simulate-operator simulate-accidents simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-full e2e-zones e2e-ipv6 \
   e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days ageing conformance
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
-  help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-fleet simulate-upgrade mutants fuzz powercuts \
+  help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 \
   e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days ageing bench bench-volumes bench-size large conformance
 
@@ -78,6 +78,10 @@ simulate-operator: explore ## run the operator simulator: every fault in every s
 
 simulate-accidents: explore ## run the operator simulator with combined accidents and little room (SEEDS=2000, SEED=)
 	target/explore/simulate-operator --accidents --from $(FIRST_SEED) --seeds $(SEEDS)
+
+simulate-updates: ## run the operator simulator with old settings that stop working, beside an operator without a fallback (SEEDS=2000, SEED=)
+	cargo run --profile simulate -p simulator-operator --features mutants --target-dir target/mutants -- \
+	  --updates --from $(FIRST_SEED) --seeds $(SEEDS)
 
 simulate-fleet: explore ## run the operator simulator with 100 and 1,000 clusters that lose a tenth of their nodes
 	target/explore/simulate-operator fleet

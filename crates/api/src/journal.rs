@@ -122,6 +122,10 @@ pub struct JournalRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub revocation: Option<planner::revocation::Revocation>,
+    /// The tokens of earlier requests.
+    #[serde(skip_serializing_if = "planner::requests::Requests::is_empty")]
+    #[schemars(skip)]
+    pub requests: planner::requests::Requests,
     #[serde(default, rename = "clientCAChange", skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub client_ca_change: Option<planner::credentials::CaChange>,
@@ -471,6 +475,7 @@ impl From<&Journal> for JournalRecord {
             drain_without_room: None,
             replacements: j.replacements.clone(),
             revocation: j.revocation.clone(),
+            requests: j.requests.clone(),
             client_ca_change: j.client_ca_change,
             failed_with_good_settings: Vec::new(),
             headway: j
@@ -584,6 +589,7 @@ impl From<&JournalRecord> for Journal {
                 .collect(),
             replacements: t.replacements.clone(),
             revocation: t.revocation.clone(),
+            requests: t.requests.clone(),
             client_ca_change: t.client_ca_change,
             learner_progress: t
                 .headway
@@ -819,6 +825,7 @@ mod tests {
             updates: Some(Updates {
                 working: planner::MemberSettings::of(&planner::ClusterSpec::new("c", "u", 3)),
                 candidate: None,
+                has_mixed_access: true,
                 previous: Some(Previous {
                     settings: Default::default(),
                     successor: Default::default(),
@@ -888,6 +895,7 @@ mod tests {
                 published: planner::Timestamp(1),
                 deadline: planner::Timestamp(2),
             }),
+            requests: serde_json::from_str(r#"{"revoke": ["a", "b"]}"#).unwrap(),
             revocation: Some(planner::revocation::Revocation {
                 token: "t".into(),
                 stage: planner::revocation::Stage::EndingConnections,

@@ -150,6 +150,9 @@ bugs! {
         EvictLastCopy
         StartLostPodsWithCandidate
         KeepFailedCandidate
+        UndoFinishedEdit
+        PublishSecretsOfSpec
+        NeverGoBack
         CountRoutineWorkAsProgress
         ReportReadyWithDeletedVolumes
         TakeDryRunErrorAsPermission;

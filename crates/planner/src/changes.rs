@@ -2,6 +2,7 @@
 
 pub mod fleet;
 pub(crate) mod program;
+pub mod requests;
 pub mod revocation;
 pub(crate) mod rollout;
 pub mod update;

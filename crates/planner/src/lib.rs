@@ -43,7 +43,7 @@ mod model;
 
 // The public modules.
 pub use actions::{resources, step};
-pub use changes::{fleet, revocation, update};
+pub use changes::{fleet, requests, revocation, update};
 pub use data::{backup, continuous, resolver, room, survey, verification};
 pub use input::{access, journal, limits, settings, spec, state};
 pub use members::{migration, replacement};
@@ -61,6 +61,7 @@ pub use state::ClusterState;
 pub use status::Status;
 pub use step::{MemberRef, Step};
 
+use alloc::borrow::Cow;
 use alloc::sync::Arc;
 use changes::program;
 use core::fmt;
@@ -188,26 +189,36 @@ pub enum BackgroundTask {
 pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let disowned = recovery::discard_partial_recoveries(state);
     let state = disowned.as_ref().unwrap_or(state);
+    let requests = requests::Requests::of(&state.journal);
+    let spec = &requests.remove_from(spec, state.journal.updates.as_ref());
+
     let view = view::ClusterView::new(spec, state, now);
     let selection = program::select(&view);
     let restrained = migration::restrained(spec, &state.journal);
     let mut view = view.with_spec(&restrained);
     view.update = update::decide(&view, &selection.program);
     let updates = view.update.updates.clone();
-    let target = match &updates {
-        Some(updates) => updates.target().clone(),
-        None => MemberSettings::of(&restrained.with_program(&selection.program)),
+    let (target, published) = match &updates {
+        Some(updates) => (updates.target().clone(), updates.with_needed_credentials(&restrained)),
+        None => (
+            MemberSettings::of(&restrained.with_program(&selection.program)),
+            Cow::Borrowed(view.spec),
+        ),
     };
-    let spec = &target.apply_to(&restrained);
+
+    let spec = &target.apply_to(&published);
     let mut view = view.with_spec(spec);
     view.replacements = replacement::advance(&view);
     let mut journal = view.updated_journal();
+    journal.requests = requests;
     survey::collect(&view, &mut journal);
     restorable::note_recorded(&view, &mut journal);
     selection.note(&view, &mut journal);
     revocation::advance(&view, &mut journal);
     credentials::note_ca_change(&view, &mut journal);
+
     let next = stages::decide(&view, &selection, &mut journal);
+    journal.requests = requests::Requests::of(&journal);
     migration::note(&view, &mut journal, &next);
     // Before the back-off, so that a failing step counts as the same step throughout.
     journal.note_next(&next, now);
@@ -220,10 +231,11 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         },
         (next, _) => next,
     };
+
     let default = updates
         .as_ref()
         .map_or(&target, |updates| updates.default_settings(&view));
-    let settings = settings_of_step(&view, &next, &mut journal).unwrap_or(default).clone();
+    let settings = settings_of_step(&view, &next, &mut journal).unwrap_or_else(|| default.clone());
     let mut ensure = resources::ensure(&view, &journal);
     ensure.extend(
         state
@@ -242,17 +254,13 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         status: status::status(&view, &mut journal, &next),
         next,
         settings,
-        effective: Arc::new(default.apply_to(&restrained)),
+        effective: Arc::new(default.apply_to(&published)),
         journal,
     }
 }
 
 /// The settings of the member that a step starts. The journal records who gets the candidate.
-fn settings_of_step<'a>(
-    view: &'a view::ClusterView<'_>,
-    next: &Next,
-    journal: &mut Journal,
-) -> Option<&'a MemberSettings> {
+fn settings_of_step(view: &view::ClusterView<'_>, next: &Next, journal: &mut Journal) -> Option<MemberSettings> {
     let (Next::Take { step, .. }, Some(updates)) = (next, &view.update.updates) else {
         return None;
     };
@@ -262,7 +270,7 @@ fn settings_of_step<'a>(
         _ => return None,
     };
     journal.updates.as_mut()?.note_planned(&member.name, settings);
-    Some(settings)
+    Some(updates.keeping_quota(&member.name, settings))
 }
 
 /// The jobs that read stores for a restore, or for the status.

@@ -4,6 +4,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod denied;
 pub(crate) mod evictions;
 pub(crate) mod external;
+pub(crate) mod hibernation;
 pub(crate) mod membership;
 pub mod migration;
 pub(crate) mod placement;

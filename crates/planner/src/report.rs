@@ -3,6 +3,7 @@
 pub mod cause;
 pub(crate) mod conditions;
 pub mod credentials;
+mod edits;
 pub mod estimate;
 pub mod forecast;
 pub(crate) mod progress;

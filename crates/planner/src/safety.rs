@@ -104,9 +104,12 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
             });
         };
         if !member.healthy() {
-            let detail = match member.process {
-                Process::Pending { .. } | Process::Exited { .. } => bootstrap::detail(member),
-                Process::Absent | Process::Running { .. } | Process::Unknown { .. } => member.health.message.clone(),
+            let detail = match (&member.process, view.state.journal.start_failure(&member.name)) {
+                (Process::Pending { .. } | Process::Exited { .. }, _) => bootstrap::detail(member),
+                (Process::Absent, Some(refusal)) => format!("it could not be started: {}", refusal.error),
+                (Process::Absent | Process::Running { .. } | Process::Unknown { .. }, _) => {
+                    member.health.message.clone()
+                }
             };
             return Some(Reason::OtherUnhealthy { member: name, detail });
         }

@@ -4,7 +4,7 @@ use crate::changes::program::SelectedProgram;
 use crate::changes::{revocation, rollout};
 use crate::data::{commits, maintenance, recovery};
 use crate::input::view::ClusterView;
-use crate::members::{bootstrap, denied, external, membership, migration, processes, replacement};
+use crate::members::{bootstrap, denied, external, hibernation, membership, migration, processes, replacement};
 use crate::{Journal, Next};
 
 pub(crate) fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal: &mut Journal) -> Next {
@@ -27,7 +27,7 @@ fn suspend_management(view: &ClusterView<'_>, journal: &mut Journal) -> Option<N
         .or_else(|| processes::delete(view, journal))
         .or_else(|| denied::decide(view, journal))
         .or_else(|| migration::decide(view, journal))
-        .or_else(|| processes::hibernate(view))
+        .or_else(|| hibernation::decide(view))
 }
 
 /// Steps that need no quorum and lose no data. They may make a recovery unnecessary.

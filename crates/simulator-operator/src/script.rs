@@ -37,7 +37,7 @@
 //! retry-if-failed NAME TOKEN   requests a restart if an update has failed, as the status advises
 //! forget-settings              the records look like those of a release that stored only hashes
 //! delete-storage N ...         PersistentVolumes, which stay until their claims are deleted
-//! delete-service NAME
+//! delete-service NAME                                    delete-node NODE     also one without pods
 //! stop-kubelet N...            their containers keep running, until `heal`
 //! quota [{hard}]               of the namespace; without it, none             webhook down|up   for pods
 //! delete-volume N ...          claims, while their pods run                   unlabel N KEY   removes a label of a pod
@@ -554,6 +554,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["stop-kubelet", members @ ..] => for_each_node(state, members, |state, node| {
             state.kubernetes.stopped_kubelets.insert(node.to_owned());
         }),
+        ["delete-node", node] => remove_node(state, node),
         ["remove-node", members @ ..] => for_each_node(state, members, remove_node),
         ["alarm", member, kind] => {
             let alarm = match *kind {

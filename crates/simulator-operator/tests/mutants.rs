@@ -34,6 +34,8 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::EvictLastCopy, "last-copy", ""),
     (Bug::StartLostPodsWithCandidate, "edit-fails-pod-lost", ""),
     (Bug::KeepFailedCandidate, "edit-fails-single", ""),
+    (Bug::UndoFinishedEdit, "edit-is-final", ""),
+    (Bug::PublishSecretsOfSpec, "secret-follows-members", ""),
     (Bug::KeepDeadPodInTheWay, "no-room", ""),
     (Bug::CountRoutineWorkAsProgress, "no-progress", ""),
     (Bug::ReportReadyWithDeletedVolumes, "volumes-deleted", ""),

@@ -9,7 +9,7 @@ use crate::api::status::{
     Activity, ClusterPhase, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
 };
 use crate::cli::describe::age;
-use crate::cli::describe::conditions::{notice, problem, problems_beside_plan, stalled_restore};
+use crate::cli::describe::conditions::{notices_beside_plan, problem, problems_beside_plan, stalled_restore};
 use crate::planner::Timestamp;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
@@ -138,7 +138,7 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
 pub(super) fn problem_lines(status: &EtcdClusterStatus, output: Format) -> String {
     let problems = problems_beside_plan(status).map(|found| format!("  problem: {}\n", line(&problem(found), output)));
     problems
-        .chain(notice(status).map(|found| format!("  note: {}\n", found.message)))
+        .chain(notices_beside_plan(status).map(|found| format!("  note: {}\n", found.message)))
         .collect()
 }
 

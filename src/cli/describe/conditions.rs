@@ -38,11 +38,22 @@ pub fn stalled_restore(status: &EtcdClusterStatus) -> Option<&Condition> {
     stalled.filter(|found| is_restoring && is_retrying && found.reason != ConditionReason::SpecRefused)
 }
 
-/// A change that will become a problem for clients.
-pub fn notice(status: &EtcdClusterStatus) -> Option<&Condition> {
-    status
-        .condition(ConditionType::ClientsMustReload)
-        .filter(|found| found.reason == ConditionReason::ChangeIsScheduled)
+/// What is no problem yet: a change that will become one for clients, and an edit that is not in effect.
+pub fn notices(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
+    let reasons = [ConditionReason::ChangeIsScheduled, ConditionReason::EditNotInEffect];
+    let is_listed = |notice: &Condition| status.problems().any(|problem| problem.message == notice.message);
+    let all = status.conditions.iter();
+    all.filter(move |found| reasons.iter().any(|reason| found.reason == *reason) && !is_listed(found))
+}
+
+/// The notices that the plan does not state as the reason for a wait.
+pub fn notices_beside_plan(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
+    notices(status).filter(|notice| {
+        !status
+            .plan
+            .as_ref()
+            .is_some_and(|plan| plan.next_action.ends_with(&notice.message))
+    })
 }
 
 /// The quota of the spec, unless the members may have another one.

@@ -255,6 +255,11 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
             (Level::Warning, "Cannot start", "It was never running".to_owned())
         }
         Some(ClusterPhase::Bootstrapping) => (Level::Working, "Starting", healthy),
+        Some(ClusterPhase::Hibernating) if !problems.is_empty() => (
+            Level::Warning,
+            "Hibernating, with a problem",
+            "Failures are not repaired".to_owned(),
+        ),
         Some(ClusterPhase::Hibernating) => (
             Level::Healthy,
             "Hibernating",
@@ -271,7 +276,16 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         }
         Some(ClusterPhase::Paused) => (Level::Warning, "Paused: failures are not repaired", healthy),
         Some(ClusterPhase::Degraded) => (Level::Warning, "Needs attention", healthy),
-        _ if is_true(ConditionType::Upgrading) => (Level::Working, "Updating", healthy),
+        _ if is_true(ConditionType::Upgrading) => {
+            let edit = status.condition(ConditionType::SpecApplied);
+            let level =
+                if edit.is_some_and(|edit| edit.reason == crate::api::status::ConditionReason::AdmitsOtherClients) {
+                    Level::Warning
+                } else {
+                    Level::Working
+                };
+            (level, "Updating", edit.map_or(healthy, |edit| sentence(&edit.message)))
+        }
         _ if status.ready_replicas < status.replicas => (Level::Warning, "Degraded, repair in progress", healthy),
         _ if !problems.is_empty() => (Level::Warning, "Available, with a problem", healthy),
         Some(ClusterPhase::Running) => (Level::Healthy, "Healthy", healthy),
@@ -388,7 +402,6 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
                 command: approve,
             });
         }
-        (_, Some(_)) if status.phase() == Some(ClusterPhase::Hibernating) => {}
         (_, Some(why)) => tasks.push(Task {
             text: sentence(why),
             command: None,
@@ -401,7 +414,8 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         }),
         (_, None) => {}
     }
-    const ACTIONABLE: [ConditionType; 11] = [
+    const ACTIONABLE: [ConditionType; 12] = [
+        ConditionType::VolumesProtected,
         ConditionType::AuthenticationEnabled,
         ConditionType::ClientsMustReload,
         ConditionType::MembersCrashed,

@@ -66,6 +66,7 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     });
 
     let ((cluster_workers, _), pods) = (workers(), watched.pods.clone());
+    let known_clusters = context.clusters.clone();
     let is_terminating = |volume: PersistentVolume| volume.metadata.deletion_timestamp.is_some();
     watches.optional(&watched.terminating_volumes, is_terminating, |_| {});
     watches.optional(&watched.nodes, trim_node, move |change| {
@@ -79,6 +80,13 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
                 |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) == Some(&change.key.name);
             for pod in pods.filter(None, is_on_node) {
                 wake(&cluster_workers, &Key::of(pod.as_ref()), pod.labels().get(CLUSTER));
+            }
+            // A hibernating cluster has volumes on its nodes, but no pods.
+            for cluster in known_clusters.filter(None, |cluster| cluster.spec.replicas == 0) {
+                let mut members = cluster.status.iter().flat_map(|status| &status.members);
+                if members.any(|member| member.node.as_ref() == Some(&change.key.name)) {
+                    cluster_workers.wake(&Key::of(cluster.as_ref()));
+                }
             }
         }
     });

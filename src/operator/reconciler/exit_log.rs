@@ -101,6 +101,12 @@ pub fn relevant<T: AsRef<str>>(lines: &[T]) -> &[T] {
 
 /// `how` a process ended, with its last log lines.
 pub fn describe<'a>(how: &str, lines: impl IntoIterator<Item = &'a str>) -> String {
+    // The kubelet keeps only the last bytes of a log, which may start inside a JSON line.
+    let mut lines: Vec<&str> = lines.into_iter().collect();
+    if matches!(lines[..], [first, _, ..] if first.ends_with('}') && !first.starts_with('{')) {
+        lines.remove(0);
+    }
+
     let lines: Vec<String> = lines
         .into_iter()
         .filter(|line| !is_routine(line) && field(line, "logger").as_deref() != Some("audit"))
@@ -134,6 +140,12 @@ fn summarize(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn omits_the_rest_of_a_truncated_line() {
+        let lines = [r#"arn","ts":"1","msg":"slow"}"#, r#"{"level":"fatal","msg":"no disk"}"#];
+        assert_eq!(describe("exited", lines), "exited; last log lines: no disk");
+    }
 
     #[test]
     fn peer_stream_eof_is_not_corruption() {

@@ -93,7 +93,9 @@ pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Op
 /// The stored login with the desired root password and token key. Those that are missing are generated.
 pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Login, Error> {
     let mut login = stored(secrets).await?.unwrap_or_else(Login::root);
+    let current = login.passwords.first().cloned();
     login.set_password(match &settings.root {
+        PasswordSource::Unchanged => current.unwrap_or_else(Password::random),
         PasswordSource::Secret(reference) => password(secrets, reference, ROOT_FIELD).await?,
         PasswordSource::Generated => match secrets.entries(Place::Root).await? {
             // Its owner may have edited it.
@@ -120,7 +122,7 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
 pub async fn revoked_login(secrets: &mut impl SecretReader, settings: &Passwords, token: &str) -> Result<Login, Error> {
     let mut login = desired_login(secrets, settings).await?;
     login.revocation = Some(token.to_owned());
-    if settings.root == PasswordSource::Generated {
+    if !matches!(settings.root, PasswordSource::Secret(_)) {
         login.set_password(Password::random());
     }
     if settings.tokens.as_ref().is_some_and(|tokens| tokens.key.is_none()) {

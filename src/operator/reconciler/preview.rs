@@ -113,7 +113,12 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         }
     }
     let conditions = current.status.conditions.iter();
-    let warnings = conditions.filter(|condition| condition.kind == ConditionType::AuthenticationEnabled);
+    let warnings = conditions.filter(|condition| {
+        matches!(
+            condition.kind,
+            ConditionType::AuthenticationEnabled | ConditionType::VolumesProtected
+        )
+    });
     state
         .problems
         .extend(warnings.map(|condition| condition.message.clone()));

@@ -1,12 +1,16 @@
 //! The serialized form of [`Updates`].
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::resolver::{as_json, or_default};
 use super::{millis, moment};
 use planner::MemberSettings;
-use planner::update::{Candidate, Pending, Previous, Probation, Requested, UpdateCause, Updates, Verdict};
+use planner::update::{
+    Attempt, Candidate, Pending, Previous, Probation, Requested, Scope, UpdateCause, Updates, Verdict,
+};
 
 /// The state of a cluster's updates. Earlier releases read only the hashes, so those are written too.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -37,10 +41,63 @@ pub struct UpdatesRecord {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct SettingsRecord {
     working: MemberSettings,
-    candidate: Option<Candidate>,
+    candidate: Option<CandidateRecord>,
     previous: Option<Previous>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_mixed_access: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct CandidateRecord {
+    settings: MemberSettings,
+    origin: Option<String>,
+    scope: Scope,
+    /// Ignored. An earlier release requires it after a rollback.
+    was_healthy: bool,
+    /// Written by earlier releases, and ignored.
+    #[serde(default)]
+    was_complete: bool,
+    db_bytes: u64,
+    given_to: BTreeSet<String>,
+    retries: u32,
+    swaps: u32,
+    attempt: Attempt,
+}
+
+impl From<Candidate> for CandidateRecord {
+    fn from(candidate: Candidate) -> Self {
+        CandidateRecord {
+            was_healthy: candidate.origin.is_some(),
+            was_complete: false,
+            settings: candidate.settings,
+            origin: candidate.origin,
+            scope: candidate.scope,
+            db_bytes: candidate.db_bytes,
+            given_to: candidate.given_to,
+            retries: candidate.retries,
+            swaps: candidate.swaps,
+            attempt: candidate.attempt,
+        }
+    }
+}
+
+impl From<CandidateRecord> for Candidate {
+    fn from(record: CandidateRecord) -> Self {
+        Candidate {
+            settings: record.settings,
+            origin: record.origin,
+            scope: record.scope,
+            db_bytes: record.db_bytes,
+            given_to: record.given_to,
+            retries: record.retries,
+            swaps: record.swaps,
+            attempt: record.attempt,
+        }
+    }
 }
 
 /// How the cluster has fared with a change of the operator.
@@ -74,7 +131,8 @@ impl From<Updates> for UpdatesRecord {
             previous_image: before.and_then(|settings| settings.program.image.clone()),
             settings: Some(SettingsRecord {
                 working: updates.working,
-                candidate: updates.candidate,
+                candidate: updates.candidate.map(Into::into),
+                has_mixed_access: updates.has_mixed_access,
                 previous: updates.previous,
             }),
             requested: updates.requested.template,
@@ -105,7 +163,8 @@ impl From<UpdatesRecord> for Updates {
         });
         Updates {
             working: settings.working,
-            candidate: settings.candidate,
+            candidate: settings.candidate.map(Into::into),
+            has_mixed_access: settings.has_mixed_access,
             previous: settings.previous,
             started_at: moment(record.started_at),
             requested: Requested {

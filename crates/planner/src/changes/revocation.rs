@@ -170,7 +170,7 @@ pub fn user_managed_fields(spec: &ClusterSpec) -> Vec<String> {
     if spec
         .passwords
         .as_ref()
-        .is_some_and(|passwords| passwords.root != PasswordSource::Generated)
+        .is_some_and(|passwords| matches!(passwords.root, PasswordSource::Secret(_)))
     {
         fields.push("auth.rootPasswordSecretRef".to_owned());
     }

@@ -6,7 +6,8 @@
 //!   `updateStrategy.minReadySeconds`, so a bad change stops at the first member. [`super::update`] decides when that one may restart.
 //! - A member that is down is restarted without these checks: that costs no availability, and the change may fix the member. One that has
 //!   failed to respond once is not down, and one that has just been started with the working settings keeps them.
-//! - After a failure, members that do not serve return to the working settings at once. The others return only after a crash.
+//! - After a failure, members return to the working settings one at a time. Those that serve return only after a
+//!   crash, and only if the quorum does not need them.
 //! - Volumes are expanded at any time. One that cannot be expanded blocks nothing but the restart of its member with a quota that
 //!   would not fit.
 //! - A member gets no quota that its database exceeds already.
@@ -16,7 +17,7 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use super::program;
-use super::update::{self, CandidateFailure, Evidence};
+use super::update::{self, CandidateFailure, Evidence, Updates};
 use crate::actions::resources;
 use crate::actions::step::Step;
 use crate::input::journal::Journal;
@@ -45,8 +46,11 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
     let (journal, template) = (&view.state.journal, resources::template(view.spec));
     let is_stuck = |member: &&Member| {
         let is_outdated = member.template.as_ref().is_some_and(|own| *own != template) && !member.volume.deleted;
-        let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some();
-        let is_urgent = !view.quorate || (!has_working_settings(view, member) && is_voter(view, member));
+        let candidate = view.update.updates.as_ref().and_then(Updates::active_candidate);
+        let went_back_in_vain = candidate.is_some_and(|spec| spec.swaps > 0 && spec.was_taken_from(member));
+        let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some() || went_back_in_vain;
+        let has_failed = went_back_in_vain || !has_working_settings(view, member);
+        let is_urgent = !view.quorate || (has_failed && is_voter(view, member));
         // A recovery decides which of the other members run.
         let may_run = journal.recovery.as_ref().is_none_or(|recovery| {
             member.volume.recovered.as_ref() == Some(&recovery.hash)
@@ -154,7 +158,8 @@ fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {
 /// could fill it; or its database is larger. The default quota is smaller with upstream etcd.
 fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
     let quota = view.spec.options.quota_bytes;
-    if !member.healthy() {
+    // A member that goes back keeps a higher quota anyway.
+    if !member.healthy() || failure_of(view, member).is_some() {
         return None;
     }
     if is_small(view, member) && quota > member.volume.size_bytes / 3 * 2 {
@@ -197,7 +202,8 @@ fn may_keep_failed_settings(view: &ClusterView<'_>, member: &Member) -> bool {
         return false;
     };
     let is_harmless = failure.evidence == Evidence::Timeout || member.volume.created > candidate.attempt.since;
-    update::serves(member) && is_harmless
+    let is_needed = view.voters().count() <= 2;
+    update::serves(member) && (is_harmless || is_needed)
 }
 
 /// Members that are to be restarted with the current settings.
@@ -239,9 +245,20 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
         Process::Pending { .. } | Process::Exited { .. } => member.report.is_none(),
         Process::Absent | Process::Unknown { .. } => false,
     };
+
+    if let Some(failed) = view
+        .update
+        .candidate_of(member)
+        .filter(|candidate| candidate.has_failed())
+    {
+        // A member that is only restarting may be about to restore the quorum.
+        let had_its_chance = has_failed || view.quorate || update::does_not_start(view, member);
+        return is_idle && had_its_chance && !failed.awaits_outcome(view);
+    }
     if !has_working_settings(view, member) {
         return is_idle;
     }
+
     let is_excluded = member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded;
     is_idle
         && !is_excluded

@@ -7,43 +7,43 @@
 //!
 //! Invariants:
 //! - Until a change has started, no member gets any part of it.
-//! - A change that has started waits for neither the window nor other clusters.
-//! - A reverting edit waits for nothing. An edit of a cluster in trouble waits only for the trial.
+//! - A change that has started waits for neither the window nor other clusters, unless it was started for a new member.
+//! - Windows and turns protect members that serve. [`urgency`] decides when there is nothing to protect.
 
+mod access;
 mod candidate;
 mod choice;
+mod fallback;
+mod hold;
 mod probation;
 mod state;
 mod trial;
+mod urgency;
 
 use crate::prelude::*;
-use crate::report::status::values::ConditionReason;
-use core::fmt;
 use core::time::Duration;
 
 use super::fleet::{RolloutPhase, RolloutStatus, Turn};
-use crate::data::maintenance;
 use crate::input::settings::MemberSettings;
-use crate::input::spec::Program;
-use crate::input::state::{Data, Member, Process};
+use crate::input::spec::{Program, Window};
+use crate::input::state::{Data, Member};
 use crate::input::view::ClusterView;
 use crate::members::migration;
 use crate::report::reason::Reason;
-use crate::report::{conditions, status};
 use crate::{Next, Timestamp};
 pub use candidate::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
 pub(crate) use candidate::{awaits_its_node, does_not_start, serves};
+pub use hold::Hold;
 pub use probation::{Probation, Verdict};
 pub use state::{Pending, Previous, Requested, UpdateCause, Updates};
 pub use trial::{Trial, Tried};
+use urgency::Urgency;
 
 /// Its name in earlier releases.
 pub use self::UpdateCause as Cause;
 
 /// A member that has been unhealthy for this long is not just restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
-/// For this long after a crash, an edit is taken to be its remedy.
-const CRASH_TIME: Duration = Duration::from_secs(3600);
 
 /// What the operator on Kubernetes knows beyond one cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,94 +64,13 @@ pub struct Operator {
     pub trial: Option<(String, Trial)>,
 }
 
-/// Why an update does not start or continue.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Hold {
-    Window {
-        next: Option<Timestamp>,
-    },
-    Others {
-        stage: Option<u32>,
-    },
-    Halted {
-        cluster: String,
-    },
-    Trying {
-        tried: Tried,
-    },
-    Unusable {
-        tried: Tried,
-        why: String,
-    },
-    /// An operator upgrade has failed.
-    Failed {
-        why: String,
-    },
-    /// An edit of these fields has failed.
-    Undone {
-        fields: String,
-        why: String,
-        retry_at: Option<Timestamp>,
-    },
-}
-
-impl Hold {
-    pub(crate) fn code(&self) -> ConditionReason {
-        match self {
-            Hold::Window { .. } => ConditionReason::OutsideWindow,
-            Hold::Others { .. } => ConditionReason::OthersFirst,
-            Hold::Halted { .. } => ConditionReason::UpdateHalted,
-            Hold::Trying { .. } => ConditionReason::TryingImage,
-            Hold::Unusable { .. } => ConditionReason::ImageUnusable,
-            Hold::Failed { .. } | Hold::Undone { .. } => ConditionReason::UpdateFailed,
-        }
-    }
-
-    /// The cluster has nothing to do meanwhile, possibly for days.
-    pub fn is_idle(&self) -> bool {
-        matches!(self, Hold::Window { .. } | Hold::Others { .. } | Hold::Halted { .. })
-    }
-}
-
-impl fmt::Display for Hold {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Hold::Window { next } => {
-                f.write_str("an update waits for the next window of updateStrategy.schedule")?;
-                next.map_or(Ok(()), |next| write!(f, ", at {next}"))
-            }
-            Hold::Others { stage: None } => f.write_str("an update waits for its turn among the operator's clusters"),
-            Hold::Others { stage: Some(stage) } => write!(f, "an update waits for the clusters of stage {stage}"),
-            Hold::Halted { cluster } => write!(
-                f,
-                "the operator's update is halted, because it failed in EtcdCluster {cluster}"
-            ),
-            Hold::Trying { tried } => write!(f, "trying {tried} before a member is restarted with it"),
-            Hold::Unusable { tried, why } => write!(
-                f,
-                "no member is restarted with {tried}. Correct it, or what keeps a pod from running: its trial pod {why}"
-            ),
-            Hold::Undone { fields, why, retry_at } => {
-                write!(
-                    f,
-                    "the change of {fields} is not in effect, because {why}. Members start with the last settings that worked. "
-                )?;
-                retry_at.map_or(Ok(()), |at| write!(f, "The next attempt is at {at}. "))?;
-                f.write_str("Correct the spec, or try again with a new value of the annotation quorate.dev/restart")
-            }
-            Hold::Failed { why } => write!(
-                f,
-                "{why}, so the operator's update is halted. Roll the operator back, or correct its default image"
-            ),
-        }
-    }
-}
-
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decision {
     pub updates: Option<Updates>,
-    /// The spec has changed since the candidate has started.
-    is_superseded: bool,
+    /// The candidate restarts no member, because a later edit waits or the window is closed.
+    is_suspended: bool,
+    /// The edit that some voter lacks.
+    pub unapplied: Option<UnappliedEdit>,
     /// The target has the pod template of the spec, by which nodes are observed.
     pub has_requested_placement: bool,
     pub hold: Option<Hold>,
@@ -160,6 +79,13 @@ pub(crate) struct Decision {
     /// The settings for the trial pod.
     pub trial: Option<Box<MemberSettings>>,
     pub rollout_status: RolloutStatus,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct UnappliedEdit {
+    pub fields: String,
+    /// The edit demands client certificates, and a member does not.
+    pub admits_other_clients: bool,
 }
 
 /// Settings that differ from those that have started.
@@ -179,40 +105,69 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
             ..Decision::default()
         };
     }
-    let operator = view.state.operator.as_ref();
+
     let mut updates = stored(view, selected);
-    let is_active = !spec.paused && spec.deleting.is_none() && spec.replicas > 0;
+    updates.note_mixed_access(view);
+    let is_managed = !spec.paused && spec.deleting.is_none();
+    let is_active = is_managed && spec.replicas > 0;
     if is_active {
         updates.judge(view);
     }
+
     let change = requested_change(view, &mut updates, selected);
     let mut decision = Decision::default();
-    if change.settings.template == updates.started().template {
-        updates.withdraw_admission();
-        updates.pending = Pending::Nothing;
-        // The hash does not cover the version, and settings that were read from a pod are not exact.
-        match &mut updates.candidate {
-            Some(candidate) => candidate.settings = change.settings,
-            None => updates.working = change.settings,
-        }
-    } else if is_active {
+    if is_active && change.settings.template != updates.started().template {
         decision.advance(view, &mut updates, &change);
-        decision.is_superseded =
-            updates.pending != Pending::Nothing && change.origin.is_none() && updates.active_candidate().is_some();
     }
+    if change.settings.template == updates.started().template {
+        decision.continue_started(view, &mut updates, &change);
+    } else {
+        decision.is_suspended = is_active && change.origin.is_none() && updates.active_candidate().is_some();
+    }
+    if is_managed && urgency::is_asleep(view) {
+        updates.wake_with_edit(view);
+    }
+    updates.note_mixed_access(view);
+
     if is_active {
         probation::observe(view, &mut updates);
         decision.report(view, &updates);
-    } else if !spec.paused && spec.deleting.is_none() {
+    } else if is_managed {
         // Hibernation does not end a halt.
+        let operator = view.state.operator.as_ref();
         let halting = updates.probation.as_ref().filter(|probation| {
             probation.failure().is_some() && operator.is_some_and(|operator| probation.is_current(operator))
         });
         decision.rollout_status.change = halting.map(|probation| (probation.origin.clone(), RolloutPhase::Failed));
     }
+    decision.unapplied = unapplied_edit(view, &updates, &change);
     decision.has_requested_placement = updates.target().pod.template == spec.pod.template;
     decision.updates = Some(updates);
     decision
+}
+
+fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> Option<UnappliedEdit> {
+    let is_waiting = change.origin.is_none() && change.settings.template != updates.started().template;
+    let started = updates.candidate.as_ref().filter(|edit| edit.origin.is_none());
+    let edit = if is_waiting {
+        &change.settings
+    } else {
+        &started?.settings
+    };
+
+    let lacks_it = |member: &Member| member.may_run() && !member.has(edit);
+    voters(view).any(lacks_it).then(|| UnappliedEdit {
+        fields: edit.differences(&updates.working),
+        admits_other_clients: edit.client_cert_auth && updates.may_ignore_certificates(),
+    })
+}
+
+/// Names a change in messages.
+fn describe(updates: &Updates, change: &Change) -> String {
+    match change.origin {
+        Some(_) => "an update".to_owned(),
+        None => format!("the change of {}", change.settings.differences(&updates.working)),
+    }
 }
 
 /// What the spec and the operator's defaults ask for next. An edit goes before a new default image.
@@ -239,24 +194,22 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
         desired.clone()
     };
     note_request(view, updates, &edited.template);
+
     let is_inherited = updates.requested.cause == UpdateCause::Release;
-    if edited.template != updates.started().template && !is_inherited && !updates.reverts_to(&desired.template) {
-        return Change {
-            settings: edited,
-            origin: None,
-        };
-    }
+    let is_new_edit = edited.template != updates.started().template && !is_inherited;
     // An operator upgrade would carry a failed edit to the members again.
-    if let Some(failed) = updates.failed_candidate()
-        && failed.origin.is_none()
-        && edited.template == failed.settings.template
-        && !updates.reverts_to(&desired.template)
-    {
+    let has_failed_edit = updates
+        .failed_candidate()
+        .is_some_and(|failed| failed.origin.is_none() && edited.template == failed.settings.template);
+    // If the current image is gone, the edit cannot pass its trial with it.
+    let needs_new_image = has_new_default && urgency::is_down_with_its_settings(view);
+    if (is_new_edit || has_failed_edit) && !updates.reverts_to(&desired) && !needs_new_image {
         return Change {
             settings: edited,
             origin: None,
         };
     }
+
     let image = selected.image.clone().filter(|_| has_new_default);
     Change {
         settings: desired,
@@ -324,7 +277,10 @@ fn note_request(view: &ClusterView<'_>, updates: &mut Updates, requested: &str) 
     let release = view.state.operator.as_ref().map(|operator| &operator.release);
     if updates.requested.template != requested {
         let is_new_release = release.is_some_and(|release| *release != updates.requested.release);
-        updates.requested.cause = if is_new_release && updates.started().restart_token == view.spec.restart_token {
+        let is_edit_waiting =
+            updates.requested.cause == UpdateCause::Edit && updates.requested.template != updates.started().template;
+        let has_edit = is_edit_waiting || updates.started().restart_token != view.spec.restart_token;
+        updates.requested.cause = if is_new_release && !has_edit {
             UpdateCause::Release
         } else {
             UpdateCause::Edit
@@ -346,101 +302,39 @@ fn is_broken(view: &ClusterView<'_>) -> bool {
         || voters(view).any(|m| !m.healthy() && m.health_for(view.now) >= BROKEN_AFTER)
 }
 
-/// Whether the cluster is being recovered, or has been without quorum for longer than a restart takes.
-fn is_down(view: &ClusterView<'_>) -> bool {
-    let journal = &view.state.journal;
-    let is_lost = journal
-        .quorum_lost_since
-        .is_some_and(|since| view.now.since(since) >= BROKEN_AFTER);
-    journal.recovery.is_some() || (is_lost && !view.quorate)
-}
-
-/// Whether an edit may be the remedy for a problem, such as a higher quota or memory limit.
-fn is_in_trouble(view: &ClusterView<'_>) -> bool {
-    let has_problem = |member: &Member| {
-        let cannot_run = match member.process {
-            Process::Exited { restarts, .. } => restarts > 1,
-            Process::Pending { .. } | Process::Absent => member.health_for(view.now) >= BROKEN_AFTER,
-            Process::Running { .. } | Process::Unknown { .. } => member.access_denied.is_some(),
-        };
-        let used = member
-            .report
-            .as_ref()
-            .map(|report| status::percent(report.db_bytes, maintenance::quota(view.spec, report)));
-        cannot_run
-            || used >= Some(conditions::QUOTA_NEARLY_USED_PERCENT)
-            || member
-                .last_crash
-                .as_ref()
-                .is_some_and(|crash| view.now.since(crash.at) < CRASH_TIME)
-    };
-    view.alarms().next().is_some() || is_down(view) || own_members(view).any(has_problem)
-}
-
 impl Decision {
     /// Starts a change, or determines what it waits for.
     fn advance(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change) {
-        let is_revert = updates.reverts_to(&change.settings.template);
+        let is_edit = change.origin.is_none();
+        let is_revert = updates.reverts_to(&change.settings);
         let probation = updates
             .probation
             .as_ref()
             .filter(|probation| probation.template == updates.started().template);
         let is_unproven = probation.is_some_and(|probation| probation.verdict != Verdict::Proven);
-        let has_failed = updates.has_failed_upgrade();
-        if is_revert
-            && (change.origin.is_none() || is_unproven || updates.candidate.is_some() || !is_complete(view, updates))
-        {
+        let is_unfinished = is_unproven || updates.candidate.is_some() || !is_complete(view, updates);
+        // During a trial, the members of a waking cluster would start with the old settings.
+        if (is_revert && (is_edit || is_unfinished)) || (is_edit && urgency::is_asleep(view)) {
             return updates.start(view, change);
         }
-        let is_urgent = match change.origin {
-            Some(_) => has_failed,
-            None => {
-                is_in_trouble(view)
-                    || !view.spec.update.rolling
-                    || updates.started().restart_token != view.spec.restart_token
-            }
-        };
+
+        let urgency = urgency::of(view, updates, is_edit);
         let since = updates.pending.wait(view.now);
-        let window = if is_urgent || is_revert {
-            None
-        } else {
-            view.spec.update.window.as_ref()
-        };
-        let closed = window.filter(|window| !window.is_open(since, view.now));
-        self.is_deferred = closed.is_some() || change.origin.is_some();
+        let closed = closed_window(view, since).filter(|_| urgency == Urgency::CanWait && !is_revert);
+        self.is_deferred = closed.is_some() || !is_edit;
+
         // A failed trial halts other clusters, so it is also retried outside the window.
         let is_retried = updates
             .probation
             .as_ref()
             .is_some_and(|tried| tried.template == change.settings.template && tried.failure().is_some());
         if !is_retried && (closed.is_some() || !updates.pending.admits(&change.settings.template)) {
-            updates.withdraw_admission();
-            let phase = phase(view, updates, closed.is_some());
-            let hold = match (wait_for_turn(view, change, phase), closed) {
-                (halted @ Some(Hold::Halted { .. }), _) => halted,
-                (_, Some(window)) => Some(Hold::Window { next: window.next }),
-                (hold, None) => hold,
-            };
-            if hold.is_some() && !is_urgent {
-                self.rollout_status.has_edit = change.origin.is_none() && closed.is_none();
-                self.rollout_status.change = change.origin.clone().map(|origin| (origin, phase));
-                // A turn that cannot be used would be withheld from the others.
-                self.rollout_status
-                    .change
-                    .take_if(|_| phase == RolloutPhase::Follower && closed.is_some());
-                self.hold = hold;
+            self.hold = self.admit(view, updates, change, urgency, closed);
+            if self.hold.is_some() {
                 return;
             }
-            updates.pending = Pending::Admitted {
-                since,
-                template: change.settings.template.clone(),
-            };
-            if let Some(origin) = change.origin.clone()
-                && (has_failed || phase != RolloutPhase::Follower)
-            {
-                updates.probation = Some(Probation::new(origin, change.settings.template.clone(), view.now));
-            }
         }
+
         self.hold = trial::wait(view, updates, change);
         match self.hold {
             Some(_) => self.trial = Some(Box::new(change.settings.clone())),
@@ -448,7 +342,89 @@ impl Decision {
             None => {
                 self.is_deferred = false;
                 updates.start(view, change);
+                if let Some(candidate) = updates.candidate.as_mut().filter(|_| urgency == Urgency::NewMember) {
+                    (candidate.scope, updates.pending) = (Scope::NewMembers, Pending::Waiting { since });
+                }
             }
+        }
+    }
+
+    /// Admits a change to its trial, or returns the window or the turn that it waits for.
+    fn admit(
+        &mut self,
+        view: &ClusterView<'_>,
+        updates: &mut Updates,
+        change: &Change,
+        urgency: Urgency,
+        closed: Option<&Window>,
+    ) -> Option<Hold> {
+        updates.withdraw_admission();
+        let phase = phase(view, updates, closed.is_some());
+        let what = describe(updates, change);
+        let hold = match (wait_for_turn(view, change, phase, what.clone()), closed) {
+            (halted @ Some(Hold::Halted { .. }), _) => halted,
+            (_, Some(window)) => Some(Hold::Window {
+                what,
+                next: window.next,
+            }),
+            (hold, None) => hold,
+        };
+
+        // A cluster that lacks only a new member works without the operator's change.
+        let skips_turn = urgency == Urgency::AllMembers || (urgency == Urgency::NewMember && change.origin.is_none());
+        if hold.is_some() && !skips_turn {
+            self.rollout_status.has_edit = change.origin.is_none() && closed.is_none();
+            // A turn that cannot be used would be withheld from the others.
+            let can_use_turn = phase != RolloutPhase::Follower || closed.is_none();
+            self.rollout_status.change = change
+                .origin
+                .clone()
+                .filter(|_| can_use_turn)
+                .map(|origin| (origin, phase));
+            return hold;
+        }
+
+        updates.pending = Pending::Admitted {
+            since: updates.pending.wait(view.now),
+            template: change.settings.template.clone(),
+        };
+        if let Some(origin) = change.origin.clone()
+            && (updates.has_failed_upgrade() || phase != RolloutPhase::Follower)
+        {
+            updates.probation = Some(Probation::new(origin, change.settings.template.clone(), view.now));
+        }
+        None
+    }
+
+    /// The requested settings have started. If that was for a new member, the other members still wait for the window.
+    fn continue_started(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change) {
+        updates.withdraw_admission();
+        // The hash does not cover the version, and settings that were read from a pod are not exact.
+        match &mut updates.candidate {
+            Some(candidate) => candidate.settings.clone_from(&change.settings),
+            None => updates.working.clone_from(&change.settings),
+        }
+
+        // A revocation cannot restart members while the rollout is unfinished.
+        let is_revoking = view
+            .state
+            .journal
+            .revocation
+            .as_ref()
+            .is_some_and(|last| !last.restarts.is_empty());
+        if let (Pending::Waiting { since }, Some(candidate)) = (&updates.pending, updates.active_candidate())
+            && let Some(window) = closed_window(view, *since)
+            && candidate.scope == Scope::NewMembers
+            && urgency::of(view, updates, candidate.origin.is_none()) != Urgency::AllMembers
+            && !is_revoking
+        {
+            self.hold = Some(Hold::Window {
+                what: describe(updates, change),
+                next: window.next,
+            });
+            (self.is_suspended, self.is_deferred) = (true, true);
+        } else {
+            updates.pending = Pending::Nothing;
         }
     }
 
@@ -498,7 +474,7 @@ impl Decision {
 
     /// Whether members may be restarted with the target settings.
     pub fn allows_restarts(&self) -> bool {
-        !self.is_superseded
+        !self.is_suspended
     }
 
     /// The candidate, if the member runs with it.
@@ -559,14 +535,22 @@ fn phase(view: &ClusterView<'_>, updates: &Updates, is_closed: bool) -> RolloutP
     }
 }
 
-fn wait_for_turn(view: &ClusterView<'_>, change: &Change, phase: RolloutPhase) -> Option<Hold> {
+fn closed_window<'a>(view: &ClusterView<'a>, waiting_since: Timestamp) -> Option<&'a Window> {
+    let window = view.spec.update.window.as_ref();
+    window.filter(|window| !window.is_open(waiting_since, view.now))
+}
+
+fn wait_for_turn(view: &ClusterView<'_>, change: &Change, phase: RolloutPhase, what: String) -> Option<Hold> {
     match (&view.state.operator.as_ref()?.turn, &change.origin) {
         (Turn::Edit, None) => None,
         (Turn::Change(granted), Some(origin)) if granted == origin && phase != RolloutPhase::Later => None,
         (Turn::Halted(cluster), Some(_)) => Some(Hold::Halted {
             cluster: cluster.clone(),
         }),
-        (Turn::WaitForStage(stage), Some(_)) => Some(Hold::Others { stage: Some(*stage) }),
-        _ => Some(Hold::Others { stage: None }),
+        (Turn::WaitForStage(stage), Some(_)) => Some(Hold::Others {
+            what,
+            stage: Some(*stage),
+        }),
+        _ => Some(Hold::Others { what, stage: None }),
     }
 }

@@ -32,6 +32,8 @@ pub struct SecretKey {
 pub enum PasswordSource {
     Generated,
     Secret(SecretKey),
+    /// The root password that the operator has stored. The spec no longer names its source.
+    Unchanged,
 }
 
 /// The settings of a cluster whose users log in with passwords.

@@ -75,6 +75,7 @@ pub struct Journal {
     pub learner_progress: Vec<LearnerProgress>,
     pub replacements: crate::members::replacement::Replacements,
     pub revocation: Option<Revocation>,
+    pub requests: crate::changes::requests::Requests,
     /// A restarted operator reports it before it has read the CA again.
     pub client_ca_change: Option<crate::report::credentials::CaChange>,
     /// Failed steps; cleared when a step succeeds.

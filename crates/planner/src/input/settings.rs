@@ -13,6 +13,8 @@ use super::access::SignedTokens;
 use super::spec::{ClusterSpec, PodSettings, Program};
 use crate::actions::resources;
 
+const QUOTA_FLAG: &str = "quota-backend-bytes";
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberSettings {
@@ -46,17 +48,40 @@ impl MemberSettings {
         spec.tls.client_cert_auth = self.client_cert_auth;
         spec.restart_token.clone_from(&self.restart_token);
         spec.pod.clone_from(&self.pod);
-        let quota = self.flags.iter().find(|(flag, _)| flag == "quota-backend-bytes");
-        if let Some(quota) = quota.and_then(|(_, value)| value.parse().ok()) {
+        if let Some(quota) = self.quota() {
             spec.options.quota_bytes = quota;
         }
         spec.stored_settings = Some(Arc::new(self.clone()));
         spec
     }
 
-    /// Whether both identify clients in the same way.
-    pub(crate) fn authenticates_like(&self, other: &MemberSettings) -> bool {
-        self.client_cert_auth == other.client_cert_auth && self.tokens == other.tokens
+    fn quota(&self) -> Option<u64> {
+        self.flags.iter().find(|(flag, _)| flag == QUOTA_FLAG)?.1.parse().ok()
+    }
+
+    /// The hash stays the same, so the higher quota causes no further restart.
+    pub(crate) fn with_quota_at_least(&self, other: &MemberSettings) -> MemberSettings {
+        let mut settings = self.clone();
+        if let Some(quota) = self.quota().max(other.quota())
+            && let Some((_, value)) = settings.flags.iter_mut().find(|(flag, _)| flag == QUOTA_FLAG)
+        {
+            *value = quota.to_string();
+        }
+        settings
+    }
+
+    /// Whether they differ in something that an operator upgrade does not change.
+    pub(crate) fn differs_by_edit(&self, other: &MemberSettings) -> bool {
+        self.client_cert_auth != other.client_cert_auth
+            || self.tokens != other.tokens
+            || self.pod != other.pod
+            || self.quota() != other.quota()
+            || self.program.minor_version() != other.program.minor_version()
+    }
+
+    pub(crate) fn differs_only_in_restart_token(&self, other: &MemberSettings) -> bool {
+        let is_equal = !self.differs_by_edit(other) && self.program == other.program && self.flags == other.flags;
+        is_equal && self.restart_token != other.restart_token
     }
 
     /// The fields and flags that differ, for messages.

@@ -44,6 +44,8 @@ use causes::unreachable_for;
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
+/// A new member that has not responded yet is reported as starting for this long.
+const START_TIME: Duration = Duration::from_secs(60);
 /// Minimum snapshot rate: a learner reports no progress while it receives a snapshot, so a slower one is considered
 /// stuck.
 const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
@@ -600,6 +602,12 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
                 member: name,
                 detail: reason.clone(),
             },
+            Process::Running { since: started } if view.now.since(*started) < START_TIME && member.id().is_none() => {
+                Reason::Starting {
+                    member: name,
+                    detail: String::new(),
+                }
+            }
             Process::Absent | Process::Running { .. } | Process::Exited { .. } | Process::Unknown { .. } => {
                 Reason::MemberUnreachable {
                     member: name,

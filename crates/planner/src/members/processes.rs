@@ -1,4 +1,4 @@
-//! Decides which processes should run: paused, deleted and hibernating clusters, and members that have stopped.
+//! Decides which processes should run: paused and deleted clusters, and members that have stopped.
 //!
 //! Invariants:
 //! - A process that exits with its data intact is restarted; its membership never changes because of that.
@@ -56,24 +56,9 @@ pub(crate) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     }))
 }
 
-/// `replicas: 0`: no process runs, all data stays.
-pub(crate) fn hibernate(view: &ClusterView<'_>) -> Option<Next> {
-    if view.spec.replicas > 0 {
-        return None;
-    }
-    let voters = view.voter_members();
-    let last_users = voters.filter(|member| member.volume.deleted && member.may_run());
-    let members: Vec<String> = last_users.map(|member| member.name.clone()).collect();
-    if !members.is_empty() && view.voters().count() - members.len() < view.quorum() {
-        let reason = Reason::VolumeDeleted { members };
-        return Some(Next::Blocked { reason });
-    }
-    Some(stop_next(view, Reason::Hibernating).unwrap_or(Next::Settled))
-}
-
 /// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member with the newest
 /// data does. A successor is offered the volume of the last one.
-fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
+pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
     let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
     // A process on an unreachable node cannot be confirmed stopped: it must not delay the others.
     let unreachable = |m: &Member| matches!(m.process, Process::Unknown { .. });

@@ -6,7 +6,7 @@
 use super::reason::{Reason, ReplacementCause, UseVolumes};
 use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
-use super::{credentials, progress};
+use super::{credentials, edits, progress};
 use crate::changes::{revocation, rollout};
 use crate::data::recovery::stall;
 use crate::data::resolver::Caveat;
@@ -15,7 +15,7 @@ use crate::data::verification::{self, Summary};
 use crate::data::{backup, commits, room};
 use crate::input::view::ClusterView;
 use crate::members::placement::{self, Spread};
-use crate::members::{evictions, membership, migration, replacement};
+use crate::members::{evictions, hibernation, membership, migration, replacement};
 use crate::prelude::*;
 use crate::{Journal, Next};
 use mutant::Bug;
@@ -148,7 +148,9 @@ pub(crate) fn conditions(
             .halt()
             .map(|halt| Draft::new(ConditionType::UpdateHalted, true, halt.code(), halt.to_string())),
     );
-    drafts.extend(crashes(view));
+    drafts.extend(edits::spec_applied(view, planned));
+    drafts.extend(edits::crashes(view));
+    drafts.extend(hibernation::volumes_protected(view));
     drafts.extend(within_limits(view));
     drafts.push(paused(view));
     // These stay visible while the cluster does other work.
@@ -223,7 +225,7 @@ fn is_ready(view: &ClusterView<'_>) -> bool {
         .any(|member| member.volume.is_marked_for_deletion())
         && !mutant::planted(Bug::ReportReadyWithDeletedVolumes);
     match desired {
-        0 => view.state.members.iter().all(|m| !m.may_run()),
+        0 => view.state.members.iter().all(|m| !m.may_run()) && hibernation::losses(view).is_empty(),
         _ => serving && !is_losing_volume && view.healthy_voters() == desired && view.voters().count() == desired,
     }
 }
@@ -272,20 +274,24 @@ fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     }
 }
 
-/// Tells an outage from a cluster that is not meant to serve, or not yet.
-fn started(view: &ClusterView<'_>, is_available: bool) -> Draft {
-    let kind = ConditionType::Started;
-    let recorded = view.state.journal.conditions.iter().find(|(known, ..)| *known == kind);
-    let has_served = match recorded {
+/// Whether the cluster has served since it was created or woken, before this observation.
+pub(crate) fn has_served(view: &ClusterView<'_>) -> bool {
+    let mut recorded = view.state.journal.conditions.iter();
+    match recorded.find(|(kind, ..)| *kind == ConditionType::Started) {
         Some((_, status, _)) => *status == ConditionStatus::True.to_string(),
         // The journal is new, lost, or from an earlier release.
         None => view.cluster_id().is_some(),
-    };
+    }
+}
+
+/// Tells an outage from a cluster that is not meant to serve, or not yet.
+fn started(view: &ClusterView<'_>, is_available: bool) -> Draft {
+    let kind = ConditionType::Started;
     let reason = if view.spec.deleting.is_some() {
         ConditionReason::Deleting
     } else if view.spec.replicas == 0 && !view.spec.is_external() {
         ConditionReason::Hibernating
-    } else if has_served || is_available {
+    } else if has_served(view) || is_available {
         ConditionReason::HasServed
     } else {
         ConditionReason::Starting
@@ -646,32 +652,6 @@ fn backups_left(view: &ClusterView<'_>) -> Option<Draft> {
             policy.name
         );
         Some(Draft::new(ConditionType::BackupsLeft, true, ConditionReason::EarlierCluster, message))
-    })
-}
-
-/// Only if a member has crashed in the last day. It is healthy again, so nothing else would show it.
-fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
-    let recent = view.state.members.iter().filter_map(|member| {
-        let crash = member
-            .last_crash
-            .as_ref()
-            .filter(|crash| view.now.since(crash.at).as_secs() < 24 * 3600)?;
-        Some(format!(
-            "{} has crashed {} times, last at {}: {}",
-            member.name,
-            crash.count,
-            crash.at,
-            super::cause::short(&crash.message)
-        ))
-    });
-    let recent: Vec<String> = recent.collect();
-    (!recent.is_empty()).then(|| {
-        Draft::new(
-            ConditionType::MembersCrashed,
-            true,
-            ConditionReason::Restarted,
-            recent.join("; "),
-        )
     })
 }
 

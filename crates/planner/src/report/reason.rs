@@ -48,6 +48,11 @@ pub enum Reason {
     VolumeDeleted {
         members: Vec<String>,
     },
+    HibernatedDataLost {
+        /// One entry for each affected voter.
+        losses: Vec<String>,
+        voters: usize,
+    },
     Deleting,
     /// `SnapshotThenDelete` waits for a verified backup.
     FinalBackup {
@@ -600,6 +605,7 @@ impl Reason {
             Reason::Paused => ConditionReason::Paused,
             Reason::Hibernating => ConditionReason::Hibernating,
             Reason::VolumeDeleted { .. } => ConditionReason::VolumeDeleted,
+            Reason::HibernatedDataLost { .. } => ConditionReason::HibernatedDataLost,
             Reason::Deleting => ConditionReason::Deleting,
             Reason::FinalBackup { .. } => ConditionReason::FinalBackup,
             Reason::Bootstrap => ConditionReason::Bootstrap,
@@ -693,6 +699,13 @@ impl fmt::Display for Reason {
                 "the volumes of {} are being deleted, and would be lost if their members stopped: set spec.replicas to its \
                  previous value until the operator has replaced them",
                 members.join(", ")
+            ),
+            Reason::HibernatedDataLost { losses, voters } => write!(
+                f,
+                "{} of {voters} copies of the data are lost or unreachable ({}): wake the cluster, so that the \
+                 operator repairs it or offers a recovery",
+                losses.len(),
+                losses.join("; ")
             ),
             Reason::Deleting => f.write_str("the cluster is being deleted"),
             Reason::FinalBackup { no_destination: false } => f.write_str(

@@ -102,6 +102,11 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
         sync_member(state, key, pod, &record);
     } else {
         match flaws::of(state, pod) {
+            Some(Flaw::StaysPending) if record.restarts > 0 => {
+                let mut status = container_status(pod).clone();
+                status["state"] = json!({"waiting": {"reason": "ImagePullBackOff"}});
+                state.store.edit(key, |pod| set_container_status(pod, status));
+            }
             Some(Flaw::StaysPending) => {}
             Some(Flaw::Slow) if record.restarts == 0 && clock::since(record.next_start) < flaws::DELAY => {}
             Some(Flaw::Crashes) => container_exited(state, key, id, "panic"),

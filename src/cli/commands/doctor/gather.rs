@@ -17,7 +17,7 @@ use crate::cli::backend::{Backend, KnownCluster, MemberConnections, MemberEndpoi
 use crate::cli::commands::Selection;
 use crate::cli::commands::exposition::Samples;
 use crate::cli::commands::status::now;
-use crate::cli::describe::conditions::{notice, problem, problems};
+use crate::cli::describe::conditions::{notices, problem, problems};
 use crate::cli::describe::windows;
 use crate::etcd_client::Member;
 use crate::etcd_client::range::RangeReader;
@@ -79,7 +79,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
                 let at = member.verified_at.as_deref().and_then(parse_rfc3339);
                 facts.verified.extend(at.map(|at| (member.name.clone(), at.0 / 1000)));
             }
-            facts.problems = problems(&known.status).chain(notice(&known.status)).cloned().collect();
+            facts.problems = problems(&known.status).chain(notices(&known.status)).cloned().collect();
             facts.alerting = backend.alerting().await;
             api_server_cas = backend.api_server_cas().to_vec();
             backend.connect(&known).await.inspect_err(|_| print_problems(&facts))?

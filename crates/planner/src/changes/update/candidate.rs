@@ -2,15 +2,15 @@
 //!
 //! Invariants:
 //! - The verdict does not depend on why a member fails. Only a node that is down or drained excuses it.
-//! - Settings that have failed reach no further member until they are retried.
-//! - A retry that would stop a cluster's only member again needs a request.
+//! - Settings that have failed reach no further member until [`super::fallback`] retries them.
 
 use crate::prelude::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
+use mutant::Bug;
 use serde::{Deserialize, Serialize};
 
-use super::{is_down, listed_members, voters};
+use super::{listed_members, urgency, voters};
 use crate::input::settings::MemberSettings;
 use crate::input::state::{Data, Member, NodeState, Process, Scheduling};
 use crate::input::view::ClusterView;
@@ -21,28 +21,21 @@ use crate::{Timestamp, safety};
 /// One crash may be chance.
 const CRASHES_MAX: usize = 2;
 /// The same for exits in a row that may have outside causes, and for pods that disappear.
-const STARTS_MAX: u32 = 3;
+pub(super) const STARTS_MAX: u32 = 3;
 /// A running member gets at least this long to serve, and further time to open its database.
 const OPEN_TIME_MIN: Duration = Duration::from_secs(120);
 const OPEN_BYTES_PER_SECOND_MIN: u64 = 8 << 20;
-const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
 /// A member that has not started after this long may need other settings.
 const START_TIME: Duration = Duration::from_secs(30);
-/// A pod gets this long to start with the settings from before a finished update.
-const RETURN_TIME: Duration = Duration::from_secs(45);
+/// An operator upgrade that has failed counts as finished once all voters have run with it for this long.
+const RECOVERED_TIME: Duration = Duration::from_secs(300);
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Candidate {
     pub settings: MemberSettings,
     /// The default image or the release that caused it; `None` for an edit.
     pub origin: Option<String>,
     pub scope: Scope,
-    /// The cluster had no problem that these settings may be meant to cure.
-    pub was_healthy: bool,
-    /// All voters have served with it, so the user may have removed what the working settings need.
-    #[serde(default)]
-    pub was_complete: bool,
     /// The size of the largest database at the start.
     pub db_bytes: u64,
     /// The members that may have been started with it.
@@ -61,7 +54,7 @@ pub enum Scope {
     Restarts,
     /// Also new members, because one has not started with the working settings.
     NewMembers,
-    /// Every start and job, because the cluster is down and does not recover with the working settings.
+    /// Every start and job, because the cluster wakes, or stays down with the working settings.
     Everything,
 }
 
@@ -117,6 +110,23 @@ pub(crate) fn does_not_start(view: &ClusterView<'_>, member: &Member) -> bool {
     has_failed && !member.healthy() && !awaits_its_node(member)
 }
 
+/// Whether a member keeps exiting, or has been pending for longer than any ordinary start takes.
+pub(super) fn cannot_start(view: &ClusterView<'_>, member: &Member) -> bool {
+    let had_time = match member.process {
+        Process::Pending { since, .. } => view.now.since(since) >= view.spec.repair.after,
+        Process::Exited { .. } => member.health_for(view.now) >= START_TIME,
+        Process::Absent | Process::Running { .. } | Process::Unknown { .. } => false,
+    };
+    had_time && does_not_start(view, member)
+}
+
+/// Whether the scheduler has had its time, and has found no node for a member.
+pub(super) fn is_unplaced(view: &ClusterView<'_>, member: &Member) -> bool {
+    member
+        .awaits_node_since()
+        .is_some_and(|since| view.now.since(since) >= START_TIME)
+}
+
 impl Attempt {
     pub(super) fn new(since: Timestamp) -> Attempt {
         Attempt {
@@ -131,11 +141,13 @@ impl Attempt {
         &mut self,
         view: &ClusterView<'_>,
         settings: &MemberSettings,
+        members: &[&Member],
     ) -> Option<CandidateFailure> {
         let since = self.since;
         let is_suspect =
             |m: &&Member| m.has(settings) && m.volume.created <= since && m.data == Data::Present && !m.disk_full;
-        for member in voters(view).filter(is_suspect) {
+        let votes = |m: &&Member| view.listed_for(m).is_some_and(|listed| !listed.learner);
+        for member in members.iter().copied().filter(votes).filter(is_suspect) {
             let (at, message) = match (&member.process, &member.last_crash) {
                 (
                     Process::Exited {
@@ -186,8 +198,6 @@ impl Candidate {
             settings,
             origin,
             scope: Scope::Restarts,
-            was_healthy: true,
-            was_complete: false,
             db_bytes: sizes.max().unwrap_or(0),
             retries: 0,
             swaps: 0,
@@ -199,97 +209,43 @@ impl Candidate {
         self.attempt.failure.is_some()
     }
 
-    /// Fails or retries the candidate according to this observation.
+    /// Widens, fails or retries the candidate according to this observation.
     pub(super) fn judge(&mut self, view: &ClusterView<'_>, working: &MemberSettings) {
-        let fails_with_working = |member: &Member| {
-            let had_time = match member.process {
-                Process::Pending { since, .. } => view.now.since(since) >= view.spec.repair.after,
-                Process::Exited { .. } => member.health_for(view.now) >= START_TIME,
-                Process::Absent | Process::Running { .. } | Process::Unknown { .. } => false,
-            };
-            had_time && member.has(working) && does_not_start(view, member)
-        };
-        let mut learners = view.learner_members();
-        let blocks_learner = learners.any(fails_with_working);
-        let Some(failure) = &mut self.attempt.failure else {
-            if blocks_learner {
-                self.scope = self.scope.max(Scope::NewMembers);
-            }
-            let is_obstructed = !view.state.journal.failures.is_empty()
-                || !view.state.problems.is_empty()
-                || listed_members(view).any(fails_with_working);
-            if self.origin.is_none() && is_down(view) && is_obstructed {
-                self.scope = Scope::Everything;
-            }
-            let crashed = self.attempt.note_crashes(view, &self.settings);
-            self.attempt.failure =
-                crashed.or_else(|| listed_members(view).find_map(|member| self.failure_of(view, member)));
-            return;
-        };
-        let has_no_way_back = |member: &Member| {
-            let is_stuck =
-                matches!(member.process, Process::Pending { since, .. } if view.now.since(since) >= RETURN_TIME);
-            is_stuck && member.has(working) && !awaits_its_node(member)
-        };
-        if self.was_complete && failure.evidence != Evidence::Confirmed && voters(view).any(has_no_way_back) {
-            self.attempt = Attempt::new(view.now);
+        if self.has_failed() {
+            return self.judge_fallback(view, working);
+        }
+        self.scope = self.scope.max(self.needed_scope(view, working));
+        if mutant::planted(Bug::NeverGoBack) {
             return;
         }
-        let has_recovered = view
-            .member(&failure.member)
-            .is_some_and(|member| member.has(working) && serves(member));
-        if failure.evidence == Evidence::Crash && has_recovered {
-            failure.evidence = Evidence::Confirmed;
-        }
-        // Where the working settings fail too, another attempt costs nothing.
-        let is_free = failure.evidence != Evidence::Confirmed
-            && view.now.since(failure.at) >= view.spec.repair.after.saturating_mul(4u32.saturating_pow(self.swaps))
-            && (blocks_learner || (!view.quorate && listed_members(view).any(fails_with_working)));
-        let is_open = |at| {
-            view.spec
-                .update
-                .window
-                .as_ref()
-                .is_none_or(|window| window.is_open(at, view.now))
-        };
-        let is_due = self.retry_at(view).is_some_and(|at| view.now >= at && is_open(at));
-        if is_free || (is_due && view.quorate && voters(view).all(serves)) {
-            if is_free {
-                self.swaps += 1;
-            } else {
-                self.retries += 1;
-            }
-            self.scope = if blocks_learner {
-                Scope::NewMembers
-            } else {
-                Scope::Restarts
-            };
-            self.attempt = Attempt::new(view.now);
-        }
+
+        let members: Vec<&Member> = listed_members(view)
+            .filter(|member| !self.keeps(view, member))
+            .collect();
+        let crashed = self.attempt.note_crashes(view, &self.settings, &members);
+        self.attempt.failure = crashed.or_else(|| members.iter().find_map(|member| self.failure_of(view, member)));
     }
 
-    /// When a failure that may have had another cause is retried.
-    pub(super) fn retry_at(&self, view: &ClusterView<'_>) -> Option<Timestamp> {
-        let failure = self.attempt.failure.as_ref()?;
-        let is_tolerated =
-            view.voters().count() > 2 || voters(view).all(|member| !self.given_to.contains(&member.name));
-        let pause = view
-            .spec
-            .repair
-            .after
-            .max(RETRY_PAUSE_MIN)
-            .saturating_mul(2u32.saturating_pow(self.retries));
-        (is_tolerated && failure.evidence != Evidence::Confirmed).then(|| failure.at.plus(pause))
+    /// The starts for which the working settings do not work.
+    pub(super) fn needed_scope(&self, view: &ClusterView<'_>, working: &MemberSettings) -> Scope {
+        let fails = |member: &Member| member.has(working) && cannot_start(view, member);
+        let blocks_learner = |member: &Member| fails(member) || (member.has(working) && is_unplaced(view, member));
+        // An edit may also be what the jobs of a recovery need.
+        let is_obstructed = !view.state.journal.failures.is_empty() || !view.state.problems.is_empty();
+
+        if urgency::is_down(view) && (listed_members(view).any(fails) || (is_obstructed && self.origin.is_none())) {
+            Scope::Everything
+        } else if view.learner_members().any(blocks_learner) {
+            Scope::NewMembers
+        } else {
+            Scope::Restarts
+        }
     }
 
     fn failure_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<CandidateFailure> {
-        let timeout = |what: &str| Some(CandidateFailure::new(view, member, Evidence::Timeout, what));
         if !member.has(&self.settings) {
-            let lost = self.attempt.lost_pods.get(&member.name);
-            return timeout("keeps losing its pod").filter(|_| lost >= Some(&STARTS_MAX));
-        }
-        if serves(member) || awaits_its_node(member) {
-            return None;
+            let is_lost = self.attempt.lost_pods.get(&member.name) >= Some(&STARTS_MAX);
+            return is_lost.then(|| CandidateFailure::new(view, member, Evidence::Timeout, "keeps losing its pod"));
         }
         // A retry allows for a slower node or registry.
         let patience = view
@@ -297,14 +253,32 @@ impl Candidate {
             .repair
             .after
             .saturating_mul(if self.retries > 0 { 2 } else { 1 });
-        let waited = |since: Timestamp| view.now.since(since.max(member.health.since).max(self.attempt.since));
+        self.failure_since(view, member, self.attempt.since, patience)
+    }
+
+    /// How a member has failed to serve since `start`, with whatever settings it has.
+    pub(super) fn failure_since(
+        &self,
+        view: &ClusterView<'_>,
+        member: &Member,
+        start: Timestamp,
+        patience: Duration,
+    ) -> Option<CandidateFailure> {
+        if serves(member) || awaits_its_node(member) {
+            return None;
+        }
+
+        let timeout = |what: &str| Some(CandidateFailure::new(view, member, Evidence::Timeout, what));
+        let waited = |since: Timestamp| view.now.since(since.max(member.health.since).max(start));
         let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
         match &member.process {
-            Process::Exited { restarts, message, .. } => {
+            Process::Exited {
+                restarts, message, at, ..
+            } => {
                 let is_final = if is_learner {
                     waited(member.volume.created) >= patience
                 } else {
-                    *restarts >= STARTS_MAX
+                    *restarts >= STARTS_MAX && *at >= start
                 };
                 is_final.then(|| CandidateFailure::crash(view, member, message))
             }
@@ -325,14 +299,23 @@ impl Candidate {
         }
     }
 
-    /// Whether all voters have served with it for `minReadySeconds`.
+    /// Whether all voters have served with it for `minReadySeconds`. They may have recovered from a failure before any
+    /// of them went back.
     pub(super) fn is_proven(&self, view: &ClusterView<'_>) -> bool {
+        let min_ready = view.spec.update.min_ready;
+        let recovered_time = if self.origin.is_some() {
+            RECOVERED_TIME
+        } else {
+            min_ready
+        };
+        let has_recovered = |member: &Member| matches!(member.process, Process::Running { since } if view.now.since(since) >= recovered_time);
         let has_settled = |member: &Member| {
             member.has(&self.settings)
                 && serves(member)
-                && safety::has_settled(view, member, view.spec.update.min_ready)
+                && safety::has_settled(view, member, min_ready)
+                && (!self.has_failed() || has_recovered(member))
         };
-        !self.has_failed() && view.quorate && voters(view).next().is_some() && voters(view).all(has_settled)
+        view.quorate && voters(view).next().is_some() && voters(view).all(has_settled)
     }
 
     /// Whether the `working` server is known to be able to open the members' data. etcd raises the version of the data

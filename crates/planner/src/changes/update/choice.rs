@@ -28,20 +28,28 @@ impl Updates {
         }
     }
 
+    /// The settings with the quota of the candidate, if that is higher and the member has had it. Its data may have
+    /// outgrown the working quota, and a member that is down does not report its size.
+    pub(crate) fn keeping_quota(&self, member: &str, settings: &MemberSettings) -> MemberSettings {
+        match self
+            .candidate
+            .as_ref()
+            .filter(|candidate| candidate.given_to.contains(member))
+        {
+            Some(candidate) => settings.with_quota_at_least(&candidate.settings),
+            None => settings.clone(),
+        }
+    }
+
     pub(crate) fn settings_for(&self, view: &ClusterView<'_>, member: &Member) -> &MemberSettings {
-        // Admission may refuse either set, so every fourth attempt to create the pod uses the other one.
-        let refusal = view.state.journal.start_failure(&member.name);
-        let uses_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
         let Some(candidate) = self.active_candidate() else {
-            return match self.failed_candidate() {
-                Some(failed) if failed.was_complete && uses_other => &failed.settings,
-                Some(_) | None => &self.working,
-            };
+            return &self.working;
         };
         let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
         if !is_learner && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded {
             return &self.working;
         }
+
         let was_given = candidate.given_to.contains(&member.name);
         // A member that has joined with the candidate may have a volume that the working settings cannot reach.
         let is_on_trial =
@@ -60,6 +68,10 @@ impl Updates {
         if is_on_trial || joins_with_it {
             return &candidate.settings;
         }
+
+        // Admission may refuse either set, so every fourth attempt to create the pod uses the other one.
+        let refusal = view.state.journal.start_failure(&member.name);
+        let uses_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
         match self.default_settings(view) {
             default if !uses_other => default,
             default if *default == self.working => &candidate.settings,

@@ -75,8 +75,8 @@ impl Probation {
 
     /// Other clusters do not wait for a second crash.
     fn crash_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<CandidateFailure> {
-        let is_evidence = |crash: &&Crash| crash.at > self.since && (!crash.was_killed || crash.count >= KILLS_MAX);
-        let message = match (&member.process, member.last_crash.as_ref().filter(is_evidence)) {
+        let counts = |crash: &&Crash| crash.at > self.since && is_evidence(crash);
+        let message = match (&member.process, member.last_crash.as_ref().filter(counts)) {
             (_, Some(crash)) => &crash.message,
             // A single exit is judged as a crash once the member runs again.
             (
@@ -92,6 +92,11 @@ impl Probation {
         };
         Some(CandidateFailure::crash(view, member, message))
     }
+}
+
+/// Whether a crash may have been caused by the member's settings.
+pub(super) fn is_evidence(crash: &Crash) -> bool {
+    !crash.was_killed || crash.count >= KILLS_MAX
 }
 
 pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
@@ -114,8 +119,10 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         .as_ref()
         .filter(|found| found.since > probation.since);
     let mut failure = updated.find_map(|member| probation.crash_of(view, member));
+    // Once going back has done no better, the same crash must not start it again.
     if let Some(candidate) = &mut updates.candidate
         && candidate.settings.template == probation.template
+        && (candidate.swaps == 0 || candidate.has_failed())
     {
         failure = candidate.attempt.failure.take().or(failure);
         candidate.attempt.failure.clone_from(&failure);

@@ -10,13 +10,13 @@ use core::time::Duration;
 use mutant::Bug;
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, Candidate, Change, Probation, Verdict, is_in_trouble};
+use super::{Attempt, Candidate, Change, Probation, Scope, Verdict, voters};
 use crate::Timestamp;
 use crate::input::settings::MemberSettings;
 use crate::input::view::ClusterView;
 use crate::prelude::*;
 
-/// For this long after all members have served with new settings, repeated crashes still undo them.
+/// For this long after all members have served with an operator upgrade, repeated crashes still undo it.
 const WATCH_TIME: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -31,6 +31,8 @@ pub struct Updates {
     pub requested: Requested,
     pub pending: Pending,
     pub probation: Option<Probation>,
+    /// Some members may demand client certificates while others do not.
+    pub has_mixed_access: bool,
 }
 
 /// The settings that worked before the current ones.
@@ -126,13 +128,24 @@ impl Updates {
             .is_some_and(|probation| probation.template == self.started().template && probation.failure().is_some())
     }
 
-    /// Whether these settings have worked before the last change.
-    pub(super) fn reverts_to(&self, template: &str) -> bool {
-        match (&self.candidate, &self.previous) {
-            (Some(_), _) => self.working.template == template,
-            (None, previous) => previous
-                .as_ref()
-                .is_some_and(|previous| previous.settings.template == template),
+    /// Whether these settings have worked before the last change. A revert keeps the current restart token.
+    pub(super) fn reverts_to(&self, settings: &MemberSettings) -> bool {
+        let before = match (&self.candidate, &self.previous) {
+            (Some(_), _) => &self.working,
+            (None, Some(previous)) => &previous.settings,
+            (None, None) => return false,
+        };
+        let keeps_token = settings.restart_token == self.started().restart_token;
+        before.template == settings.template || (keeps_token && before.differs_only_in_restart_token(settings))
+    }
+
+    /// Makes all members of a hibernating cluster start with an unfinished edit, even if it has failed before.
+    pub(super) fn wake_with_edit(&mut self, view: &ClusterView<'_>) {
+        if let Some(edit) = self.candidate.as_mut().filter(|candidate| candidate.origin.is_none()) {
+            edit.scope = Scope::Everything;
+            if view.spec.replicas == 0 {
+                (edit.attempt, edit.swaps) = (Attempt::new(edit.attempt.since), 0);
+            }
         }
     }
 
@@ -155,16 +168,11 @@ impl Updates {
             probation.failure().is_some().then_some(probation)
         });
         let mut candidate = Candidate::new(view, change.settings.clone(), change.origin.clone());
-        // The trouble that an earlier candidate has caused says nothing about the working settings.
-        match self.candidate.take() {
-            Some(earlier) => {
-                candidate.was_healthy = earlier.was_healthy;
-                candidate.db_bytes = candidate.db_bytes.max(earlier.db_bytes);
-                if earlier.settings.program.minor_version() > self.working.program.minor_version() {
-                    candidate.given_to.extend(earlier.given_to);
-                }
+        if let Some(earlier) = self.candidate.take() {
+            candidate.db_bytes = candidate.db_bytes.max(earlier.db_bytes);
+            if earlier.settings.program.minor_version() > self.working.program.minor_version() {
+                candidate.given_to.extend(earlier.given_to);
             }
-            None => candidate.was_healthy = !is_in_trouble(view),
         }
         self.candidate = (*template != self.working.template).then_some(candidate);
         self.started_at = view.now;
@@ -190,10 +198,9 @@ impl Updates {
 
     fn promote(&mut self, view: &ClusterView<'_>, candidate: Candidate) {
         let old = core::mem::replace(&mut self.working, candidate.settings);
-        // Users rely on a cure or on stricter authentication once it is reported as complete.
-        let may_return = candidate.was_healthy
-            && old.authenticates_like(&self.working)
-            && old.program.minor_version() == self.working.program.minor_version();
+        // Users rely on an edit once it has finished, also if an operator upgrade has carried it to the members.
+        let is_only_upgrade = candidate.origin.is_some() && !old.differs_by_edit(&self.working);
+        let may_return = (is_only_upgrade && candidate.swaps == 0) || mutant::planted(Bug::UndoFinishedEdit);
         self.previous = Some(Previous {
             settings: old,
             successor: candidate.attempt,
@@ -206,14 +213,19 @@ impl Updates {
         });
     }
 
-    /// Turns the working settings into a failed candidate again if members keep crashing soon after the update.
+    /// Turns the working settings into a failed candidate again if members keep crashing soon after an operator upgrade.
     fn watch(&mut self, view: &ClusterView<'_>) {
+        // Earlier releases have also recorded a deadline for edits.
         let watched = self
             .previous
             .as_mut()
+            .filter(|previous| previous.origin.is_some() || mutant::planted(Bug::UndoFinishedEdit))
             .filter(|previous| view.now < previous.usable_until);
-        if let Some(failure) = watched.and_then(|previous| previous.successor.note_crashes(view, &self.working))
-            && let Some(previous) = self.previous.take()
+        if let Some(failure) = watched.and_then(|previous| {
+            previous
+                .successor
+                .note_crashes(view, &self.working, &Vec::from_iter(voters(view)))
+        }) && let Some(previous) = self.previous.take()
         {
             let failed = core::mem::replace(&mut self.working, previous.settings);
             self.candidate = Some(Candidate {
@@ -221,7 +233,6 @@ impl Updates {
                     failure: Some(failure),
                     ..previous.successor
                 },
-                was_complete: true,
                 ..Candidate::new(view, failed, previous.origin)
             });
         }

@@ -98,7 +98,9 @@ pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option
 
 /// A member that fails with the candidate returns to the working settings, and keeps its data.
 fn is_on_trial(view: &ClusterView<'_>, member: &Member) -> bool {
-    view.update.candidate_of(member).is_some()
+    view.update
+        .candidate_of(member)
+        .is_some_and(|candidate| !candidate.keeps(view, member))
         && !update::awaits_its_node(member)
         && !matches!(member.process, Process::Unknown { .. })
 }

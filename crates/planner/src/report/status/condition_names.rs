@@ -41,6 +41,8 @@ pub enum ConditionType {
     ClientsMustReload,
     AuthenticationEnabled,
     CredentialsRevoked,
+    SpecApplied,
+    VolumesProtected,
     // Only of backups and policies.
     Verified,
     Listed,
@@ -88,6 +90,8 @@ impl ConditionType {
             | Self::Started
             | Self::AuthenticationEnabled
             | Self::CredentialsRevoked
+            | Self::SpecApplied
+            | Self::VolumesProtected
             | Self::Verified
             | Self::Listed
             | Self::Restorable
@@ -102,6 +106,7 @@ pub enum ConditionReason {
     Paused,
     Hibernating,
     VolumeDeleted,
+    HibernatedDataLost,
     Deleting,
     FinalBackup,
     Bootstrap,
@@ -207,6 +212,9 @@ pub enum ConditionReason {
     ChangeIsScheduled,
     ChangeIsNear,
     PermissionsIgnored,
+    EditNotInEffect,
+    AdmitsOtherClients,
+    NoBudget,
     Revoked,
     PartlyRevoked,
     HasServed,

@@ -27,6 +27,11 @@ const PROBLEMS: &[(ConditionType, ConditionStatus, Option<ConditionReason>)] = &
     (ConditionType::CertificatesValid, False, None),
     (ConditionType::CredentialsRevoked, False, None),
     (ConditionType::AuthenticationEnabled, False, None),
+    (
+        ConditionType::SpecApplied,
+        False,
+        Some(ConditionReason::AdmitsOtherClients),
+    ),
     (ConditionType::DrainWaiting, True, None),
     (ConditionType::PlatformReady, False, None),
     (ConditionType::StorageReady, False, None),
@@ -42,6 +47,7 @@ const PROBLEMS: &[(ConditionType, ConditionStatus, Option<ConditionReason>)] = &
     (ConditionType::UpdateHalted, True, None),
     (ConditionType::BackupWarning, True, None),
     (ConditionType::OldQuorumKept, False, None),
+    (ConditionType::VolumesProtected, False, None),
     (ConditionType::Spread, False, None),
     (ConditionType::ClientsWithinLimits, False, None),
     (

@@ -352,7 +352,14 @@ impl KubernetesRuntime {
             }
             // The type of a Secret cannot be changed.
             if found.type_ != secret.type_ {
-                apply::delete(&self.secrets_in(namespace), found, None).await?;
+                let secrets = self.secrets_in(namespace);
+                if let Some(current) = secrets
+                    .get_opt(&name)
+                    .await?
+                    .filter(|current| self.is_published(current))
+                {
+                    apply::delete(&secrets, &current, None).await?;
+                }
                 live = None;
             }
         }

@@ -15,6 +15,14 @@ use std::time::Duration;
 
 /// A container that exits sooner than this after its start counts as one that did not come up.
 const EARLY_EXIT: Duration = Duration::from_secs(30);
+/// The kubelet's reasons for a container that it cannot create.
+const CANNOT_CREATE: [&str; 5] = [
+    "ErrImagePull",
+    "ImagePullBackOff",
+    "ErrImageNeverPull",
+    "CreateContainerConfigError",
+    "CreateContainerError",
+];
 /// A pod that its kubelet has rejected counts as pending for this long, because the next one would probably be rejected too.
 const REJECTION_PAUSE: Duration = Duration::from_secs(20);
 /// The exit codes after SIGKILL and SIGTERM.
@@ -117,6 +125,15 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
                 reason: format!("its node has restarted; {}", pending_reason(pod, containers::MEMBER)),
             };
         }
+        // Its restart count no longer grows, so it would never be seen to fail.
+        let obstacle = state.waiting.and_then(|waiting| waiting.reason).unwrap_or_default();
+        if CANNOT_CREATE.contains(&obstacle.as_str()) {
+            return Process::Pending {
+                since: ended.finished_at.as_ref().map_or(created, timestamp),
+                reason: pending_reason(pod, containers::MEMBER),
+            };
+        }
+
         let (from, to) = (
             ended.started_at.as_ref().map(timestamp),
             ended.finished_at.as_ref().map(timestamp),
@@ -222,6 +239,10 @@ pub fn pending_reason(pod: &Pod, container: &str) -> String {
             let message = condition.message.as_deref().unwrap_or_default();
             // The scheduler ends with a remark on preemption, which would displace the cause from a shortened message.
             let cause = message.split_once(" preemption: ").map_or(message, |(cause, _)| cause);
+            // The plugin for dynamic resources adds its own remark before that one.
+            let cause = cause
+                .trim_end_matches(',')
+                .trim_end_matches(" no new claims to deallocate");
             format!("{reason}: {cause}")
         }
         None => "its pod is starting".to_owned(),

@@ -1,0 +1,129 @@
+//! Judges the return to the working settings by its outcome, and retries a candidate that has failed. Settings that
+//! have worked can stop working: data outgrows a limit, and images and nodes disappear.
+//!
+//! Invariants:
+//! - One member goes back at a time.
+//! - The fallback ends when a member fails with the working settings too. If both keep failing, they take turns, and
+//!   each turn is longer.
+//! - A retry that would stop a cluster's only member again needs a request.
+
+use core::time::Duration;
+
+use super::candidate::{STARTS_MAX, is_unplaced};
+use super::{
+    Attempt, Candidate, CandidateFailure, Evidence, Scope, awaits_its_node, closed_window, listed_members, serves,
+    voters,
+};
+use crate::Timestamp;
+use crate::input::settings::MemberSettings;
+use crate::input::state::{Data, Member, Process};
+use crate::input::view::ClusterView;
+
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
+/// The first time that a member goes back after a crash, its pod gets this long to start.
+const RETURN_TIME: Duration = Duration::from_secs(45);
+/// Without a quorum no member serves, so one does better once it has run for this long.
+const RUNNING_TIME: Duration = Duration::from_secs(10);
+
+impl Candidate {
+    pub(super) fn judge_fallback(&mut self, view: &ClusterView<'_>, working: &MemberSettings) {
+        let Some(mut failure) = self.attempt.failure.clone() else {
+            return;
+        };
+        let has_recovered = view
+            .member(&failure.member)
+            .is_some_and(|member| member.has(working) && serves(member));
+        if failure.evidence == Evidence::Crash && has_recovered {
+            failure.evidence = Evidence::Confirmed;
+            self.attempt.failure = Some(failure.clone());
+        }
+
+        let is_due = self
+            .retry_at(view)
+            .is_some_and(|at| view.now >= at && closed_window(view, at).is_none());
+        if listed_members(view).any(|member| self.does_no_better(view, member, working, &failure)) {
+            self.swaps += 1;
+            self.scope = if view.quorate {
+                self.needed_scope(view, working)
+            } else {
+                Scope::Everything
+            };
+            self.attempt = Attempt::new(view.now);
+        } else if is_due && view.quorate && voters(view).all(serves) {
+            (self.retries, self.swaps, self.scope) = (self.retries + 1, 0, Scope::Restarts);
+            self.attempt = Attempt::new(view.now);
+        }
+    }
+
+    /// Whether a member fails with the working settings, for a reason that other settings could remove.
+    fn does_no_better(
+        &self,
+        view: &ClusterView<'_>,
+        member: &Member,
+        working: &MemberSettings,
+        failure: &CandidateFailure,
+    ) -> bool {
+        let has_usable_data = matches!(member.data, Data::Present | Data::Fresh | Data::Unknown);
+        if !has_usable_data || member.disk_full || member.volume.deleted {
+            return false;
+        }
+
+        // A pod that has crashed had started, and may have crashed by chance. Otherwise, both sets get the same time.
+        let first_patience = match failure.evidence {
+            Evidence::Crash => RETURN_TIME,
+            Evidence::Timeout | Evidence::Confirmed => view.spec.repair.after,
+        };
+        let patience = first_patience.saturating_mul(4u32.pow(self.swaps.min(2)));
+
+        // A full quota refuses a pod with either set.
+        let refusal = view.state.journal.start_failure(&member.name);
+        if refusal.is_some_and(|refusal| refusal.count >= STARTS_MAX && refusal.shortage.is_none()) {
+            return view.now.since(failure.at.max(member.health.since)) >= patience;
+        }
+
+        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
+        let needs_other_nodes = is_learner && self.swaps == 0 && is_unplaced(view, member);
+        member.has(working) && (needs_other_nodes || self.failure_since(view, member, failure.at, patience).is_some())
+    }
+
+    /// Whether a member keeps the candidate although it is down, because it was down with the working settings too.
+    /// With a quorum, the turn is long enough to replace a member whose fault is its own.
+    pub(crate) fn keeps(&self, view: &ClusterView<'_>, member: &Member) -> bool {
+        let unit = if view.quorate {
+            view.spec.repair.after.saturating_mul(2)
+        } else {
+            RETURN_TIME
+        };
+        let turn = unit.saturating_mul(2u32.pow(self.swaps.clamp(1, 6) - 1) - 1);
+        !member.healthy() && member.health.since <= self.attempt.since && view.now.since(self.attempt.since) < turn
+    }
+
+    /// Whether a member has had the candidate, and no longer has it.
+    pub(crate) fn was_taken_from(&self, member: &Member) -> bool {
+        self.given_to.contains(&member.name) && !member.has(&self.settings)
+    }
+
+    /// Whether a voter has gone back, and has not done better yet.
+    pub(crate) fn awaits_outcome(&self, view: &ClusterView<'_>) -> bool {
+        let does_better = |member: &Member| match member.process {
+            Process::Running { since } if !view.quorate => view.now.since(since) >= RUNNING_TIME,
+            _ => serves(member),
+        };
+        let could_run =
+            |member: &Member| member.data == Data::Present && !member.volume.deleted && !awaits_its_node(member);
+        voters(view).any(|member| self.was_taken_from(member) && could_run(member) && !does_better(member))
+    }
+
+    /// When the candidate is retried, because its failure may have had another cause.
+    pub(super) fn retry_at(&self, view: &ClusterView<'_>) -> Option<Timestamp> {
+        let failure = self.attempt.failure.as_ref()?;
+        let is_tolerated =
+            view.voters().count() > 2 || voters(view).all(|member| !self.given_to.contains(&member.name));
+        // The cluster works without the operator's change, which stays halted.
+        let is_halted = self.origin.is_some() && failure.evidence == Evidence::Confirmed;
+
+        let first_pause = view.spec.repair.after.max(RETRY_PAUSE_MIN);
+        let pause = first_pause.saturating_mul(2u32.saturating_pow(self.retries));
+        (is_tolerated && !is_halted).then(|| failure.at.plus(pause))
+    }
+}

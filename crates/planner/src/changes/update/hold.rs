@@ -1,0 +1,97 @@
+//! What an update waits for, and how the status words it.
+
+use core::fmt;
+
+use super::Tried;
+use crate::Timestamp;
+use crate::prelude::*;
+use crate::report::status::values::ConditionReason;
+
+/// Why an update does not start or continue.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Hold {
+    /// `what` names the update, and the fields of an edit.
+    Window {
+        what: String,
+        next: Option<Timestamp>,
+    },
+    Others {
+        what: String,
+        stage: Option<u32>,
+    },
+    Halted {
+        cluster: String,
+    },
+    Trying {
+        tried: Tried,
+    },
+    Unusable {
+        tried: Tried,
+        why: String,
+    },
+    /// An operator upgrade has failed.
+    Failed {
+        why: String,
+    },
+    /// An edit of these fields has failed.
+    Undone {
+        fields: String,
+        why: String,
+        retry_at: Option<Timestamp>,
+    },
+}
+
+impl Hold {
+    pub(crate) fn code(&self) -> ConditionReason {
+        match self {
+            Hold::Window { .. } => ConditionReason::OutsideWindow,
+            Hold::Others { .. } => ConditionReason::OthersFirst,
+            Hold::Halted { .. } => ConditionReason::UpdateHalted,
+            Hold::Trying { .. } => ConditionReason::TryingImage,
+            Hold::Unusable { .. } => ConditionReason::ImageUnusable,
+            Hold::Failed { .. } | Hold::Undone { .. } => ConditionReason::UpdateFailed,
+        }
+    }
+
+    /// The cluster has nothing to do meanwhile, possibly for days.
+    pub fn is_idle(&self) -> bool {
+        matches!(self, Hold::Window { .. } | Hold::Others { .. } | Hold::Halted { .. })
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Hold::Window { what, next } => {
+                write!(f, "{what} waits for the next window of updateStrategy.schedule")?;
+                next.map_or(Ok(()), |next| write!(f, ", at {next}"))
+            }
+            Hold::Others { what, stage: None } => write!(f, "{what} waits for its turn among the operator's clusters"),
+            Hold::Others {
+                what,
+                stage: Some(stage),
+            } => write!(f, "{what} waits for the clusters of stage {stage}"),
+            Hold::Halted { cluster } => write!(
+                f,
+                "the operator's update is halted, because it failed in EtcdCluster {cluster}"
+            ),
+            Hold::Trying { tried } => write!(f, "trying {tried} before a member is restarted with it"),
+            Hold::Unusable { tried, why } => write!(
+                f,
+                "no member is restarted with {tried}. Correct it, or what keeps a pod from running: its trial pod {why}"
+            ),
+            Hold::Undone { fields, why, retry_at } => {
+                write!(
+                    f,
+                    "the change of {fields} is not in effect, because {why}. Members start with the last settings that worked. "
+                )?;
+                retry_at.map_or(Ok(()), |at| write!(f, "The next attempt is at {at}. "))?;
+                f.write_str("Correct the spec, or try again with a new value of the annotation quorate.dev/restart")
+            }
+            Hold::Failed { why } => write!(
+                f,
+                "{why}, so the operator's update is halted. Roll the operator back, or correct its default image"
+            ),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Decides for which members a change cannot wait for its window or its turn.
+//!
+//! Invariant: an ordinary restart of a pod or a node makes nothing urgent.
+
+use core::time::Duration;
+
+use super::candidate::{awaits_its_node, cannot_start, is_unplaced};
+use super::{BROKEN_AFTER, Updates, own_members, probation};
+use crate::changes::fleet::Turn;
+use crate::data::maintenance;
+use crate::input::state::{Data, Member, Process};
+use crate::input::view::ClusterView;
+use crate::report::{conditions, status};
+
+/// For this long after a crash, an edit is taken to be its remedy.
+const CRASH_TIME: Duration = Duration::from_secs(3600);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Urgency {
+    CanWait,
+    /// A new member does not start without the change.
+    NewMember,
+    AllMembers,
+}
+
+pub(super) fn of(view: &ClusterView<'_>, updates: &Updates, is_edit: bool) -> Urgency {
+    let is_urgent = if is_edit {
+        let is_requested = updates.started().restart_token != view.spec.restart_token;
+        is_requested || !view.spec.update.rolling || is_in_trouble(view)
+    } else {
+        updates.has_failed_upgrade() || is_down_with_its_settings(view)
+    };
+    let is_stuck = |learner: &Member| cannot_start(view, learner) || (is_edit && is_unplaced(view, learner));
+
+    if is_urgent {
+        Urgency::AllMembers
+    } else if view.learner_members().any(is_stuck) {
+        Urgency::NewMember
+    } else {
+        Urgency::CanWait
+    }
+}
+
+/// Whether the cluster hibernates, or has not served since then.
+pub(super) fn is_asleep(view: &ClusterView<'_>) -> bool {
+    !view.quorate && !conditions::has_served(view)
+}
+
+/// Whether the cluster is being recovered, or has been without quorum for longer than a restart takes.
+pub(super) fn is_down(view: &ClusterView<'_>) -> bool {
+    view.state.journal.recovery.is_some() || is_down_for(view, BROKEN_AFTER)
+}
+
+fn is_down_for(view: &ClusterView<'_>, time: Duration) -> bool {
+    let lost_since = view.state.journal.quorum_lost_since;
+    !view.quorate && lost_since.is_some_and(|since| view.now.since(since) >= time)
+}
+
+/// Whether the cluster stays down because a member with a node and intact data does not run.
+pub(super) fn is_down_with_its_settings(view: &ClusterView<'_>) -> bool {
+    let does_not_run = |member: &Member| {
+        let has_failed = match member.process {
+            Process::Pending { .. } | Process::Exited { .. } => true,
+            Process::Absent => view.state.journal.start_failure(&member.name).is_some(),
+            // It is between two crashes.
+            Process::Running { since } => {
+                view.now.since(since) < BROKEN_AFTER && member.last_crash.as_ref().is_some_and(|crash| crash.count > 1)
+            }
+            Process::Unknown { .. } => false,
+        };
+        has_failed && member.data == Data::Present && !member.volume.deleted && !awaits_its_node(member)
+    };
+
+    // A change that has failed elsewhere must not reach a cluster whose pods are merely slow to start.
+    let time = match view.state.operator.as_ref().map(|operator| &operator.turn) {
+        Some(Turn::Halted(_)) => view.spec.repair.after.max(BROKEN_AFTER),
+        Some(_) | None => BROKEN_AFTER,
+    };
+    is_down_for(view, time) && own_members(view).any(does_not_run)
+}
+
+/// Whether an edit may be the remedy for a problem, such as a higher quota or memory limit.
+fn is_in_trouble(view: &ClusterView<'_>) -> bool {
+    let has_problem = |member: &Member| {
+        let cannot_run = match member.process {
+            Process::Exited {
+                restarts, was_killed, ..
+            } => restarts > 1 && !was_killed,
+            Process::Pending { .. } => cannot_start(view, member),
+            Process::Absent => {
+                view.state.journal.start_failure(&member.name).is_some() && member.health_for(view.now) >= BROKEN_AFTER
+            }
+            Process::Running { .. } | Process::Unknown { .. } => member.access_denied.is_some(),
+        };
+        let report = member.report.as_ref();
+        let used = report.map(|report| status::percent(report.db_bytes, maintenance::quota(view.spec, report)));
+        let crash = member.last_crash.as_ref().filter(|crash| probation::is_evidence(crash));
+
+        cannot_run
+            || used >= Some(conditions::QUOTA_NEARLY_USED_PERCENT)
+            || crash.is_some_and(|crash| view.now.since(crash.at) < CRASH_TIME)
+    };
+    view.alarms().next().is_some() || is_down(view) || own_members(view).any(has_problem)
+}

@@ -1,0 +1,93 @@
+//! The conditions that report an edit which is not in effect, and the crashes after one that is.
+
+use core::time::Duration;
+
+use super::cause;
+use super::conditions::Draft;
+use super::reason::Reason;
+use super::status::values::{ConditionReason, ConditionType};
+use crate::changes::update::Hold;
+use crate::input::state::{Member, Process};
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+
+/// Crashes and edits are reported for this long.
+const RECENT: Duration = Duration::from_secs(24 * 3600);
+
+/// Only while a voter runs without the last edit.
+pub(super) fn spec_applied(view: &ClusterView<'_>, planned: Option<&Reason>) -> Option<Draft> {
+    let edit = view.update.unapplied.as_ref()?;
+    let lacking = format!("the change of {} is not in effect on all members", edit.fields);
+    let message = match (&view.update.hold, planned) {
+        (Some(hold @ (Hold::Window { .. } | Hold::Others { .. } | Hold::Undone { .. })), _) => hold.to_string(),
+        (Some(hold), _) => format!("{lacking}: {hold}"),
+        (None, _) if !view.spec.update.rolling => format!("{lacking}: delete their pods one at a time"),
+        (None, Some(reason)) => format!("{lacking}: {reason}"),
+        (None, None) => lacking,
+    };
+
+    let kind = ConditionType::SpecApplied;
+    Some(if edit.admits_other_clients {
+        let message = format!("members still admit clients without a certificate, because {message}");
+        Draft::new(kind, false, ConditionReason::AdmitsOtherClients, message)
+    } else {
+        Draft::new(kind, false, ConditionReason::EditNotInEffect, message)
+    })
+}
+
+/// Only if a member has crashed recently. It may be healthy again, so that nothing else shows it.
+pub(super) fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
+    let edit = finished_edit(view);
+    let describe = |member: &Member| match (&member.last_crash, &member.process) {
+        (Some(crash), _) if view.now.since(crash.at) < RECENT => {
+            let (count, at, cause) = (crash.count, crash.at, cause::short(&crash.message));
+            Some(format!(
+                "{} has crashed {count} times, last at {at}: {cause}",
+                member.name
+            ))
+        }
+        (
+            _,
+            Process::Exited {
+                at,
+                message,
+                was_killed: false,
+                ..
+            },
+        ) if edit.is_some() => Some(format!(
+            "{} has crashed at {at}: {}",
+            member.name,
+            cause::short(message)
+        )),
+        _ => None,
+    };
+
+    let mut parts: Vec<String> = view.state.members.iter().filter_map(describe).collect();
+    if parts.is_empty() {
+        return None;
+    }
+    parts.extend(edit);
+    Some(Draft::new(
+        ConditionType::MembersCrashed,
+        true,
+        ConditionReason::Restarted,
+        parts.join("; "),
+    ))
+}
+
+/// Describes a recent edit. Only the user can tell whether it has caused a crash.
+fn finished_edit(view: &ClusterView<'_>) -> Option<String> {
+    let updates = view
+        .update
+        .updates
+        .as_ref()
+        .filter(|updates| updates.candidate.is_none())?;
+    let previous = updates.previous.as_ref().filter(|previous| previous.origin.is_none())?;
+    let at = previous.successor.since;
+    let is_edit = !updates.working.differs_only_in_restart_token(&previous.settings);
+
+    (is_edit && view.now.since(at) < RECENT).then(|| {
+        let fields = updates.working.differences(&previous.settings);
+        format!("the change of {fields} at {at} stays in effect: revert it if it is the cause")
+    })
+}
