@@ -4,7 +4,8 @@
 //! - A new log gets its final name only once its first segment is durable.
 //! - Space for the next segment is reserved if there is enough. The log needs the reserve only on a full disk.
 //! - If a write fails because the disk is full, the records stay in memory, and a later [`Wal::sync`] writes them.
-//! - The index in a segment's name is above those of all snapshots recorded before it, because a start at a snapshot finds its segment by name.
+//! - The index in a segment's name is above those of all snapshots recorded before it, because a start at a snapshot
+//!   finds its segment by name.
 //! - Zeros are written only behind the last record, and only into space that the segment already has.
 //! - All segments that may still be read are locked, and so is the preallocated one.
 
@@ -25,16 +26,16 @@ use crate::read::Contents;
 use crate::record::{Encoder, Kind, Segment};
 use crate::repair::lock;
 
-/// A new segment starts before the write that would exceed this size (etcd storage/wal SegmentSizeBytes). On a full disk, only what fits has
-/// space.
+/// A new segment starts before the write that would exceed this size (etcd storage/wal SegmentSizeBytes). On a full
+/// disk, only what fits has space.
 pub const SEGMENT_BYTES: u64 = 64 * 1000 * 1000;
 /// Unsynced records beyond this size are written to the file early.
 const MAX_PENDING_BYTES: usize = 8 << 20;
 /// The most that a record adds to its data, and the size of a record with a hard state.
 const RECORD_BYTES: usize = 32;
 const STATE_BYTES: usize = 72;
-/// Capacity of the write buffer that is kept between writes. Batches under load vary below this size, and each change of
-/// the capacity costs page faults.
+/// Capacity of the write buffer that is kept between writes. Batches under load vary below this size, and each change
+/// of the capacity costs page faults.
 const MIN_PENDING_CAPACITY: usize = 1 << 20;
 /// Synced records leave the page cache in aligned pieces of this size.
 const EVICTION_BYTES: u64 = 2 << 20;
@@ -117,6 +118,8 @@ impl<D: Disk> Wal<D> {
         if exists(disk, dir)? {
             return Err(Error::Exists { dir: dir.to_owned() });
         }
+
+        // The log gets its final name only once it is durable, so that a crash cannot leave a partial one.
         let mut temporary = dir.as_os_str().to_owned();
         temporary.push(".tmp");
         let temporary = PathBuf::from(temporary);
@@ -124,6 +127,7 @@ impl<D: Disk> Wal<D> {
             .map_err(Error::io("removing", &temporary))?;
         disk.create_dir_all(&temporary)
             .map_err(Error::io("creating", &temporary))?;
+
         let name = pair_name(0, 0, ".wal");
         let mut wal = Wal {
             disk: disk.clone(),
@@ -144,6 +148,7 @@ impl<D: Disk> Wal<D> {
             segment_bytes,
             poisoned: false,
         };
+
         wal.write_header();
         wal.encoder.message(&mut wal.pending, Kind::Snapshot, &zero_snapshot());
         for entry in entries {
@@ -156,6 +161,7 @@ impl<D: Disk> Wal<D> {
         }
         wal.sync()?;
         disk.sync_dir(&temporary).map_err(Error::io("syncing", &temporary))?;
+
         // An empty directory may already exist, for example one created by hand below a mount point.
         disk.remove_dir_all(dir).map_err(Error::io("removing", dir))?;
         disk.rename(&temporary, dir)
@@ -164,6 +170,7 @@ impl<D: Disk> Wal<D> {
             disk.sync_dir(parent).map_err(Error::io("syncing", parent))?;
         }
         wal.segments[0].path = dir.join(name);
+
         wal.reserve_next()?;
         Ok(wal)
     }
@@ -184,18 +191,21 @@ impl<D: Disk> Wal<D> {
             mut scan,
             ..
         } = log;
+
         for name in disk.list(dir).map_err(Error::io("listing", dir))? {
             if name.ends_with(".tmp") {
-                // Preallocated by the previous run.
+                // The previous run preallocated this segment.
                 let path = dir.join(name);
                 let file = disk.open(&path, Open::Write).map_err(Error::io("opening", &path))?;
                 lock(&file, &path)?;
                 disk.remove(&path).map_err(Error::io("removing", &path))?;
             }
         }
+
         if let Some(torn) = scan.torn.take() {
             return Err(torn);
         }
+
         // After the end of the records there may be bytes of an incomplete write. New records would overwrite only part
         // of them and leave the rest to be read as records.
         let tail = segments.last().expect("segments_from returns at least one segment");
@@ -208,6 +218,7 @@ impl<D: Disk> Wal<D> {
         }
         // Otherwise another crash could restore those bytes after the start of a new record and make it look complete.
         tail.file.sync_data().map_err(Error::io("syncing", &tail.path))?;
+
         let mut wal = Wal {
             disk: disk.clone(),
             dir: dir.to_owned(),
@@ -227,6 +238,7 @@ impl<D: Disk> Wal<D> {
             segment_bytes: SEGMENT_BYTES,
             poisoned: false,
         };
+
         if wal.offset == 0 {
             // The start of the last segment was lost. Without a new one, later records could not be read.
             wal.write_header();
@@ -234,6 +246,7 @@ impl<D: Disk> Wal<D> {
                 wal.encoder.message(&mut wal.pending, Kind::State, &wal.state);
             }
         }
+
         wal.reserve_next()?;
         Ok((wal, scan.contents))
     }
@@ -455,7 +468,8 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Continues in a new segment. If there is no space for one, everything stays as it is, and the next write tries again.
+    /// Continues in a new segment. If there is no space for one, everything stays as it is, and the next write tries
+    /// again.
     fn cut(&mut self) -> Result<(), Error> {
         self.flush()?;
         let next = match self.next_segment.take() {
@@ -555,8 +569,8 @@ fn new_segment<D: Disk>(disk: &D, path: PathBuf, len: u64) -> Result<Segment<D::
     Ok(segment)
 }
 
-/// Handles the result of reserving space for a segment of which the first `used` bytes are in use. On a full disk it has no reserve, and writes
-/// fail if there is still no space.
+/// Handles the result of reserving space for a segment of which the first `used` bytes are in use. On a full disk it
+/// has no reserve, and writes fail if there is still no space.
 fn keep_space<F: File>(segment: &Segment<F>, used: u64, result: io::Result<()>) -> Result<(), Error> {
     let Segment { path, file } = segment;
     match result {

@@ -66,12 +66,14 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
             }
             Err(error) => return Err(error),
         };
+
         let undecodable =
             |decoder: &Decoder<F>, error| decoder.corrupt(record.offset, format!("{:?}: {error}", record.kind));
         // The checksum covers the data of a record but not its type. These rules detect a corrupted type.
         if record.first != (record.kind == Kind::Metadata) {
             return Err(decoder.corrupt(record.offset, format!("unexpected {:?} record", record.kind)));
         }
+
         match record.kind {
             Kind::Entry => {
                 let entry = Entry::decode(record.data.clone()).map_err(|error| undecodable(&decoder, error))?;
@@ -85,6 +87,7 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
                         let reason = format!("entry {} follows entry {}", entry.index, start + entries.len() as u64);
                         return Err(decoder.corrupt(record.offset, reason));
                     }
+                    // A repeated index means that a new leader has overwritten the uncommitted tail.
                     entries.truncate(position as usize);
                     entries.push(entry);
                 }
@@ -97,6 +100,7 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
                 }
             }
             Kind::Metadata => match &metadata {
+                // Different metadata means that the segment belongs to another member or cluster.
                 Some(first) if *first != record.data => {
                     return Err(decoder.corrupt(record.offset, "the metadata differs from that of the previous file"));
                 }
@@ -110,6 +114,7 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
             Kind::Crc => unreachable!("the decoder does not return checksum records"),
         }
     }
+
     scan.contents.metadata = metadata.unwrap_or_default();
     (scan.end, scan.crc) = (decoder.offset(), decoder.crc());
     Ok(scan)

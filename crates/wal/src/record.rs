@@ -207,6 +207,7 @@ impl<'a, F: File> Decoder<'a, F> {
                 self.start_segment(self.current + 1)?;
                 continue;
             };
+
             if padding != padding_byte(body) {
                 // In the last segment, an incomplete length field marks a write that was cut short. Anywhere else it is
                 // corrupt.
@@ -219,6 +220,7 @@ impl<'a, F: File> Decoder<'a, F> {
                     self.corrupt(start, "invalid length field")
                 });
             }
+
             let size = body.next_multiple_of(8);
             if size > self.len - start - FRAME_HEADER {
                 // A crash leaves a length field complete or zero. A length beyond the end of the file means that the
@@ -231,11 +233,13 @@ impl<'a, F: File> Decoder<'a, F> {
                 }
                 return Err(self.corrupt(start, format!("a record of {body} bytes exceeds the file")));
             }
+
             let frame = Bytes::copy_from_slice(self.bytes(start + FRAME_HEADER, size as usize)?);
             let parsed = proto::walpb::Record::decode(frame.slice(..body as usize));
             let problem = match parsed {
                 Ok(record) => match Kind::from_number(record.r#type) {
                     Some(kind) if (kind == Kind::Crc) != (start == 0) => "misplaced checksum record".to_owned(),
+                    // The first segment that is read has no earlier checksum to continue.
                     Some(Kind::Crc) if self.crc != 0 && record.crc != self.crc => {
                         "the checksum does not continue that of the previous file".to_owned()
                     }
@@ -263,6 +267,9 @@ impl<'a, F: File> Decoder<'a, F> {
                 },
                 Err(error) => format!("invalid record: {error}"),
             };
+
+            // A repair truncates the log at a torn record. Treating corruption as a torn write would therefore drop the
+            // acknowledged entries after it.
             let end = start + FRAME_HEADER + body;
             let torn = self.is_last()
                 && (has_unwritten_sector(&frame, start + FRAME_HEADER)

@@ -13,7 +13,8 @@ use crate::names::{pair_name, segments};
 use crate::read::scan;
 use crate::record::Segment;
 
-/// Truncates an incomplete tail. Returns the path of the copy, or `None` if no repair was needed or the disk has no space for a copy.
+/// Truncates an incomplete tail. Returns the path of the copy, or `None` if no repair was needed or the disk has no
+/// space for a copy.
 pub fn repair<D: Disk>(disk: &D, dir: &Path) -> Result<Option<PathBuf>, Error> {
     let Some(&(sequence, first)) = segments(disk, dir)?.last() else {
         return Err(Error::NoSegment {
@@ -24,11 +25,13 @@ pub fn repair<D: Disk>(disk: &D, dir: &Path) -> Result<Option<PathBuf>, Error> {
     let path = dir.join(pair_name(sequence, first, ".wal"));
     let file = disk.open(&path, Open::Write).map_err(Error::io("opening", &path))?;
     lock(&file, &path)?;
+
     let last = [Segment { path, file }];
     let scan = scan(&last, u64::MAX)?;
     if scan.torn.is_none() {
         return Ok(None);
     }
+
     let Segment { path, file } = &last[0];
     let copy_path = dir.join(format!("{}.broken", pair_name(sequence, first, ".wal")));
     let saved = match save_copy(disk, file, path, &copy_path) {
@@ -41,6 +44,7 @@ pub fn repair<D: Disk>(disk: &D, dir: &Path) -> Result<Option<PathBuf>, Error> {
         Err(error) => return Err(error),
     };
     disk.sync_dir(dir).map_err(Error::io("syncing", dir))?;
+
     file.set_len(scan.end).map_err(Error::io("truncating", path))?;
     file.sync_data().map_err(Error::io("syncing", path))?;
     Ok(saved)

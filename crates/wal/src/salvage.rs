@@ -3,8 +3,8 @@
 //! Invariants:
 //! - Nothing is written or locked. One segment is in memory at a time; of an entry, only the position is kept.
 //! - Every record that is used has a valid checksum. The first record behind damage only provides the running checksum.
-//! - Lost records may have overwritten earlier entries. A commit index therefore applies only to the entries of its own *run*: the
-//!   records between two damaged places, or two snapshots from a leader.
+//! - Lost records may have overwritten earlier entries. A commit index therefore applies only to the entries of its own
+//!   *run*: the records between two damaged places, or two snapshots from a leader.
 
 use std::path::{Path, PathBuf};
 
@@ -89,6 +89,7 @@ impl<D: Disk> DamagedLog<D> {
         if !disk.exists(dir).map_err(Error::io("looking for", dir))? {
             return Ok(log);
         }
+
         let names = segments(disk, dir)?;
         let mut crc = None;
         for (number, &(sequence, first)) in names.iter().enumerate() {
@@ -96,11 +97,14 @@ impl<D: Disk> DamagedLog<D> {
             progress(&path);
             let data = read_segment(disk, &path)?;
             log.paths.push(path);
+
+            // A gap in the sequence numbers means that a segment is missing.
             if number > 0 && names[number - 1].0.checked_add(1) != Some(sequence) {
                 log.damaged(0);
             }
             let end = log.scan(&data, &mut crc);
-            // The last segment ends with preallocated space. Without it, the file was truncated or later ones are missing.
+            // The last segment ends with preallocated space. Without it, the file was truncated or later ones are
+            // missing.
             if end == 0 || (number + 1 == names.len() && end == data.len()) {
                 log.damaged(end);
             }
@@ -152,13 +156,15 @@ impl<D: Disk> DamagedLog<D> {
         self.may_be_restored |= !self.has_elected;
     }
 
-    /// Reads the records of the last segment in `paths`, and returns their end. `crc` is `None` while the running checksum is unknown.
+    /// Reads the records of the last segment in `paths`, and returns their end. `crc` is `None` while the running
+    /// checksum is unknown.
     fn scan(&mut self, data: &Bytes, crc: &mut Option<u32>) -> usize {
         let used = used_len(data);
         let mut at = 0;
         let mut is_searching = false;
         while at < used {
             let Some((kind, record, body_end)) = frame(data, at) else {
+                // Search for the next frame, which starts at a multiple of the header size.
                 if !std::mem::replace(&mut is_searching, true) {
                     self.damaged(at);
                 }
@@ -167,12 +173,15 @@ impl<D: Disk> DamagedLog<D> {
                 continue;
             };
             is_searching = false;
+
             let content = record.data.unwrap_or_default();
             let is_valid = match (kind, crc.replace(record.crc)) {
                 (Kind::Crc, previous) => at == 0 && previous.is_none_or(|previous| previous == record.crc),
                 (_, Some(previous)) => at > 0 && crc32c::crc32c_append(previous, &content) == record.crc,
+                // The first record after damage cannot be verified. It only provides the running checksum.
                 (_, None) => false,
             };
+
             // A slice would keep the whole segment in memory.
             let copy = || Bytes::copy_from_slice(&content);
             if kind == Kind::Metadata && is_valid && *self.metadata.get_or_insert_with(copy) != content {
@@ -180,6 +189,7 @@ impl<D: Disk> DamagedLog<D> {
                 *crc = None;
                 return 0;
             }
+
             if !is_valid || self.add(kind, body_end - content.len(), content).is_none() {
                 self.damaged(at);
             }
@@ -188,7 +198,8 @@ impl<D: Disk> DamagedLog<D> {
         at.min(data.len())
     }
 
-    /// Adds a record whose content starts at `offset`. `None` if it is malformed: the checksum does not cover the type.
+    /// Adds a record whose content starts at `offset`. Returns `None` if it is malformed, which is possible because the
+    /// checksum does not cover the type.
     fn add(&mut self, kind: Kind, offset: usize, content: Bytes) -> Option<()> {
         let open = self.runs.last_mut().filter(|_| self.is_open);
         match kind {
@@ -197,10 +208,12 @@ impl<D: Disk> DamagedLog<D> {
                 let entry = Entry::decode(content)
                     .ok()
                     .filter(|entry| is_valid(entry) && entry.index < 1 << 62)?;
-                // Committed entries are never written again. Behind damage, such a record is part of a value that contains a log.
+                // Committed entries are never written again. Behind damage, such a record is part of a value that
+                // contains a log.
                 if !self.is_open && self.runs.last().is_some_and(|run| entry.index <= run.commit) {
                     return None;
                 }
+
                 let position = Position {
                     term: entry.term,
                     segment: self.paths.len() as u32 - 1,
@@ -212,6 +225,7 @@ impl<D: Disk> DamagedLog<D> {
             Kind::State => {
                 let state = HardState::decode(content).ok().filter(|state| state.term > 0)?;
                 self.commit = self.commit.max(state.commit);
+                // The commit index covers only the open run: lost records may have overwritten earlier entries.
                 if let Some(run) = open {
                     run.commit = run.commit.max(state.commit);
                 }
@@ -224,6 +238,7 @@ impl<D: Disk> DamagedLog<D> {
                 if open.is_some_and(replaces) {
                     self.is_open = false;
                 }
+
                 self.commit = self.commit.max(index);
                 // The first leader has term 2. Only a restore takes a snapshot before that.
                 self.may_be_restored |= term == 1;

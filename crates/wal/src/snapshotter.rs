@@ -146,8 +146,8 @@ impl<D: Disk> Snapshotter<D> {
         Ok(())
     }
 
-    /// Removes the oldest `.snap` files until `keep` remain, once there are more than twice as many: etcd, which does so every 30 s, also
-    /// keeps more of them for a while, and its tests count them.
+    /// Removes the oldest `.snap` files until `keep` remain, once there are more than twice as many: etcd, which does
+    /// so every 30 s, also keeps more of them for a while, and its tests count them.
     pub fn purge(&self, keep: usize) -> Result<(), Error> {
         let names = self.names_newest_first()?;
         if names.len() <= keep.saturating_mul(2) {
