@@ -17,18 +17,20 @@ use crate::stream::Stream;
 
 /// The window of a connection before it is changed.
 const WINDOW_DEFAULT: u32 = 65_535;
-/// Data is returned to the connection's window when it arrives, as in grpc-go: the windows of the streams limit what is in memory.
+/// Data is returned to the connection's window when it arrives, as in grpc-go: the windows of the streams limit what is
+/// in memory.
 const CONNECTION_WINDOW: u32 = 16 << 20;
 const SETTING_STREAMS_MAX: u16 = 3;
 const SETTING_WINDOW: u16 = 4;
 const SETTING_HEADER_LIST_MAX: u16 = 6;
 /// Identifies the ping that ends the first part of a shutdown.
 const SHUTDOWN_PING: [u8; 8] = *b"shutdown";
-/// grpc-go pings to estimate the bandwidth whenever it receives data and no such ping is outstanding. Answering at once doubles the system
-/// calls of a small request on both sides. Like TCP, we wait this long instead, unless much data is sent.
+/// grpc-go pings to estimate the bandwidth whenever it receives data and no such ping is outstanding. Answering at once
+/// doubles the system calls of a small request on both sides. Like TCP, we wait this long instead, unless much data is
+/// sent.
 const ACK_DELAY: Duration = Duration::from_millis(40);
-/// The payload of those pings in grpc-go (internal/transport/bdp_estimator.go). Its keepalive sends another one, so no timeout depends on
-/// their acknowledgement, which may wait longer.
+/// The payload of those pings in grpc-go (internal/transport/bdp_estimator.go). Its keepalive sends another one, so no
+/// timeout depends on their acknowledgement, which may wait longer.
 const GO_BANDWIDTH_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
 const GO_BANDWIDTH_ACK_DELAY: Duration = Duration::from_millis(250);
 /// Output that [`Connection::fill_output`] does not limit: small responses and control frames.
@@ -80,7 +82,8 @@ pub struct Connection {
     streams: HashMap<u32, Stream>,
     /// The newest stream that the client has opened.
     newest: u32,
-    /// The newest stream that we have reset. Frames for closed streams up to it may have been sent before the client knew.
+    /// The newest stream that we have reset. Frames for closed streams up to it may have been sent before the client
+    /// knew.
     newest_reset: u32,
     /// Received bytes that were not returned to the connection's window yet.
     released: u32,
@@ -133,8 +136,10 @@ impl Connection {
             }
         }
         frame::write(&mut output, frame::SETTINGS, 0, 0, &settings);
+
         let window = (CONNECTION_WINDOW - WINDOW_DEFAULT).to_be_bytes();
         frame::write(&mut output, frame::WINDOW_UPDATE, 0, 0, &window);
+
         Connection {
             pings: PingLimit::new(config.ping_interval_min),
             delayed_ack: None,
@@ -178,7 +183,8 @@ impl Connection {
         self.output.len() > OUTPUT_BYTES_MAX || self.scheduled.len() > SCHEDULED_MAX
     }
 
-    /// Do not read more input before this time. Requests that are cancelled at once cost the server more than the client (CVE-2023-44487).
+    /// Do not read more input before this time. Requests that are cancelled at once cost the server more than the
+    /// client (CVE-2023-44487).
     pub fn paused_until(&self) -> Option<Duration> {
         let (second, resets) = self.resets;
         (resets > self.config.resets_max).then(|| Duration::from_secs(second + 1))

@@ -1,11 +1,13 @@
-//! The server side of an HTTP/2 connection (RFC 9113) without I/O: bytes from the client go in, events and bytes for the client come out.
+//! The server side of an HTTP/2 connection (RFC 9113) without I/O: bytes from the client go in, events and bytes for
+//! the client come out.
 //!
-//! It is made for many small requests. A request and its response cost no allocation besides the client's new header values, and all
-//! responses since the last write leave in one buffer.
+//! It is made for many small requests. A request and its response cost no allocation besides the client's new header
+//! values, and all responses since the last write leave in one buffer.
 //!
 //! Invariants:
 //! - It uses no socket, clock or task. [`Connection::receive`] gets the time as a value.
-//! - Memory is bounded by [`Config`]: concurrent streams, header lists, windows, and the output that [`Connection::fill_output`] prepares.
+//! - Memory is bounded by [`Config`]: concurrent streams, header lists, windows, and the output that
+//!   [`Connection::fill_output`] prepares.
 //! - A client's mistake ends its stream or its connection with the code of the RFC, and never more than that.
 
 #![forbid(unsafe_code)]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Pings that may come too soon. As in etcd 3.7.3, four pings in a row are answered, and the fifth closes the connection.
+/// Pings that may come too soon. As in etcd 3.7.3, four pings in a row are answered, and the fifth closes the
+/// connection.
 const STRIKES_MAX: u32 = 3;
 
 #[derive(Debug)]

@@ -14,7 +14,8 @@ use crate::stream::{Stream, WINDOW_MAX};
 type Result<T> = std::result::Result<T, ConnectionError>;
 
 impl Connection {
-    /// Reads input up to the next event. Returns the number of bytes that were used; without an event, more input is needed.
+    /// Reads input up to the next event. Returns the number of bytes that were used; without an event, more input is
+    /// needed.
     ///
     /// # Errors
     /// The output contains a GOAWAY frame with the reason: write it, and close the connection.
@@ -63,6 +64,7 @@ impl Connection {
         if !self.has_settings && head.kind != frame::SETTINGS {
             return Err(ConnectionError::protocol("the first frame is not SETTINGS"));
         }
+
         let is_for_stream = match head.kind {
             frame::DATA | frame::HEADERS | frame::PRIORITY | frame::RST_STREAM | frame::CONTINUATION => Some(true),
             frame::SETTINGS | frame::PING | frame::GOAWAY => Some(false),
@@ -71,6 +73,7 @@ impl Connection {
         if is_for_stream.is_some_and(|is_for_stream| is_for_stream != (head.stream != 0)) {
             return Err(ConnectionError::protocol("a frame has the wrong stream identifier"));
         }
+
         match head.kind {
             frame::DATA => self.on_data(head, payload),
             frame::HEADERS => self.on_headers(head, payload),
@@ -92,11 +95,14 @@ impl Connection {
 
     fn on_data<'a>(&mut self, head: &Head, payload: &'a [u8]) -> Result<Option<Event<'a>>> {
         let data = frame::unpad(head, payload)?;
+
+        // Data for a closed stream also uses the connection's window, so it is returned before the stream is looked up.
         self.released += payload.len() as u32;
         if self.released > CONNECTION_WINDOW / 2 {
             let released = std::mem::take(&mut self.released);
             frame::write(&mut self.output, frame::WINDOW_UPDATE, 0, 0, &released.to_be_bytes());
         }
+
         let is_last = head.has(frame::END_STREAM);
         let Some(stream) = self.streams.get_mut(&head.stream) else {
             self.check_not_idle(head.stream)?;
@@ -104,8 +110,9 @@ impl Connection {
             return Ok(None);
         };
         stream.receive_window -= payload.len() as i64;
-        // Padding is processed already.
+        // The caller never sees the padding, so it is released here.
         stream.released += (payload.len() - data.len()) as u32;
+
         let error = if !stream.is_receiving {
             Some(ErrorCode::StreamClosed)
         } else if stream.receive_window < 0 {
@@ -118,6 +125,7 @@ impl Connection {
         if let Some(code) = error {
             return Ok(Some(self.reject(head.stream, code)));
         }
+
         stream.is_receiving = !is_last;
         Ok((is_last || !data.is_empty()).then_some(Event::Data {
             stream: head.stream,
@@ -126,8 +134,8 @@ impl Connection {
         }))
     }
 
-    /// Handles a part of a request whose stream is closed. After our RST_STREAM or GOAWAY it must be ignored (RFC 9113, sections 5.1
-    /// and 6.8): proxies take a second RST_STREAM for a failure of the call.
+    /// Handles a part of a request whose stream is closed. After our RST_STREAM or GOAWAY it must be ignored (RFC 9113,
+    /// sections 5.1 and 6.8): proxies take a second RST_STREAM for a failure of the call.
     fn on_late_frame(&mut self, stream: u32) {
         if stream > self.newest_reset && stream <= self.newest {
             self.reset(stream, ErrorCode::StreamClosed);
@@ -176,6 +184,7 @@ impl Connection {
     }
 
     fn on_header_block<'a>(&mut self, stream: u32, is_last: bool, block: &[u8]) -> Result<Option<Event<'a>>> {
+        // Even a block that will be rejected must be decoded, because it may change the compression table.
         let size_max = self.config.header_list_bytes_max as usize;
         let decoded = self.request.decode(&mut self.decoder, block, size_max);
         if decoded.is_err() {
@@ -184,6 +193,8 @@ impl Connection {
                 "a header block cannot be decoded",
             ));
         }
+
+        // On an open stream, a header block can only be the request's trailers.
         if let Some(state) = self.streams.get_mut(&stream) {
             let error = if !state.is_receiving {
                 Some(ErrorCode::StreamClosed)
@@ -195,6 +206,7 @@ impl Connection {
             if let Some(code) = error {
                 return Ok(Some(self.reject(stream, code)));
             }
+
             state.is_receiving = false;
             return Ok(Some(Event::Data {
                 stream,
@@ -202,6 +214,7 @@ impl Connection {
                 is_last: true,
             }));
         }
+
         if stream <= self.newest {
             // Only trailers can have been on their way when the stream ended.
             if self.request.starts_with_pseudo_field() {
@@ -213,6 +226,7 @@ impl Connection {
             self.on_late_frame(stream);
             return Ok(None);
         }
+
         if stream.is_multiple_of(2) {
             return Err(ConnectionError::protocol("a client's streams have odd identifiers"));
         }
@@ -224,10 +238,11 @@ impl Connection {
             return None;
         }
         self.newest = stream;
+
         let error = if self.streams.len() >= self.config.streams_max as usize {
             Some(ErrorCode::RefusedStream)
         } else if self.request.is_truncated() {
-            // As grpc-go.
+            // grpc-go uses the same code for a header list that is too large.
             Some(ErrorCode::FrameSize)
         } else {
             self.request.read().err().map(|_| ErrorCode::Protocol)
@@ -239,6 +254,7 @@ impl Connection {
             self.reset(stream, code);
             return None;
         }
+
         let state = Stream {
             is_receiving: !is_last,
             receive_window: i64::from(self.config.stream_window),
@@ -351,6 +367,7 @@ impl Connection {
         if increment == 0 && !self.streams.contains_key(&stream) {
             return Err(ConnectionError::protocol("a WINDOW_UPDATE frame has an increment of 0"));
         }
+
         if stream == 0 {
             self.send_window += increment;
             return if self.send_window > WINDOW_MAX {
@@ -359,6 +376,7 @@ impl Connection {
                 Ok(None)
             };
         }
+
         let Some(state) = self.streams.get_mut(&stream) else {
             self.check_not_idle(stream)?;
             return Ok(None);
@@ -370,6 +388,7 @@ impl Connection {
         if state.send_window > WINDOW_MAX {
             return Ok(Some(self.reject(stream, ErrorCode::FlowControl)));
         }
+
         if !state.is_scheduled && state.can_send() {
             state.is_scheduled = true;
             self.scheduled.push_back(stream);

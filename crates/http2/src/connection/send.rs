@@ -29,7 +29,9 @@ impl Connection {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
+
         let fits = len <= frame::PAYLOAD_MAX && len as i64 <= state.send_window.min(self.send_window);
+        // Small responses bypass the queue only up to a limit, or the queued ones would never find room.
         let is_its_turn = self.scheduled.is_empty() || self.output.len() < DIRECT_OUTPUT_BYTES_MAX;
         if fits && is_its_turn && state.queue.is_empty() {
             self.send_window -= len as i64;
@@ -86,13 +88,14 @@ impl Connection {
         }
     }
 
-    /// Queues a part of the response's body. [`Connection::fill_output`] moves it to the output as the client's windows allow.
+    /// Queues a part of the response's body. [`Connection::fill_output`] moves it to the output as the client's windows
+    /// allow.
     pub fn send_data(&mut self, stream: u32, data: Bytes, is_last: bool) {
         self.queue(stream, Outgoing::Data { data, is_last });
     }
 
-    /// As [`Connection::release`], once the data that is queued has been sent. A client that does not read its responses cannot send
-    /// more than a window of requests.
+    /// As [`Connection::release`], once the data that is queued has been sent. A client that does not read its
+    /// responses cannot send more than a window of requests.
     pub fn release_when_sent(&mut self, stream: u32, len: usize) {
         self.queue(stream, Outgoing::Release(len));
     }
@@ -119,6 +122,7 @@ impl Connection {
             self.send_delayed_ack();
             self.reserve_output(limit);
         }
+
         // Streams that wait for the connection's window keep their turn.
         let mut blocked = 0;
         while self.output.len() < limit
@@ -128,6 +132,7 @@ impl Connection {
             let Some(stream) = self.streams.get_mut(&id) else {
                 continue;
             };
+
             let window = self.send_window.min(stream.send_window).max(0) as usize;
             match stream.queue.front_mut() {
                 Some(Outgoing::Data { data, .. }) if window == 0 && !data.is_empty() => {
@@ -146,10 +151,12 @@ impl Connection {
                     frame::write(&mut self.output, frame::DATA, flags, id, &data[..len]);
                     data.advance(len);
                     let is_sent = data.is_empty();
+
                     self.send_window -= len as i64;
                     stream.send_window -= len as i64;
                     self.sent.push((id, len));
                     self.pings.on_response();
+
                     if is_sent {
                         stream.queue.pop_front();
                     }
@@ -170,6 +177,7 @@ impl Connection {
                 }
                 None => {}
             }
+
             stream.is_scheduled = stream.can_send();
             if stream.is_scheduled {
                 self.scheduled.push_back(id);
@@ -217,12 +225,16 @@ impl Connection {
         };
         head.write(&mut self.output);
         self.encoder.encode(fields, &mut self.output);
+
+        // The length is known only after encoding, so it is patched into the frame header.
         let len = self.output.len() - start - frame::HEAD_BYTES;
         if len <= frame::PAYLOAD_MAX {
             let [_, a, b, c] = (len as u32).to_be_bytes();
             self.output[start..start + 3].copy_from_slice(&[a, b, c]);
             return;
         }
+
+        // A larger block is written again, split into a HEADERS frame and CONTINUATION frames.
         let block = self.output.split_off(start + frame::HEAD_BYTES);
         self.output.truncate(start);
         head.flags &= !frame::END_HEADERS;

@@ -52,14 +52,15 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes a complete header block and replaces `fields` with it. Fields beyond `size_max` are decoded, because they may change
-    /// the table, but not kept.
+    /// Decodes a complete header block and replaces `fields` with it. Fields beyond `size_max` are decoded, because
+    /// they may change the table, but not kept.
     ///
     /// # Errors
     /// The table is unusable from then on: close the connection.
     pub fn decode(&mut self, block: &[u8], size_max: usize, fields: &mut Fields) -> Result<(), Error> {
         fields.is_truncated = false;
         fields.is_repeated = true;
+
         let (mut input, mut size, mut count) = (block, 0, 0);
         let mut can_resize = true;
         while let Some(&first) = input.first() {
@@ -88,6 +89,7 @@ impl Decoder {
                 }
             };
             can_resize = false;
+
             size += field.size();
             if size <= size_max {
                 fields.set(count, field);
@@ -96,6 +98,7 @@ impl Decoder {
                 fields.is_truncated = true;
             }
         }
+
         fields.is_repeated &= count == fields.list.len();
         fields.list.truncate(count);
         Ok(())

@@ -5,8 +5,8 @@ use bytes::{BufMut, BytesMut};
 use super::Field;
 use super::table::SIZE_DEFAULT;
 
-/// Every response has these, so they are put into the client's table once and take a byte each from then on. No other field enters the
-/// table: their positions never change.
+/// Every response has these, so they are put into the client's table once and take a byte each from then on. No other
+/// field enters the table: their positions never change.
 static INDEXED: [Field; 2] = [
     Field::from_static("content-type", "application/grpc"),
     Field::from_static("grpc-status", "0"),

@@ -1,7 +1,7 @@
 //! The Huffman code of RFC 7541, appendix B.
 //!
-//! The code is canonical: sorted by length and symbol, codes are consecutive numbers. So the symbols in this order and the number of codes
-//! of each length define it completely.
+//! The code is canonical: sorted by length and symbol, codes are consecutive numbers. So the symbols in this order and
+//! the number of codes of each length define it completely.
 
 use super::Error;
 
@@ -94,6 +94,7 @@ pub fn decode(encoded: &[u8], decoded: &mut Vec<u8>) -> Result<(), Error> {
         if available == 0 {
             return Ok(());
         }
+
         // After the end, strings are padded with ones.
         let window = if available >= 32 {
             (buffer >> (available - 32)) as u32
@@ -101,12 +102,15 @@ pub fn decode(encoded: &[u8], decoded: &mut Vec<u8>) -> Result<(), Error> {
             let missing = 32 - available;
             (buffer << missing) as u32 | ((1_u64 << missing) - 1) as u32
         };
+
         let row = ROWS.iter().find(|row| u64::from(window) < row.end);
         let row = row.ok_or(Error::Huffman)?;
         if row.bits > available {
+            // The remaining bits are not a whole code, so they are valid only as padding.
             let is_padding = available < 8 && window == u32::MAX;
             return if is_padding { Ok(()) } else { Err(Error::Huffman) };
         }
+
         let index = row.symbol + ((window - row.first) >> (32 - row.bits)) as usize;
         decoded.push(*SYMBOLS.get(index).ok_or(Error::Huffman)?);
         available -= row.bits;
