@@ -58,6 +58,7 @@ impl Campaign {
             let timed_out = self.time_limit.is_some_and(|limit| started.elapsed() > limit);
             timed_out || lock().failures.len() >= self.failures_max
         };
+
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
                 scope.spawn(|| {
@@ -66,11 +67,13 @@ impl Campaign {
                         if n >= self.seeds || is_over() {
                             return;
                         }
+
                         let seed = self.first_seed + n;
                         let outcome = self.simulate(seed);
                         // The hash spreads rechecked seeds evenly over the campaign.
                         let hash = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
                         let second = (hash % 1000 < self.recheck_per_mille).then(|| self.simulate(seed).hash);
+
                         let mut report = lock();
                         report.rechecked += u64::from(second.is_some());
                         if second.is_some_and(|second| second != outcome.hash) {
@@ -83,6 +86,7 @@ impl Campaign {
                             report.failures.insert(seed, reason);
                         }
                         report.stats.add(outcome.stats);
+
                         let interval = started.elapsed().as_secs() / PROGRESS_SECONDS;
                         if self.verbose && last_interval.fetch_max(interval, Ordering::Relaxed) < interval {
                             self.print_progress(&report, started.elapsed());
@@ -91,6 +95,7 @@ impl Campaign {
                 });
             }
         });
+
         let mut report = report.into_inner();
         report.elapsed = started.elapsed();
         report
@@ -129,6 +134,7 @@ impl Report {
         let mut row = |name: &str, value: String| {
             writeln!(table, "{name:<34} {value}").ok();
         };
+
         let elapsed = self.elapsed.as_secs_f64();
         let rate = stats.seeds as f64 / elapsed.max(0.001);
         row("seeds", stats.seeds.to_string());
@@ -139,11 +145,13 @@ impl Report {
         row("  lost, duplicated", format!("{}, {}", stats.lost, stats.duplicated));
         row("member starts", stats.starts.to_string());
         row("snapshots applied", stats.snapshots.to_string());
+
         row("faults", stats.fault_count().to_string());
         for (fault, count) in &stats.faults {
             row(&format!("  {fault}"), count.to_string());
         }
         row("distinct crash points", stats.crash_points.len().to_string());
+
         row("replies checked", stats.checked.to_string());
         row("  timeouts", stats.timeouts.to_string());
         row("  retries on another member", stats.retries.to_string());
@@ -158,6 +166,7 @@ impl Report {
             "seeds run twice",
             format!("{}, {different} differed {:?}", self.rechecked, self.different),
         );
+
         row("failures", self.failures.len().to_string());
         for (seed, reason) in &self.failures {
             row(&format!("  seed {seed}"), reason.clone());

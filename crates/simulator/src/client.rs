@@ -1,6 +1,8 @@
-//! Clients that read and write on any member. After a timeout they do not know the outcome of a request, and may retry it on another member.
+//! Clients that read and write on any member. After a timeout they do not know the outcome of a request, and may retry
+//! it on another member.
 //!
-//! Invariant: every reply that arrives in time is checked. A request without a reply may have been applied or not; the log decides.
+//! Invariant: every reply that arrives in time is checked. A request without a reply may have been applied or not; the
+//! log decides.
 
 use bytes::Bytes;
 use proto::authpb::UserAddOptions;
@@ -183,6 +185,7 @@ impl World {
             target_union: Some(union),
             range_end: Bytes::new(),
         };
+
         let mut success = vec![op(Op::RequestPut(self.random_put(client, key.clone())))];
         let mut keys = vec![key.clone()];
         for _ in 0..*self.random.pick(&[1, 1, 2, 4]) {
@@ -204,6 +207,7 @@ impl World {
         if self.random.chance(300) {
             success.insert(0, op(Op::RequestRange(self.random_range())));
         }
+
         let mut failure = vec![op(Op::RequestRange(RangeRequest {
             key: key.clone(),
             ..RangeRequest::default()
@@ -215,6 +219,7 @@ impl World {
                 ..DeleteRangeRequest::default()
             })));
         }
+
         TxnRequest {
             compare: vec![compare],
             success,
@@ -259,10 +264,12 @@ impl World {
         let none = InternalRaftRequest::default;
         let leases = self.config.leases && !self.faults_over;
         let model = &self.oracle.model;
+
         // Clients notice only after some time that a lease has expired.
         if self.random.chance(100) {
             self.clients[client].leases.retain(|id| model.leases.contains_key(id));
         }
+
         match self.random.below(100) {
             0..=29 => {
                 let key = self.random_key();
@@ -332,6 +339,7 @@ impl World {
         if is_load_over && self.clients[client].replies_after_faults >= REPLIES_AFTER_FAULTS {
             return;
         }
+
         let mut ids: Vec<u64> = self.serving_members().iter().map(|member| member.id).collect();
         if ids.is_empty() {
             return self.schedule(100 * MS, Event::Client(client));
@@ -348,6 +356,7 @@ impl World {
             None => self.random_request(client),
         };
         let target = *self.random.pick(&ids);
+
         let timeout = if !self.faults_over && self.random.chance(self.config.impatience) {
             self.random.within(10 * MS, 10 * MS + self.config.election_timeout())
         } else {
@@ -359,6 +368,7 @@ impl World {
         state.target = target;
         state.gives_up_at = self.now + timeout;
         let turn = state.turn;
+
         self.history.requested(client, turn, self.now, request.clone());
         let delay = self.random.around(self.config.latency);
         self.schedule(delay, Event::RequestArrives(client, turn, target, Box::new(request)));
@@ -372,12 +382,13 @@ impl World {
             let at = paused + self.random.within(0, 3 * MS);
             return self.schedule_at(at, Event::RequestArrives(client, turn, member, Box::new(request)));
         }
+
         let pid = self.process_id(member);
         let Some(process) = self.process(member) else {
             return self.reply(client, turn, Reply::Rejected);
         };
         match request {
-            // As in the server.
+            // The server rejects proposals under the same conditions.
             Request::Propose(_) if process.replica.is_stalled() || process.replica.is_overloaded() => {
                 self.reply(client, turn, Reply::Rejected);
             }
@@ -461,6 +472,7 @@ impl World {
             return;
         }
         state.waiting = false;
+
         let is_progress = match reply {
             Reply::Applied(..) => true,
             // Reads succeed even if no disk works.
@@ -470,6 +482,7 @@ impl World {
         if is_progress {
             state.replies_after_faults += 1;
         }
+
         let requested_at = self.history.requested_at(client, turn);
         match &reply {
             Reply::Applied(_, result) => match (result.as_ref(), self.history.request(client, turn)) {
@@ -494,6 +507,7 @@ impl World {
             },
             Reply::Range(_) | Reply::Rejected => {}
         }
+
         self.trace.record(&[7, client as u64, turn, self.now]);
         self.history.replied(client, turn, self.now, reply);
         let pause = self.random.around(self.config.pause) + 1;

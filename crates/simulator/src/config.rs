@@ -1,5 +1,5 @@
-//! The configuration of a simulated world. Every seed has another one ("swarm testing"), which produces rare combinations, and low limits,
-//! which make rare code paths common.
+//! The configuration of a simulated world. Every seed has another one ("swarm testing"), which produces rare
+//! combinations, and low limits, which make rare code paths common.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +17,8 @@ pub enum Mode {
     Liveness,
 }
 
-/// Times are in microseconds, probabilities in thousandths. Scripts lack fields that are added later: these need a `serde(default)` that
-/// changes nothing.
+/// Times are in microseconds, probabilities in thousandths. Scripts lack fields that are added later: these need a
+/// `serde(default)` that changes nothing.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct WorldConfig {
     /// The number of members at the start, which is then maintained.
@@ -131,19 +131,22 @@ impl WorldConfig {
         if faults.is_empty() {
             faults.push(Fault::PowerCut);
         }
+
         let reliable_network = random.chance(400);
         let tick = *random.pick(&[20 * MS, 20 * MS, 50 * MS, 100 * MS]);
         let election_ticks = *random.pick(&[4, 5, 10, 10, 20]);
         // Faults depend on the election timeout: with too many in that time, the cluster never makes progress.
         let election = tick * election_ticks;
+
         let page_size = *random.pick(&[512, 1024, 4096]);
         let mut keys = *random.pick(&[3, 5, 10, 30]);
         let mut value_bytes = *random.pick(&[(8, 20), (20, 400), (20, 3000)]);
-        // Enough for all live keys, but not for a long history.
+        // The quota is enough for all live keys, but not for a long history.
         let quota = random.chance(150).then(|| {
             (keys, value_bytes) = (3, (400, 1000));
             20_000 + page_size as u64 * 10
         });
+
         WorldConfig {
             members,
             clients: random.within(2, 6) as usize,

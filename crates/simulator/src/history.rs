@@ -1,9 +1,10 @@
 //! Checks that the requests and replies of all clients are linearizable, in two independent ways:
 //!
-//! - *By revision*: every reply has a revision, so the order of all writes is known. Each reply must equal the model's at that revision, and
-//!   this order must not contradict the order in real time. Requests without a reply are in the log or have no effect.
-//! - *By search*: for the puts, deletes and reads of each key, without revisions and without the log, some order must explain all replies
-//!   (Wing, Gong, Lowe). Requests without a reply may take effect late or never.
+//! - *By revision*: every reply has a revision, so the order of all writes is known. Each reply must equal the model's
+//!   at that revision, and this order must not contradict the order in real time. Requests without a reply are in the
+//!   log or have no effect.
+//! - *By search*: for the puts, deletes and reads of each key, without revisions and without the log, some order must
+//!   explain all replies (Wing, Gong, Lowe). Requests without a reply may take effect late or never.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -75,7 +76,7 @@ impl History {
     }
 
     fn check_by_revision(&self, oracle: &Oracle, has_quota: bool, stats: &mut Stats) -> Result<(), String> {
-        // (time, is a reply, operation): at the same time, requests come before replies.
+        // Each event is (time, is a reply, operation), so that requests sort before replies of the same time.
         let mut events: Vec<(Time, bool, (usize, u64))> = Vec::new();
         for (key, operation) in &self.operations {
             events.push((operation.requested_at, false, *key));
@@ -84,7 +85,8 @@ impl History {
             }
         }
         events.sort_unstable();
-        // What clients know when each request is sent.
+
+        // Record what the clients know when each request is sent.
         let mut known_before: BTreeMap<(usize, u64), Known> = BTreeMap::new();
         let mut known = Known::default();
         for (at, is_reply, key) in events {
@@ -94,6 +96,7 @@ impl History {
                 check_reply(operation, before, &mut known, oracle, has_quota, stats)?;
                 continue;
             }
+
             known_before.insert(key, known);
             // A write without a reply must not take effect before replies that were known when it was requested.
             if operation.reply.is_none()
@@ -111,7 +114,7 @@ impl History {
 
     fn check_by_search(&self) -> Result<(), String> {
         let mut by_key: BTreeMap<Bytes, Vec<KeyOperation>> = BTreeMap::new();
-        // Keys that transactions or leases also write; only the other check covers them.
+        // Keys that transactions or leases also write are skipped. Only the check by revision covers them.
         let mut skipped: HashSet<Bytes> = HashSet::new();
         let mut range_deletes: Vec<(Bytes, Bytes, KeyOperation)> = Vec::new();
         for operation in self.operations.values() {
@@ -127,6 +130,7 @@ impl History {
             let mut add = |key: &Bytes, effect: Effect| {
                 by_key.entry(key.clone()).or_default().push(key_operation(effect));
             };
+
             match (&operation.request, reply.map(|(_, reply)| reply)) {
                 (_, Some(Reply::Rejected)) => {}
                 (Request::Propose(request), reply) => {
@@ -134,6 +138,7 @@ impl History {
                     if failed || (operation.id.is_none() && reply.is_none()) {
                         continue;
                     }
+
                     if let Some(put) = &request.put {
                         if put.ignore_value || put.lease != 0 || put.ignore_lease {
                             skipped.insert(put.key.clone());
@@ -170,6 +175,7 @@ impl History {
                 _ => {}
             }
         }
+
         for (key, mut operations) in by_key {
             let covering = range_deletes.iter().filter(|(from, to, _)| key >= *from && key < *to);
             operations.extend(covering.map(|(_, _, operation)| operation.clone()));
@@ -199,6 +205,7 @@ fn check_reply(
     let Some((_, reply)) = &operation.reply else {
         return Ok(());
     };
+
     match (&operation.request, reply) {
         (_, Reply::Rejected) => stats.rejected += 1,
         (Request::Propose(request), Reply::Applied(id, result)) => {
@@ -208,6 +215,7 @@ fn check_reply(
                     "{request:?} has the result {result:?}, but no member applied it"
                 ));
             };
+
             if let Some(expected) = &applied.expected {
                 let (result, expected) = (
                     result.as_ref().as_ref().map(comparable),
@@ -216,7 +224,8 @@ fn check_reply(
                 let is_same = match (&result, &expected) {
                     // If a transaction has several errors, the model does not know which one comes first.
                     (Err(_), Err(_)) if request.txn.is_some() => true,
-                    // Above a member's quota a request is applied and still gets an error; the alarm may have been lost with a leader.
+                    // Above a member's quota a request is applied and still gets an error; the alarm may have been lost
+                    // with a leader.
                     (Err(Error::NoSpace), Ok(_)) => has_quota,
                     (result, expected) => result == expected,
                 };
@@ -227,12 +236,15 @@ fn check_reply(
                     ));
                 }
             }
+
+            // The order in the log must not contradict the order in real time.
             if applied.index <= before.index {
                 return Err(format!(
                     "{request:?} is at index {}, but index {} was known before the request",
                     applied.index, before.index
                 ));
             }
+
             known.index = known.index.max(applied.index);
             known.revision = known.revision.max(applied.revision);
             if let Ok(response) = result.as_ref()
@@ -247,6 +259,7 @@ fn check_reply(
         }
         (Request::Read(range) | Request::Serializable(range), Reply::Range(result)) => {
             stats.checked += 1;
+            // A serializable read may be stale, so it is not ordered against other requests.
             let is_linearizable = matches!(operation.request, Request::Read(_));
             let known_before = if is_linearizable { before.revision } else { 0 };
             let revision = check_range(range, result, known_before, &oracle.model)?;
@@ -277,6 +290,7 @@ fn check_range(
             if revision > model.revision {
                 return Err(format!("{range:?} sees revision {revision}, which does not exist"));
             }
+
             let expected = model.range(range, revision);
             if *response != expected {
                 return Err(format!(
@@ -341,12 +355,14 @@ fn is_linearizable(mut operations: Vec<KeyOperation>) -> bool {
     let words = operations.len().div_ceil(64);
     let mut stack: Vec<(Vec<u64>, Option<Bytes>)> = vec![(vec![0; words], None)];
     let is_done = |set: &[u64], n: usize| set[n / 64] & (1 << (n % 64)) != 0;
+
     while let Some((set, value)) = stack.pop() {
         // The next operation must start before any of the remaining replies.
         let left = operations.iter().enumerate().filter(|(n, _)| !is_done(&set, *n));
         let Some(first_reply) = left.filter_map(|(_, operation)| operation.replied_at).min() else {
             return true;
         };
+
         for (n, operation) in operations.iter().enumerate() {
             if operation.requested_at > first_reply {
                 break;
@@ -362,6 +378,8 @@ fn is_linearizable(mut operations: Vec<KeyOperation>) -> bool {
                 }
             }
         }
+
+        // A search that grows too large is abandoned. The check by revision still covers the key.
         if visited.len() > SEARCH_MAX {
             return true;
         }

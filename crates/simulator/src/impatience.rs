@@ -1,7 +1,7 @@
 //! Clients that stop waiting for their writes, by a deadline or by cancelling them.
 //!
-//! Invariant that is checked: once a member knows that a client has given up, it neither forwards the write nor appends it to its log. The
-//! write could otherwise replace a newer value.
+//! Invariant that is checked: once a member knows that a client has given up, it neither forwards the write nor appends
+//! it to its log. The write could otherwise replace a newer value.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,11 @@
-//! Clients that renew their leases every third of the TTL, without waiting for earlier responses, and the server's part of a renewal.
+//! Clients that renew their leases every third of the TTL, without waiting for earlier responses, and the server's part
+//! of a renewal.
 //!
 //! Invariants that are checked:
 //! - A lease does not expire while its renewals reach the leader on time.
 //! - A leader that reaches a quorum responds promptly, however far its disk lags.
-//! - A renewal does not succeed after the lease's revocation. Its client would hold a lock together with the next holder.
+//! - A renewal does not succeed after the lease's revocation. Its client would hold a lock together with the next
+//!   holder.
 
 use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest};
 use replica::Input;
@@ -36,7 +38,8 @@ pub struct PendingRenewal {
 }
 
 impl World {
-    /// Sends a renewal to any member that considers itself leader. Some keepers continue after a revocation, and some crash.
+    /// Sends a renewal to any member that considers itself leader. Some keepers continue after a revocation, and some
+    /// crash.
     pub(crate) fn keep_lease(&mut self, lease: KeptLease) {
         let has_ended = !self.oracle.model.leases.contains_key(&lease.id);
         if self.faults_over || self.random.chance(if has_ended { 300 } else { 50 }) {
@@ -64,19 +67,21 @@ impl World {
         self.schedule(delay, Event::Renew(self.process_id(leader), Box::new(renewal)));
     }
 
-    /// One attempt, as the server makes it on arrival and on every tick.
+    /// Makes one attempt to renew a lease, as the server does on arrival and on every tick.
     pub(crate) fn renew(&mut self, pid: ProcessId, mut pending: PendingRenewal) {
         let (now, KeptLease { id, ttl }) = (self.now, pending.lease);
         let is_late = self.faults_over || now > pending.requested_at + REQUEST_TIMEOUT;
         let Some(process) = self.process(pid.member).filter(|_| !is_late) else {
             return;
         };
+
         let (uptime, term) = (process.uptime(now), process.replica.term());
         let arrived = *pending.arrived.get_or_insert(uptime);
         let renewal = process.replica.state().leases().renew(id, arrived, uptime);
         if renewal == Renewal::NotLeader {
             return;
         }
+
         // A new leader starts a lease again with the TTL of its checkpoint.
         let is_on_time = !self.config.checkpoint && self.oracle.renewal_arrives(id, ttl, term, now);
         match renewal {
@@ -105,6 +110,8 @@ impl World {
             }
             Renewal::ApplyFirst(_) | Renewal::Expired | Renewal::NotLeader => {}
         }
+
+        // The renewal has to wait. That is a failure only if the leader could have responded the whole time.
         if !is_on_time || !self.can_renew_promptly(pid.member, id) {
             pending.is_due_since = None;
         } else if now > *pending.is_due_since.get_or_insert(now) + RESPONSE_TIME_MAX {
@@ -114,7 +121,8 @@ impl World {
         self.schedule(self.config.tick, Event::Renew(pid, Box::new(pending)));
     }
 
-    /// Whether a leader knows a lease that nobody has revoked, has committed an entry, and exchanges messages with all voters.
+    /// Whether a leader knows a lease that nobody has revoked, has committed an entry, and exchanges messages with all
+    /// voters.
     fn can_renew_promptly(&mut self, leader: u64, lease: i64) -> bool {
         let Some(process) = self.process(leader) else {
             return false;

@@ -1,5 +1,5 @@
-//! A simulator for the etcd server: real replicas on simulated disks, networks and clocks, all of which fail, with clients that check every
-//! reply. A seed determines everything.
+//! A simulator for the etcd server: real replicas on simulated disks, networks and clocks, all of which fail, with
+//! clients that check every reply. A seed determines everything.
 //!
 //! ```text
 //! world        clock, events, members   config        a world's configuration
@@ -13,9 +13,10 @@
 //! ```
 //!
 //! Invariants:
-//! - A world has one clock, one event queue and one random number generator: the same seed gives the same trace on every machine. Nothing
-//!   depends on the wall clock, on threads or on the order of a hash map.
-//! - Members run the code of the server, [`replica::Replica`] and everything below it. Only their environment is simulated.
+//! - A world has one clock, one event queue and one random number generator: the same seed gives the same trace on
+//!   every machine. Nothing depends on the wall clock, on threads or on the order of a hash map.
+//! - Members run the code of the server, [`replica::Replica`] and everything below it. Only their environment is
+//!   simulated.
 
 pub mod campaign;
 pub mod client;

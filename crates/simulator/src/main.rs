@@ -1,4 +1,5 @@
-//! `simulate`: simulates one seed, many seeds, a script, or planted bugs. For the operator it starts `simulate-operator`.
+//! `simulate`: simulates one seed, many seeds, a script, or planted bugs. For the operator it starts
+//! `simulate-operator`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -102,9 +103,11 @@ fn main() -> ExitCode {
     {
         return mutants(&only, budget, searches, jobs.unwrap_or(processors));
     }
+
     if arguments.target == Target::Operator {
         return simulate_operator();
     }
+
     let script = match arguments.script.as_deref().map(read_script).transpose() {
         Ok(script) => script,
         Err(error) => {
@@ -112,6 +115,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     let is_campaign = arguments.seeds.is_some() || arguments.minutes.is_some();
     match (&script, arguments.seed) {
         (Some(script), seed) if !is_campaign => {
@@ -124,6 +128,7 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
+
     let campaign = Campaign {
         script,
         mode: arguments.mode,
@@ -137,6 +142,8 @@ fn main() -> ExitCode {
         verbose: true,
         failures_max: arguments.failures.max(1),
     };
+
+    // A panic is caught and reported as the failure of its seed.
     std::panic::set_hook(Box::new(|_| {}));
     let report = campaign.run();
     print!("{}", report.to_table());
@@ -169,7 +176,8 @@ fn print_outcome(outcome: &Outcome) -> ExitCode {
     }
 }
 
-/// This crate must not depend on the operator (ARCHITECTURE.md), so that its simulator is another program in the same directory.
+/// This crate must not depend on the operator (ARCHITECTURE.md), so the operator's simulator is a separate binary in
+/// the same directory.
 fn simulate_operator() -> ExitCode {
     let arguments = std::env::args().skip(1).filter(|argument| argument != "operator");
     let program = std::env::current_exe()

@@ -1,5 +1,5 @@
-//! A reference model of the state machine: the keys, revisions, leases and compactions that result from a log, implemented independently and
-//! as simply as possible. It keeps the whole history, so that every reply can be checked.
+//! A reference model of the state machine: the keys, revisions, leases and compactions that result from a log,
+//! implemented independently and as simply as possible. It keeps the whole history, so that every reply can be checked.
 //!
 //! Invariant: each entry is applied once, in order of the index.
 
@@ -207,6 +207,7 @@ impl Model {
         if !self.full.is_empty() && uses_space(request) {
             return Some(Err(Error::NoSpace));
         }
+
         if let Some(range) = &request.range {
             return Some(Ok(Response::Range(self.range(range, self.revision))));
         }
@@ -222,6 +223,7 @@ impl Model {
         if let Some(txn) = &request.txn {
             return Some(self.txn(txn).map(Response::Txn));
         }
+
         if let Some(compaction) = &request.compaction {
             let revision = compaction.revision;
             if revision <= self.compacted {
@@ -236,6 +238,7 @@ impl Model {
                 header: header(self.revision),
             })));
         }
+
         if let Some(grant) = &request.lease_grant {
             if self.leases.contains_key(&grant.id) {
                 return Some(Err(Error::LeaseExists));
@@ -249,6 +252,7 @@ impl Model {
                 error: String::new(),
             })));
         }
+
         if let Some(revoke) = &request.lease_revoke {
             if self.leases.remove(&revoke.id).is_none() {
                 return Some(Err(Error::LeaseNotFound));
@@ -269,6 +273,7 @@ impl Model {
                 header: header(self.revision),
             })));
         }
+
         None
     }
 
@@ -330,6 +335,8 @@ impl Model {
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let succeeded = request.compare.iter().all(|compare| self.is_true(compare));
         let branch = if succeeded { &request.success } else { &request.failure };
+
+        // Check the whole branch first, so that a transaction that fails changes nothing.
         let start = self.revision;
         for op in branch {
             match &op.request {
@@ -345,6 +352,7 @@ impl Model {
                 _ => {}
             }
         }
+
         let mut txn = self.begin();
         let responses = branch
             .iter()
@@ -367,6 +375,7 @@ impl Model {
             .collect();
         let revision = txn.revision();
         txn.commit();
+
         Ok(TxnResponse {
             header: header(revision),
             succeeded,

@@ -1,7 +1,7 @@
 //! Measures how soon the simulator detects each planted bug, which shows that its checks work.
 //!
-//! testdata/mutants.txt has the figures. Some bugs need a schedule that random worlds hardly ever produce: testdata/mutants-in-tests.txt
-//! names the test that detects each of those, and they are simulated only on request.
+//! testdata/mutants.txt has the figures. Some bugs need a schedule that random worlds hardly ever produce:
+//! testdata/mutants-in-tests.txt names the test that detects each of those, and they are simulated only on request.
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -80,6 +80,7 @@ pub fn run(only: &[Bug], budget: u64, searches: u64, jobs: usize) -> ExitCode {
             .collect(),
         only => only.to_vec(),
     };
+
     let next = AtomicUsize::new(0);
     let missed = Mutex::new(Vec::new());
     println!("{:<38} {:>6} {:>9}  detected by", "bug", "seeds", "seconds");
@@ -101,6 +102,7 @@ pub fn run(only: &[Bug], budget: u64, searches: u64, jobs: usize) -> ExitCode {
             });
         }
     });
+
     let missed = missed.into_inner();
     println!(
         "{} of {} detected; missed: {missed:?}",
@@ -113,6 +115,7 @@ pub fn run(only: &[Bug], budget: u64, searches: u64, jobs: usize) -> ExitCode {
             left_to_tests.len()
         );
     }
+
     if missed.is_empty() {
         ExitCode::SUCCESS
     } else {

@@ -2,7 +2,8 @@
 //!
 //! Invariants that are checked at every entry and every start:
 //! - Every member applies the same entry at the same index, with the same effect on its database.
-//! - A term has one leader, in one process. A member's term never decreases and it votes once a term, across restarts too.
+//! - A term has one leader, in one process. A member's term never decreases and it votes once a term, across restarts
+//!   too.
 //! - Leases do not expire early.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,6 +106,8 @@ impl Oracle {
             }
             return Ok(());
         }
+
+        // This member is the first to apply the entry, which becomes the reference for the others.
         if place != self.log.len() {
             return Err(format!(
                 "{member:x} applied index {}, but no member has applied {}",
@@ -112,6 +115,7 @@ impl Oracle {
                 self.log.len() + 1
             ));
         }
+
         if audit.kind == 0 && !audit.data.is_empty() {
             let request = InternalRaftRequest::decode(audit.data.clone())
                 .map_err(|error| format!("index {}: {error}", audit.index))?;
@@ -123,6 +127,7 @@ impl Oracle {
     }
 
     fn apply(&mut self, request: &InternalRaftRequest, term: u64, index: u64, now: Time) -> Result<(), String> {
+        // A revocation that no client requested is an expiry, which must not come early.
         if let Some(revoke) = &request.lease_revoke
             && !self.revoked_leases.contains(&revoke.id)
             && self.model.leases.contains_key(&revoke.id)
@@ -136,15 +141,18 @@ impl Oracle {
                 ));
             }
         }
+
         let expected = self.model.apply(request);
         let id = request.header.as_ref().map_or(request.id, |header| header.id);
         if let Some(leader) = self.leaders.get(&term) {
             self.withdrawn.check_applied(id, leader.member, term, index)?;
         }
+
         let lease = request.lease_grant.map(|grant| grant.id);
         if let (Some(lease), Some(Ok(_))) = (lease.or(request.lease_revoke.map(|revoke| revoke.id)), &expected) {
             self.lease_changed_at.insert(lease, now);
         }
+
         let applied = AppliedRequest {
             index,
             revision: self.model.revision,

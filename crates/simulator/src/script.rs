@@ -1,5 +1,5 @@
-//! A world as YAML: its configuration and its faults. The world of a seed changes whenever the simulator does; a script keeps its meaning,
-//! except for random events between the faults.
+//! A world as YAML: its configuration and its faults. The world of a seed changes whenever the simulator does; a script
+//! keeps its meaning, except for random events between the faults.
 
 use serde::{Deserialize, Serialize};
 

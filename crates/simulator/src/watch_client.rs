@@ -1,10 +1,14 @@
-//! Watch clients: each has one stream with one watcher, resumes on another member when the stream breaks, and checks all guarantees.
+//! Watch clients: each has one stream with one watcher, resumes on another member when the stream breaks, and checks
+//! all guarantees.
 //!
 //! Every response is compared with the changes of the model:
-//! - *filter*, *ordered*, *unique*, *atomic*, *reliable*: the events are exactly the next ones that match, in whole revisions;
+//! - *filter*, *ordered*, *unique*, *atomic*, *reliable*: the events are exactly the next ones that match, in whole
+//!   revisions;
 //! - *is create* and *prev_kv*: every event equals the model's, and its previous value too unless that was compacted;
-//! - *bookmarkable*: no event at or below a progress notification follows it; *resumable*: a watcher continues on another member;
-//! - "created" comes first, nothing follows a cancellation, and a compaction error means that the watcher needs a compacted revision.
+//! - *bookmarkable*: no event at or below a progress notification follows it; *resumable*: a watcher continues on
+//!   another member;
+//! - "created" comes first, nothing follows a cancellation, and a compaction error means that the watcher needs a
+//!   compacted revision.
 
 use std::sync::Arc;
 
@@ -96,6 +100,7 @@ impl World {
             self.random.within(100 * MS, 2 * SECOND)
         };
         self.schedule(pause, Event::WatchClient(number));
+
         let pid = self.watchers[number].stream.as_ref().map(|(pid, _)| *pid);
         if let Some(pid) = pid {
             let Some(member) = self.members.get(&pid.member) else {
@@ -114,6 +119,7 @@ impl World {
         if self.watchers[number].stream.is_none() {
             return self.open_stream(number);
         }
+
         for _ in 0..self.random.within(1, 8) {
             let Some((_, stream)) = &self.watchers[number].stream else {
                 return;
@@ -126,6 +132,7 @@ impl World {
                 return self.fail(format!("watcher {number}: {reason}"));
             }
         }
+
         let close = !self.faults_over && self.random.chance(20);
         let watcher = &mut self.watchers[number];
         watcher.turns += 1;
@@ -157,6 +164,8 @@ impl World {
         let id = *self.random.pick(&running);
         let pid = self.process_id(id);
         let (now, buffer) = (self.now, self.config.watch_buffer);
+
+        // Only the first stream chooses what to watch. Later streams resume the same watch.
         if self.watchers[number].next == 0 {
             let all_keys = self.random.chance(500);
             let key = format!("k{}", self.random.below(self.config.keys));
@@ -171,10 +180,11 @@ impl World {
             watcher.deletes = filter != 1;
             watcher.prev_kv = self.random.chance(500);
             let revision = self.oracle.model.revision;
-            // In the past or in the future.
+            // The start revision may be in the past or in the future.
             let start = self.random.within(1, revision as u64 + 20) as i64;
             self.watchers[number].next = start;
         }
+
         let Some(process) = self.process(id) else {
             return;
         };
@@ -185,6 +195,7 @@ impl World {
         };
         let uptime = process.uptime(now);
         let stream = process.watch_hub.open(options, Arc::new(NoNotify), uptime);
+
         let watcher = &mut self.watchers[number];
         let mut filters = Vec::new();
         if !watcher.puts {
@@ -202,6 +213,7 @@ impl World {
             prev_kv: watcher.prev_kv,
             ..WatchCreateRequest::default()
         });
+
         watcher.created = false;
         watcher.idle_turns = 0;
         watcher.stream = Some((pid, stream));
@@ -213,6 +225,7 @@ impl World {
         if !watcher.created && !matches!(response, Delivery::Created { .. }) {
             return Err(format!("{response:?} came before \"created\""));
         }
+
         match response {
             Delivery::Created { .. } if watcher.created => Err("created twice".into()),
             Delivery::Created { revision, .. } => {
@@ -276,6 +289,7 @@ impl World {
                             watcher.next_match(model)
                         ));
                     }
+
                     let changes = model.changes.get(&at).map(Vec::as_slice).unwrap_or_default();
                     for change in changes.iter().filter(|change| watcher.matches(change)) {
                         let Some(event) = events.next() else {
@@ -285,6 +299,7 @@ impl World {
                         if !same {
                             return Err(format!("{event:?}, expected {change:?}"));
                         }
+                        // A compaction may have removed the previous value.
                         let compacted = model.compacted >= at;
                         if prev_kv && event.previous != change.previous && !(compacted && event.previous.is_none()) {
                             return Err(format!(

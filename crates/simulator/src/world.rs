@@ -1,9 +1,10 @@
 //! A simulated cluster: a clock, an event queue, members with their disks, and a network.
 //!
 //! Invariants:
-//! - Events run in order of their time, and in order of creation if at the same time. The world's generator makes all random decisions.
-//! - A member's threads are events: its replica, its log writer, its database writer and its watchers each take a time of their own. Power
-//!   may fail between any two events and in the middle of each.
+//! - Events run in order of their time, and in order of creation if at the same time. The world's generator makes all
+//!   random decisions.
+//! - A member's threads are events: its replica, its log writer, its database writer and its watchers each take a time
+//!   of their own. Power may fail between any two events and in the middle of each.
 //! - The first failed check ends the world and is its result.
 
 mod checks;
@@ -61,7 +62,8 @@ pub const TTL_MAX: i64 = 4;
 const RECOVERY_TIMEOUT: Time = 60 * SECOND;
 /// A recovered cluster must stay healthy for this long.
 const SETTLE_TIME: Time = 250 * MS;
-/// Once nobody renews them, leases must end within their TTL, two election timeouts and this time, even if a member is paused again and again.
+/// Once nobody renews them, leases must end within their TTL, two election timeouts and this time, even if a member is
+/// paused again and again.
 const LEASE_DELAY: Time = 5 * SECOND;
 
 pub struct World {
@@ -74,7 +76,8 @@ pub struct World {
     injected: Vec<ScheduledFault>,
     pub config: WorldConfig,
     pub(crate) members: BTreeMap<u64, Member>,
-    /// Arrival time of the last message on each link, which later messages do not overtake unless `config.reorder` is set.
+    /// Arrival time of the last message on each link, which later messages do not overtake unless `config.reorder` is
+    /// set.
     links: BTreeMap<(u64, u64), Time>,
     blocked_links: BTreeSet<(u64, u64)>,
     /// Extra latency of slow links.
@@ -271,6 +274,7 @@ impl World {
         let mut healthy_since = None;
         let slowest_clock = 1000 + self.config.drift * 2;
         let lease_limit = TTL_MAX as Time * MS * slowest_clock + 2 * self.config.election_timeout() + LEASE_DELAY;
+
         loop {
             self.run_until(self.now + 250 * MS)?;
             let leases = &self.oracle.model.leases;
@@ -328,6 +332,7 @@ impl World {
                 return self.schedule_at(at, event);
             }
         }
+
         match event {
             Event::Tick(pid) => self.tick(pid),
             Event::Round(pid) => self.run_round(pid),

@@ -10,13 +10,14 @@ use replica::state_machine::Error;
 use super::World;
 use super::member::DiskProgress;
 
-/// Files that may accumulate in the snapshot directory. `.snap` files are removed once there are more than twice `snapshots_max`, and
-/// a crash can come before that.
+/// Files that may accumulate in the snapshot directory. `.snap` files are removed once there are more than twice
+/// `snapshots_max`, and a crash can come before that.
 const SNAP_FILES_MAX: usize = 12;
 const RECEIVED_DATABASES_MAX: usize = 3;
 /// Entries that a member may add to full queues: changes of members, and the empty entries of new leaders.
 const UNLIMITED_ENTRIES_BYTES: u64 = 5_000;
-/// Changes that are not limited: those of one entry and one compaction step, and of entries that must be applied at once.
+/// Changes that are not limited: those of one entry and one compaction step, and of entries that must be applied at
+/// once.
 const UNLIMITED_CHANGES_BYTES: usize = 400_000;
 
 /// All keys at the newest revision.
@@ -38,6 +39,7 @@ impl World {
         let Some(process) = self.process(id) else {
             return;
         };
+
         let (replica, before) = (&process.replica, process.at_last_tick);
         let leads_in_vain = replica.is_leader()
             && has_all_links
@@ -56,11 +58,14 @@ impl World {
             unapplied: replica.unapplied_entries(),
             last_index: replica.last_index(),
         };
-        // The size alone also grows by entries that were accepted before the last tick, because only the next round counts them.
+
+        // The size alone also grows by entries that were accepted before the last tick, because only the next round
+        // counts them.
         let accepts_entries =
             now.last_index != before.last_index && now.unapplied.0 > before.unapplied.0 + UNLIMITED_ENTRIES_BYTES;
         let changes = replica.state().backend().pending_bytes();
         process.at_last_tick = now;
+
         if now.leads_in_vain > ticks_max {
             self.fail(format!(
                 "{name} leads, although its log has been hanging for {ticks_max} ticks"
@@ -117,6 +122,7 @@ impl World {
         leases.sort_unstable();
         let applied = state.applied().index;
         drop(view);
+
         self.stats.comparisons += 1;
         let name = self.name(id);
         let expected = self.oracle.model.range_at(b"\0", b"\0", revision);
@@ -137,6 +143,7 @@ impl World {
             Err(Error::StorageCorrupt(reason)) => return self.check_damage_report(id, &reason),
             Err(error) => return self.fail(format!("{name} cannot be read: {error}")),
         }
+
         let expected: Vec<i64> = self.oracle.model.leases.keys().copied().collect();
         if applied == self.oracle.last_index() && leases != expected {
             self.fail(format!("{name} has leases {leases:?}, expected {expected:?}"));
@@ -153,6 +160,7 @@ impl World {
             if let Some(reason) = self.failure.take() {
                 return Err(reason);
             }
+
             let name = self.name(id);
             let Some(process) = self.members.get(&id).and_then(|member| member.process.as_ref()) else {
                 continue;
@@ -165,6 +173,7 @@ impl World {
                     self.oracle.model.compacted
                 ));
             }
+
             let hash = state.reader().view().hash_kv(0).map_err(|error| error.to_string())?;
             // Without live keys, etcd's hash includes records that a compaction has not removed yet.
             let hash = (state.reader().live_keys() > 0).then_some(hash);
@@ -177,6 +186,7 @@ impl World {
                 }
                 Some(_) => {}
             }
+
             let watches = process.watch_hub.stats();
             if watches.slow_watchers > watches.watchers {
                 return Err(format!("{name} has watchers of closed streams: {watches:?}"));

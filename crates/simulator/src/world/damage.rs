@@ -1,8 +1,8 @@
 //! Damages database pages of running and restarting members.
 //!
 //! Invariants:
-//! - A damaged member may fail, but never responds wrongly: its responses, events, writes and snapshots are checked like
-//!   those of any other member. Only the member itself finds the damage.
+//! - A damaged member may fail, but never responds wrongly: its responses, events, writes and snapshots are checked
+//!   like those of any other member. Only the member itself finds the damage.
 //! - A member reports a damaged database only if a page was damaged, or if its disk has lost synced data.
 
 use std::path::Path;

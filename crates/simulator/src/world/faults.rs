@@ -1,8 +1,8 @@
 //! Injects faults and ends them.
 //!
 //! Invariants:
-//! - At most one disk at a time loses acknowledged data, and only while the other members are a majority. That member does not come back under
-//!   its id; the operator guarantees the same for real clusters.
+//! - At most one disk at a time loses acknowledged data, and only while the other members are a majority. That member
+//!   does not come back under its id; the operator guarantees the same for real clusters.
 //! - After [`World::end_faults`] no further random fault happens.
 
 use std::collections::VecDeque;
@@ -52,6 +52,7 @@ impl World {
         if self.faults_over {
             return;
         }
+
         let (running, leader) = (self.running_members(), self.leader());
         let next = match &mut self.fault_source {
             FaultSource::Script(faults) => faults.pop_front(),
@@ -72,6 +73,7 @@ impl World {
             }
         };
         self.schedule_fault(0);
+
         let Some(next) = next else { return };
         let Some((&target, _)) = self.members.iter().find(|(_, member)| member.name == next.member) else {
             return;
@@ -79,6 +81,7 @@ impl World {
         if !self.inject(next.fault, target, &mut Random::new(next.seed)) {
             return;
         }
+
         let name = format!("{:?}", next.fault);
         self.trace.record(&[6, next.fault as u64, target, self.now]);
         self.trace.log(self.now, || format!("-- {name} ({})", next.member));
@@ -96,6 +99,7 @@ impl World {
         let Some(member) = self.members.get_mut(&target) else {
             return false;
         };
+
         match fault {
             Fault::PowerCut => self.cut_power(target),
             Fault::PowerCutEverywhere => {
@@ -122,7 +126,7 @@ impl World {
             Fault::PowerCutAtSnapshot => self.power_cut_at_snapshot = Some(random.within(0, 25)),
             Fault::Pause => member.paused_until = self.now + random.within(election / 4, 6 * election),
             Fault::PeriodicPause => {
-                // Too short for an election. The last of them continue while the cluster recovers.
+                // Each pause is too short for an election. The last ones continue while the cluster recovers.
                 let length = random.within(election / 4, election / 2);
                 member.pauses = Some(Pauses {
                     length,
@@ -222,7 +226,8 @@ impl World {
         true
     }
 
-    /// Whether a member's disk may lose acknowledged data: only if no other disk is affected, and the other members are a majority.
+    /// Whether a member's disk may lose acknowledged data: only if no other disk is affected, and the other members are
+    /// a majority.
     pub(super) fn may_break_disk(&self, id: u64) -> bool {
         let members = self.cluster_members();
         let is_affected = |other: u64| {
@@ -245,12 +250,13 @@ impl World {
             && members.len() == self.config.members
     }
 
-    /// Faults that may lose acknowledged data.
+    /// Injects a fault that may lose acknowledged data.
     fn break_disk(&mut self, fault: Fault, target: u64, end: Time, random: &mut Random) -> bool {
         let segment_bytes = self.config.segment_bytes;
         let Some(member) = self.members.get_mut(&target) else {
             return false;
         };
+
         match fault {
             Fault::FailedDiskCall => {
                 let calls = random.within(0, 30);
@@ -293,7 +299,8 @@ impl World {
                 let image = member.disk.fork(random.any());
                 image.set_tear_sectors(false);
                 image.crash();
-                // Raft does not tolerate the old image, so the member is replaced. But the image itself must be consistent.
+                // Raft does not tolerate the old image, so the member is replaced. But the image itself must be
+                // consistent.
                 if !member.may_fail && !member.may_lose_data {
                     self.check_disk_image(target, image);
                 }
@@ -340,6 +347,7 @@ impl World {
         };
         let disk = member.disk.clone();
         let path = Path::new(DATABASE);
+
         // After the page header, a meta page has a transaction id and an FNV-1a checksum at these offsets.
         const HEADER: u64 = 16;
         const TXID: usize = 48;
@@ -355,6 +363,7 @@ impl World {
             });
             (checksum == number(CHECKSUM)).then(|| number(TXID))
         };
+
         // A meta page that a power cut has torn is damaged already.
         let (Some(first), Some(second)) = (txid(0), txid(1)) else {
             return false;
@@ -366,6 +375,7 @@ impl World {
             random.within(0, CHECKSUM as u64 + 7)
         };
         let mask = 1 << random.below(8);
+
         let is_affected = member.may_fail || member.may_lose_data || member.disk_limited;
         if is_affected || disk.flip_bits(path, start(older) + offset, mask).is_err() {
             return false;
@@ -416,6 +426,7 @@ impl World {
         self.restore_links();
         self.maintenance.requested_changes.clear();
         self.power_cut_at_snapshot = None;
+
         let ids: Vec<u64> = self.members.keys().copied().collect();
         for id in ids {
             self.recover(Recovery::Disk(id));
@@ -437,6 +448,7 @@ impl World {
             }
             self.scrub(id);
         }
+
         for client in &mut self.clients {
             client.replies_after_faults = 0;
         }

@@ -6,7 +6,7 @@ use super::World;
 use crate::client::REPLIES_AFTER_FAULTS;
 
 impl World {
-    /// What keeps the cluster from being healthy, if anything.
+    /// Returns what keeps the cluster from being healthy, if anything.
     pub(super) fn unhealthy_reason(&self) -> Option<String> {
         let members = self.cluster_members();
         if members.len() != self.desired_members() || members.iter().any(|member| member.is_learner) {
@@ -22,6 +22,7 @@ impl World {
         if !self.oracle.model.full.is_empty() {
             return Some("the cluster is out of space".into());
         }
+
         let mut leader = None;
         for member in &self.serving_members() {
             let name = || self.name(member.id);
@@ -47,6 +48,7 @@ impl World {
                 ));
             }
         }
+
         for (n, client) in self.clients.iter().enumerate() {
             if client.replies_after_faults < REPLIES_AFTER_FAULTS {
                 return Some(format!("client {n} gets no replies"));
@@ -59,8 +61,9 @@ impl World {
 
     /// Whether elections may fail forever, as in etcd, because a voter does not know of a promotion.
     ///
-    /// If it is its own, it does not campaign, but may have entries that the others lack. If it is another member's, it does not request that
-    /// member's vote, and without pre-vote each of the two may campaign in terms that the other never hears of.
+    /// If it is its own, it does not campaign, but may have entries that the others lack. If it is another member's, it
+    /// does not request that member's vote, and without pre-vote each of the two may campaign in terms that the other
+    /// never hears of.
     pub(super) fn cannot_elect(&self) -> bool {
         let members = self.cluster_members();
         let voters = || members.iter().filter(|member| !member.is_learner);

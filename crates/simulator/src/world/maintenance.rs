@@ -1,5 +1,5 @@
-//! The administrator of a simulated cluster, who replaces lost members, promotes learners that have caught up, changes members on request and
-//! frees space. At most one membership change is in progress.
+//! The administrator of a simulated cluster, who replaces lost members, promotes learners that have caught up, changes
+//! members on request and frees space. At most one membership change is in progress.
 
 use prost::Message as _;
 use proto::etcdserverpb::alarm_request::AlarmAction;
@@ -100,11 +100,13 @@ impl World {
         false
     }
 
-    /// While a NOSPACE alarm is active: compacts and defragments until the databases are small enough, then disarms the alarm.
+    /// While a NOSPACE alarm is active, compacts and defragments until the databases are small enough. Then disarms the
+    /// alarm.
     fn free_space(&mut self, leader: u64) {
         let (Some(member_id), Some(quota)) = (self.oracle.model.full.first().copied(), self.config.quota) else {
             return;
         };
+
         let members = self.serving_members();
         let is_large = |member: &ClusterMember| {
             let process = self.members.get(&member.id).and_then(|member| member.process.as_ref());
@@ -177,6 +179,7 @@ impl World {
         {
             return self.remove_member(leader, id);
         }
+
         // Sometimes a learner gets another URL.
         if let Some(id) = learners.first()
             && !self.faults_over
@@ -184,13 +187,16 @@ impl World {
         {
             return self.update_member(leader, &members, *id);
         }
+
         // 2. Promote a learner that has caught up.
         if let Some(id) = caught_up {
+            // The healthy voters and the learner must be a majority after the promotion, or the quorum is lost.
             if self.process(id).is_some() && healthy.len() + 1 > voters.len().div_ceil(2) {
                 self.promote_member(leader, id);
             }
             return;
         }
+
         // 3. Add a member if there are too few.
         if members.len() < self.desired_members() {
             if healthy.len() > voters.len() / 2 {
@@ -198,6 +204,7 @@ impl World {
             }
             return;
         }
+
         // 4. Change healthy members on request.
         while let Some(id) = self.maintenance.requested_changes.pop() {
             if !voters.contains(&id) || !learners.is_empty() || self.faults_over {

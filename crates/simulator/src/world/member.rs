@@ -153,6 +153,7 @@ impl World {
         if let Err(error) = created {
             self.fail(format!("a new disk: {error}"));
         }
+
         let drift = self.config.drift as i64;
         let drift = self.random.within(0, drift as u64 * 2) as i64 - drift;
         let member = Member {
@@ -188,6 +189,7 @@ impl World {
         let world = &self.config;
         let member = self.members.get(&id)?;
         let unix_ms = (1_700_000_000_000 + (self.now / MS) as i64 + member.wall_offset) as u64;
+
         let mut config = Config {
             data_dir: PathBuf::from("/data"),
             name: member.name.clone(),
@@ -214,6 +216,7 @@ impl World {
             incarnation,
             ..Config::default()
         };
+
         config.state.audit = true;
         // Most members apply even small transactions in several steps.
         config.state.step_work = [1, 3, config.state.step_work][seed as usize % 3];
@@ -222,6 +225,7 @@ impl World {
         config.state.lease.checkpoint = world.checkpoint;
         config.state.lease.checkpoint_interval = uptime(700 * MS);
         config.state.lease.retry_interval = uptime(1500 * MS);
+
         config.backlog_bytes = world.backlog_bytes;
         config.state.backend.batch_bytes_max = world.batch_bytes as usize;
         config.state.backend.batch_ops_max = world.batch_ops;
@@ -239,6 +243,7 @@ impl World {
         if member.process.is_some() || member.removed || member.lost {
             return;
         }
+
         member.generation += 1;
         member.paused_until = 0;
         if let Some(calls) = member.power_cut_at_start.take() {
@@ -248,6 +253,7 @@ impl World {
         let Some(config) = self.replica_config(id) else {
             return;
         };
+
         self.stats.starts += 1;
         let failed_syncs = disk.failed_syncs();
         let opened = Replica::open(disk.clone(), config, uptime(0));
@@ -265,6 +271,7 @@ impl World {
                 return self.process_failed(id, "start", &error.to_string());
             }
         };
+
         if !self.check_started(id, &replica) {
             return;
         }
@@ -274,6 +281,7 @@ impl World {
             .log(self.now, || format!("{name} starts: term {term}, applied {applied}"));
         let revision = replica.state().store().current_revision();
         self.add_process(id, replica, writer);
+
         // The database must be what the log produces up to its index.
         if let Some(expected) = self
             .oracle
@@ -287,6 +295,7 @@ impl World {
         if !disk.is_off() {
             self.compare_with_model(id);
         }
+
         let pid = self.process_id(id);
         let first_tick = self.random.within(0, self.config.tick);
         self.schedule(first_tick, Event::Tick(pid));
@@ -315,6 +324,7 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
+
         let watch_hub = replica.state().store().watch_hub();
         let watch_flag = Arc::new(WakeFlag::default());
         watch_hub.set_driver(watch_flag.clone());
@@ -341,6 +351,7 @@ impl World {
             at_last_tick: DiskProgress::default(),
             memory: MemoryHistory::default(),
         });
+
         // A power cut that this start did not reach is still to come.
         let faults_left = member.may_lose_data || member.disk_limited || member.corrupted || member.disk.is_off();
         member.may_fail &= faults_left;
@@ -384,6 +395,7 @@ impl World {
                 return;
             }
         }
+
         let name = self.name(id);
         let Some(member) = self.members.get_mut(&id) else {
             return;
@@ -392,6 +404,7 @@ impl World {
         self.trace.record(&[4, id, self.now, u64::from(power_off)]);
         self.trace
             .log(self.now, || format!("{name}: the {thread} thread failed: {reason}"));
+
         if power_off {
             if let Some((call, path)) = fault {
                 let point = format!("{thread}: {call} {}", file_kind(&path));
@@ -399,13 +412,15 @@ impl World {
             }
             return self.cut_power(id);
         }
+
         // A running process waits for space.
         let cannot_start = member.disk_limited && thread == "start";
         if !member.may_fail && !cannot_start {
             return self.fail(format!("{name} failed without a fault ({thread}): {reason}"));
         }
+
         if (thread == "start" || member.corrupted) && self.faults_over {
-            // Its disk is damaged for good, and it reports that.
+            // The member's disk is permanently damaged, and the member reports that.
             member.lost = true;
             self.trace.log(self.now, || format!("{name} is replaced"));
             return self.stop(id);
@@ -417,6 +432,7 @@ impl World {
 
     /// The power of a machine fails and returns later.
     pub(super) fn cut_power(&mut self, id: u64) {
+        // A torn sector can keep a member from starting, so sectors tear only if the cluster can lose this disk.
         let tears_sectors = self.may_break_disk(id);
         let Some(member) = self.members.get_mut(&id) else {
             return;
@@ -427,6 +443,7 @@ impl World {
         }
         member.paused_until = 0;
         member.power_cut_at_message = false;
+
         let disk = member.disk.clone();
         let torn = disk.torn_sectors();
         disk.set_tear_sectors(tears_sectors);
@@ -441,6 +458,7 @@ impl World {
                 .log(self.now, || format!("{name} lost acknowledged data and is replaced"));
             return;
         }
+
         let delay = self.restart_delay();
         let cut_again = self.random.chance(150) && !self.faults_over;
         let calls = self.random.within(0, 60);

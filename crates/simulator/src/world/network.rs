@@ -14,6 +14,7 @@ impl World {
         let Some(member) = self.members.get_mut(&from.member) else {
             return;
         };
+
         let kind = message.r#type();
         if std::mem::take(&mut member.power_cut_at_message) {
             let name = self.name(from.member);
@@ -22,12 +23,14 @@ impl World {
             self.stats.crash_points.insert(format!("message: {kind:?}"));
             return self.cut_power(from.member);
         }
+
         self.check_promises(&message);
         let is_proposal = kind == MessageType::MsgProp || message.r#type == MSG_BOUND_PROPOSAL;
         if is_proposal {
             let result = self.oracle.withdrawn.check_forwarded(&message);
             self.check(result);
         }
+
         self.stats.messages += 1;
         let link = (from.member, message.to);
         if self.blocked_links.contains(&link) {
@@ -36,19 +39,23 @@ impl World {
         if !self.faults_over && self.random.chance(self.config.drop) {
             return self.lose(from, message.to, 200);
         }
+
+        // A leader uses `vote` to announce that it accepts bound proposals. An etcd leader does not.
         if self.config.upstream_leaders && message.term % 2 == 1 {
             message.vote = 0;
         }
+
         let may_be_late = is_proposal && !self.faults_over && self.config.late_proposals > 0;
         if may_be_late && self.random.chance(self.config.late_proposals) {
             let delay = self.random.within(0, 4 * self.config.election_timeout());
             return self.schedule(delay, Event::Message(Box::new(message)));
         }
+
         let latency = self.config.latency;
         let delay = self.random.around(latency) + 1 + self.slow_links.get(&link).copied().unwrap_or(0);
         let at = self.arrival_time(link, self.now + delay);
-        // A connection never repeats a message, and a forwarded proposal that arrived twice would be applied twice. Other messages may
-        // arrive again from an older connection.
+        // A connection never repeats a message, and a forwarded proposal that arrived twice would be applied twice.
+        // Other messages may arrive again from an older connection.
         if !self.faults_over && !is_proposal && self.random.chance(self.config.duplicate) {
             self.stats.duplicated += 1;
             let mut later = at + self.random.around(latency * 4 + MS);
@@ -99,16 +106,19 @@ impl World {
         let Some(process) = &member.process else {
             return self.feed_soon(MS, self.process_id(from), Input::Unreachable(to));
         };
+
         if member.paused_until > self.now {
             // After the pause each connection is read in its own order.
             let resumed = member.paused_until + self.random.within(0, 5 * MS);
             let at = self.arrival_time((from, to), resumed);
             return self.schedule_at(at, Event::Message(Box::new(message)));
         }
+
         // The server rejects removed peers.
         if process.replica.state().membership().is_removed(from) {
             return;
         }
+
         self.trace.record(&[
             5,
             to,

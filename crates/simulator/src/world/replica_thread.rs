@@ -79,6 +79,7 @@ impl World {
                 None => break,
             }
         }
+
         if !self.is_running(pid) {
             return;
         }
@@ -168,7 +169,8 @@ impl World {
             Output::Removed => {
                 let name = self.name(id);
                 self.trace.log(self.now, || format!("{name} is no longer a member"));
-                // As in the server, so that the others learn of the removal from this member too.
+                // As in the server, the member leaves after a delay, so that the others learn of the removal from it
+                // too.
                 self.schedule(SECOND, Event::Leave(pid));
             }
         }
@@ -231,6 +233,7 @@ impl World {
             replica.term(),
         );
         let is_leader = replica.is_leader();
+
         let before = (process.last_revision, process.last_applied);
         (process.last_revision, process.last_applied) = (revision, applied);
         if revision < before.0 || applied < before.1 {
@@ -240,6 +243,7 @@ impl World {
                 before.0, before.1
             ));
         }
+
         for audit in audits {
             self.stats.entries += 1;
             if audit.kind != 0
@@ -252,11 +256,13 @@ impl World {
                 return self.fail(reason);
             }
         }
+
         if is_leader {
             let pid = self.process_id(id);
             let result = self.oracle.leads(pid, term);
             self.check(result);
         }
+
         if let Some(expected) = self
             .oracle
             .revision_at(applied)

@@ -32,6 +32,8 @@ impl World {
         if !self.is_running(from) {
             return;
         }
+
+        // The server aborts a transfer that makes no progress.
         let mut ends = [from.member, to].into_iter().filter_map(|id| self.members.get(&id));
         if ends.any(|member| member.database_hangs_until == NEVER || member.paused_until == NEVER) {
             return self.feed_soon(
@@ -43,6 +45,7 @@ impl World {
                 },
             );
         }
+
         let is_connected = self.is_connected(from.member, to) && !self.random.chance(self.config.drop);
         let path = self.new_snapshot_path();
         let breaks_off = self.random.chance(if self.faults_over { 0 } else { 100 });
@@ -56,6 +59,7 @@ impl World {
             let delay = self.random.within(0, 3 * MS);
             self.feed_soon(delay, self.process_id(to), input);
         }
+
         if is_repeated {
             let path = self.new_snapshot_path();
             if self.receive(to, &path, &database, false) {
@@ -64,6 +68,7 @@ impl World {
                 self.feed_soon(delay, self.process_id(to), Input::SnapshotReceived { message, path });
             }
         }
+
         let delay = self.random.within(0, 5 * MS);
         self.feed_soon(delay, from, Input::SnapshotSent { member_id: to, ok });
     }
@@ -78,6 +83,7 @@ impl World {
         if !breaks_off && let Some(calls) = self.power_cut_at_snapshot.take() {
             disk.cut_power_at(disk.operations() + calls);
         }
+
         let write = || -> Result<bool, String> {
             let file = disk.open(path, Open::CreateNew).map_err(|error| error.to_string())?;
             let mut at = 0;
@@ -92,6 +98,7 @@ impl World {
             file.sync_data().map_err(|error| error.to_string())?;
             Ok(true)
         };
+
         match write() {
             Ok(true) => true,
             Err(reason) if disk.is_off() => {
