@@ -1,11 +1,11 @@
 //! `storage-load`: one member without a server, writing to a real disk until a power cut (`e2e power-cuts`).
 //!
-//! It opens the data directory like the server, checks the database page by page and compares its content with the expected one. Then it
-//! writes until the disk disappears. The write that produces a revision depends only on the seed and the revision, so the content must equal
-//! the model's at some revision, not before the last acknowledged one.
+//! It opens the data directory like the server, checks the database page by page and compares its content with the
+//! expected one. Then it writes until the disk disappears. The write that produces a revision depends only on the seed
+//! and the revision, so the content must equal the model's at some revision, not before the last acknowledged one.
 //!
-//! Prints `opened REVISION TERM`, then `acknowledged REVISION` after each batch. Exit codes: 3 if acknowledged data is lost or damaged, 4 if
-//! the disk is gone.
+//! Prints `opened REVISION TERM`, then `acknowledged REVISION` after each batch. Exit codes: 3 if acknowledged data is
+//! lost or damaged, 4 if the disk is gone.
 
 use std::collections::VecDeque;
 use std::io::Write as _;
@@ -98,7 +98,7 @@ fn is_disk_gone(dir: &Path) -> bool {
     RealDisk.open(&probe, disk::Open::WriteOrCreate).is_err()
 }
 
-/// The write that produces a revision.
+/// Returns the write that produces a revision.
 fn write(seed: u64, revision: i64) -> InternalRaftRequest {
     let mut random = Random::new(seed ^ (revision as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let key = random.below(KEYS);
@@ -106,6 +106,7 @@ fn write(seed: u64, revision: i64) -> InternalRaftRequest {
     let len = *random.pick(&[20, 20, 100, 100, 700, 6000]);
     let mut value = format!("{revision}-").into_bytes();
     value.resize(len, b'a' + (revision % 26) as u8);
+
     let put = |key: bytes::Bytes| PutRequest {
         key,
         value: value.clone().into(),
@@ -120,6 +121,7 @@ fn write(seed: u64, revision: i64) -> InternalRaftRequest {
         }),
         ..InternalRaftRequest::default()
     };
+
     match random.below(10) {
         0..=6 => InternalRaftRequest {
             put: Some(put(name(key))),
@@ -261,16 +263,19 @@ impl Load<'_> {
                 read_requested = true;
                 self.feed(Input::Read(1))?;
             }
+
             self.write()?;
             while let Some(output) = self.replica.poll(self.started.elapsed())? {
                 self.handle_output(output)?;
             }
+
             if let Some(revision) = self.acknowledged.take() {
                 print_line(&format!("acknowledged {revision}"));
             }
             if self.next.is_some() && self.arguments.check {
                 return Ok(());
             }
+
             let timeout = if self.replica.has_work() {
                 Duration::ZERO
             } else {
@@ -284,6 +289,7 @@ impl Load<'_> {
             for report in reports.try_iter() {
                 self.feed(report?)?;
             }
+
             if self.last_result.elapsed() > STUCK_TIMEOUT {
                 return Err(LoadError::Stuck(format!("no result for {} s", STUCK_TIMEOUT.as_secs())));
             }
@@ -389,10 +395,13 @@ fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, Load
             replica.term()
         )));
     }
+
     let mut model = Model::new(1);
+    // An empty store is at revision 1, so the first write produces revision 2.
     for revision in 2..=revision {
         model.apply(&write(arguments.seed, revision));
     }
+
     let everything = RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -414,6 +423,7 @@ fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, Load
             expected.len()
         )));
     }
+
     // A compaction is proposed right after its revision, so it was applied before any later revision was acknowledged.
     let compacted = view.compact_revision();
     let due = (arguments.acknowledged - 1) / COMPACT_EVERY * COMPACT_EVERY - COMPACT_BEHIND;
@@ -422,6 +432,7 @@ fn check(replica: &Replica<RealDisk>, arguments: &Arguments) -> Result<i64, Load
             "compacted to {compacted}, expected {due} to {revision}"
         )));
     }
+
     Ok(revision)
 }
 
