@@ -152,9 +152,11 @@ fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error
         ..Options::default()
     };
     let new = Db::open(RealDisk, new_path, options)?;
+
     let read = old.read()?;
     for name in read.buckets()? {
         let Some(bucket) = read.bucket(&name)? else { continue };
+        // Only keys and values are copied, so a nested bucket would be lost. etcd does not create any.
         if !bucket.buckets()?.is_empty() {
             let bucket = String::from_utf8_lossy(&name).into_owned();
             return Err(Error::NestedBucket {
@@ -162,6 +164,7 @@ fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error
                 bucket,
             });
         }
+
         let start_batch = || {
             let mut write = new.write()?;
             write.create_bucket(&name)?;
@@ -184,6 +187,7 @@ fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error
         }
         write.commit()?;
     }
+
     drop(new);
     RealDisk.rename(new_path, path).map_err(io_error("rename", new_path))?;
     let dir = path.parent().unwrap_or(path);

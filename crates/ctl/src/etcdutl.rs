@@ -193,6 +193,7 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
         let text = "--mark-compacted required if --revision-bump > 0";
         return Err(Exit::new(BAD_ARGUMENTS, text));
     }
+
     let some = |text: String| (!text.is_empty()).then(|| PathBuf::from(text));
     let name = call.text("name");
     let restore = if call.bool("move-verified") {
@@ -211,11 +212,13 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
         skip_hash_check: call.bool("skip-hash-check"),
         bump_revision,
     })?;
+
     if restored.catch_up.replayed > 0 {
         let entries = [("entries", restored.catch_up.replayed.into())];
         log::info(concat!("etcdutl.rs:", line!()), "replayed the log", &entries);
     }
     warn_of_missing_writes(&restored.snapshot, &restored.catch_up.uncertain);
+
     let cluster_id = format!("{:x}", restored.cluster_id);
     for member in &restored.members {
         log::info(
@@ -253,6 +256,7 @@ fn salvage(call: &Invocation) -> Result<(), Exit> {
             ));
         }
     };
+
     let wal_dir = call.text("wal-dir");
     let config = SalvageConfig {
         data_dir: call.text("data-dir").into(),
@@ -260,11 +264,13 @@ fn salvage(call: &Invocation) -> Result<(), Exit> {
         output: path(call, 0),
     };
     let report = salvage::salvage(&config)?;
+
     write_out(if is_json {
         serde_json::to_string(&report)? + "\n"
     } else {
         report.to_string()
     });
+
     if report.complete || call.bool("allow-partial") {
         return Ok(());
     }
@@ -284,6 +290,7 @@ fn migrate(call: &Invocation, timeout: Option<Duration>) -> Result<(), Exit> {
             "wrong target version format, expected \"X.Y\", got {given}"
         )));
     }
+
     let number = |text: &str| gotext::parse_int(text, 10);
     let parsed = target
         .split_once('.')
@@ -295,6 +302,7 @@ fn migrate(call: &Invocation, timeout: Option<Duration>) -> Result<(), Exit> {
         }
         None => return Err(bad("failed to parse target version".into())),
     };
+
     if version < (3, 5) {
         let text = format!(
             "target version \"{}.{}\" not supported. Minimal \"3.5\"",
@@ -302,6 +310,7 @@ fn migrate(call: &Invocation, timeout: Option<Duration>) -> Result<(), Exit> {
         );
         return Err(bad(text));
     }
+
     let data_dir = PathBuf::from(call.text("data-dir"));
     check_exists(&database::database_of(&data_dir))?;
     let wal_dir = call.text("wal-dir");
@@ -312,6 +321,7 @@ fn migrate(call: &Invocation, timeout: Option<Duration>) -> Result<(), Exit> {
         force: call.bool("force"),
         timeout,
     })?;
+
     let text = |(major, minor)| format!("{major}.{minor}");
     match done {
         Outcome::UpToDate(current) => log::info(

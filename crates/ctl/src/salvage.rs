@@ -1,12 +1,12 @@
 //! Writes a snapshot from what is left of a damaged data directory. etcdutl does not have this command.
 //!
-//! The result is *exact* if it is a state that the member had: the log replayed from its first entry, or on an intact tree of the
-//! database (`replay`). Otherwise it is a *mixture* of the newest records that were found (`mixture`).
+//! The result is *exact* if it is a state that the member had: the log replayed from its first entry, or on an intact
+//! tree of the database (`replay`). Otherwise it is a *mixture* of the newest records that were found (`mixture`).
 //!
 //! Invariants:
 //! - The data directory is only read.
-//! - Every key in the result has a value and revisions that it once had. Key changes are therefore never replayed on an incomplete
-//!   base, where transactions could take the other branch.
+//! - Every key in the result has a value and revisions that it once had. Key changes are therefore never replayed on an
+//!   incomplete base, where transactions could take the other branch.
 //! - A result is complete if and only if nothing is reported as uncertain.
 //! - Memory grows with the number of records and log entries, not with the size of their values.
 
@@ -111,6 +111,7 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
         .flatten()
         .collect();
     let workspace = Workspace::create(&config.output, &inputs)?;
+
     let progress = Progress::default();
     let sources = Source::open_all(&member_dir.join("snap"), &progress)?;
     let log = Log::read(&RealDisk, &wal_dir, |path| {
@@ -121,6 +122,7 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
         .clone()
         .and_then(|data| Metadata::decode(data).ok())
         .unwrap_or_default();
+
     let context = Context {
         log: &log,
         member_id: identity.node_id,
@@ -128,6 +130,7 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
         workspace: &workspace,
         progress: &progress,
     };
+
     let roots = roots::find(&sources, &log);
     let (database, mut report) = match recover(&context, &sources, &roots)? {
         // An empty keyspace is a result only if it is certain.
@@ -137,12 +140,15 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
             return Err(Error::NothingUsable { data_dir, wal_dir });
         }
     };
+
+    // The cluster ID comes from the log, so it may be wrong for a database that the log does not match.
     let is_foreign = roots
         .first()
         .is_some_and(|root| root.is_current && !root.matches_log(&log, context.member_id));
     if identity.cluster_id != 0 && !is_foreign {
         report.cluster_id = format!("{:x}", identity.cluster_id);
     }
+
     report.conclude();
     report.total_size = workspace.publish(&database, &progress)?;
     Ok(report)
@@ -162,6 +168,7 @@ fn recover(context: &Context, sources: &[Source], roots: &[Root]) -> Result<Opti
             exact = Some(newer);
         }
     }
+
     let as_result = |exact: Exact| {
         let mut report = exact.report;
         report
@@ -176,6 +183,7 @@ fn recover(context: &Context, sources: &[Source], roots: &[Root]) -> Result<Opti
     if exact.as_ref().is_some_and(is_final) {
         return Ok(exact.map(as_result));
     }
+
     // An exact state that is too old still has records that are lost in the database.
     let replayed = exact
         .as_ref()
@@ -183,9 +191,11 @@ fn recover(context: &Context, sources: &[Source], roots: &[Root]) -> Result<Opti
         .transpose()?;
     let all: Vec<&Source> = sources.iter().chain(&replayed).collect();
     let survey = Survey::take(context, roots.first(), &all);
+    // A mixture may be a state that the member never had, so it is used only if it is newer than the exact state.
     if survey.revision <= exact.as_ref().map_or(0, |exact| exact.report.revision) {
         return Ok(exact.map(as_result));
     }
+
     let replayed_root = replayed.as_ref().and_then(Source::last_commit);
     let mut roots: Vec<&Root> = roots.iter().chain(&replayed_root).collect();
     roots.sort_by_key(|root| std::cmp::Reverse(root.index));

@@ -1,7 +1,8 @@
 //! Checks with the log that a tree without a current meta page is the state at the index that it claims.
 //!
-//! A commit that a crash interrupted can have reused pages of such a tree for other versions of the same leaves. The tree then looks
-//! intact, but has more or fewer records than its index says, and a replay would assign wrong revisions.
+//! A commit that a crash interrupted can have reused pages of such a tree for other versions of the same leaves. The
+//! tree then looks intact, but has more or fewer records than its index says, and a replay would assign wrong
+//! revisions.
 
 use disk::RealDisk;
 use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest};
@@ -13,8 +14,8 @@ use super::records::Change;
 use super::requests::{Write, branch_writes, request, writes};
 use super::roots::Root;
 
-/// Whether `newest`, the last record of the tree, was written by an entry up to the tree's index, and no entry between the two can have
-/// changed a key. `machine` has the content of the tree.
+/// Whether `newest`, the last record of the tree, was written by an entry up to the tree's index, and no entry between
+/// the two can have changed a key. `machine` has the content of the tree.
 pub(super) fn is_aligned(context: &Context, root: &Root, newest: &Change, machine: &StateMachine<RealDisk>) -> bool {
     let mut reader = context.log.reader();
     // Only a compaction changes other leaves than the last.
@@ -34,6 +35,8 @@ pub(super) fn is_aligned(context: &Context, root: &Root, newest: &Change, machin
     {
         return false;
     }
+
+    // Search backwards for the entry that wrote the newest record.
     for index in (1..=root.index).rev() {
         let Some(entry) = reader.get(index) else { return false };
         let Some(request) = request(&entry) else { continue };
@@ -60,7 +63,8 @@ fn may_have_written(request: &Request, change: &Change) -> bool {
     matches!((request, change), (Request::LeaseRevoke(_), Change::Delete(_))) || writes(request).iter().any(matches)
 }
 
-/// Whether a request would change a key in this state. A revocation is not examined: the caller checks that every key has its lease.
+/// Whether a request would change a key in this state. A revocation is not examined: the caller checks that every key
+/// has its lease.
 fn may_change_keys(request: &Request, machine: &StateMachine<RealDisk>) -> bool {
     let reader = machine.reader();
     let deletes = |delete: &DeleteRangeRequest| {

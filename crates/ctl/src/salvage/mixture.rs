@@ -1,7 +1,8 @@
 //! Writes a database from the newest records that survived, and reports what may be wrong with it.
 //!
 //! Invariants:
-//! - The history has gaps, so only the newest record of each key is written, and the last revision is marked as compacted.
+//! - The history has gaps, so only the newest record of each key is written, and the last revision is marked as
+//!   compacted.
 //! - A key whose newest known record is damaged is left out. It does not fall back to an older value.
 //! - Of the log, only changes of users and roles are replayed. They do not depend on keys.
 //! - Every lease that a key refers to exists, so that the key can expire.
@@ -33,6 +34,7 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
     let path = context.workspace.new_file();
     let mut writer = DatabaseWriter::create(&path)?;
     let mut report = Report::default();
+
     let lost_leases = write_leases(&mut writer, &mut survey, roots.first().copied())?;
     let unread = write_keys(context, &mut writer, &survey)?;
     describe_keys(&survey, unread, &mut report);
@@ -41,6 +43,7 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
             "The records of {lost_leases} leases are lost. They were created again with a TTL of {LOST_LEASE_TTL_SECONDS} seconds."
         ));
     }
+
     let auth_root = write_auth(&mut writer, roots, &mut report)?;
     write_meta(&mut writer, survey.revision, auth_root)?;
     writer.close()?;
@@ -50,6 +53,8 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
         let mut reader = context.log.reader();
         let committed = (root.index + 1..).take_while(|index| context.log.is_committed(*index));
         for entry in committed.map_while(|index| reader.get(index)) {
+            // Only auth changes are replayed; other entries are applied as empty ones. With keys missing, a transaction
+            // could take the other branch.
             let is_auth = request(&entry).is_some_and(|request| changes_auth(&request));
             let data = if is_auth { entry.data } else { Bytes::new() };
             if let Some(problem) = replay::apply(
@@ -66,6 +71,7 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
         }
     }
     close_machine(machine, &mut report)?;
+
     let index = survey.root.map_or(0, |root| root.index);
     report.uncertain.extend(missing_entries(context.log, index, index));
     if survey.gaps.is_empty() && unread == 0 {
@@ -74,7 +80,8 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
     Ok((path, report))
 }
 
-/// Writes the leases, and returns how many had to be created again. Keys of provably revoked leases are marked as deleted.
+/// Writes the leases, and returns how many had to be created again. Keys of provably revoked leases are marked as
+/// deleted.
 fn write_leases(writer: &mut DatabaseWriter, survey: &mut Survey, root: Option<&Root>) -> Result<usize, Error> {
     let table = root.map(|root| root.table(Bucket::Lease));
     let is_certain = survey.root.is_some_and(|root| root.is_current)
@@ -139,6 +146,7 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
             .sources
             .push(format!("leaf pages outside the tree: {} keys", unlinked.len()));
     }
+
     let mut say = |text: String| report.uncertain.push(text);
     if let (Some(first), Some(last)) = (survey.gaps.first(), survey.gaps.last()) {
         let end = match last.1.main {
@@ -159,6 +167,7 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
             examples(unlinked)
         ));
     }
+
     let damaged = select(&|newest| newest.state == State::Damaged);
     report.damaged_keys = damaged.iter().map(|key| key.escape_ascii().to_string()).collect();
     report.damaged_keys.sort_unstable();
@@ -175,6 +184,7 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
             "{unread} keys were left out because a second read of their page failed."
         ));
     }
+
     say(format!(
         "The database has no provably intact state. No key changes were replayed from the log, and alarms and the history before \
          revision {} were dropped.",
@@ -193,11 +203,13 @@ fn write_auth<'a>(
         report.uncertain.push(text.into());
         return Ok(None);
     };
+
     let is_enabled = |root: &Root| {
         root.table(Bucket::Auth)
             .get(schema::AUTH_ENABLED)
             .is_some_and(|value| value[..] == [1])
     };
+    // Falling back to an older root must not disable authentication.
     let is_usable = |root: &&Root| {
         AUTH_BUCKETS.iter().all(|bucket| root.table(*bucket).is_intact) && (is_enabled(root) || !is_enabled(newest))
     };
@@ -206,6 +218,7 @@ fn write_auth<'a>(
         report.uncertain.push(text.into());
         newest
     });
+
     for bucket in AUTH_BUCKETS {
         writer.put_all(bucket, root.table(bucket).pairs)?;
     }

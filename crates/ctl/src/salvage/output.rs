@@ -24,7 +24,8 @@ use super::{Error, Progress, Report, io_error};
 const BATCH_BYTES: usize = 16 << 20;
 /// Approximate memory of a pending write besides its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 200;
-/// Nothing is inserted between revisions later. With full pages, the copy does not exceed a quota that the original met.
+/// Nothing is inserted between revisions later. With full pages, the copy does not exceed a quota that the original
+/// met.
 const FILL: f64 = 1.0;
 
 /// The temporary directory, which is removed when this is dropped.
@@ -43,6 +44,7 @@ impl Workspace {
         let Some(name) = output.file_name().filter(|_| output.symlink_metadata().is_err()) else {
             return Err(Error::OutputExists { path });
         };
+
         let parent = output
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty())
@@ -53,6 +55,8 @@ impl Workspace {
         let mut dir = parent.join(name).into_os_string();
         dir.push(".salvaging");
         let dir = PathBuf::from(dir);
+
+        // The inputs must not change, and the temporary directory is emptied below.
         for input in inputs {
             let input = input.canonicalize().map_err(io_error("open", input))?;
             if parent.starts_with(&input) {
@@ -62,11 +66,13 @@ impl Workspace {
                 return Err(Error::OutputExists { path: dir });
             }
         }
+
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&dir)
             .map_err(io_error("create", &dir))?;
+        // Without the lock, a second run would remove the files of one that is still in progress.
         let lock = fs::File::open(&dir).map_err(io_error("open", &dir))?;
         if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
             return Err(Error::Locked { path: dir });
@@ -74,6 +80,7 @@ impl Workspace {
         for name in RealDisk.list(&dir).map_err(io_error("list", &dir))? {
             RealDisk.remove(&dir.join(name)).map_err(io_error("empty", &dir))?;
         }
+
         Ok(Workspace {
             output: path,
             parent,

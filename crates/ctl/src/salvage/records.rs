@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A record in a page that does not match its checksum is never accepted. It only names an uncertain key.
-//! - Without a checksum, a value that overlaps a sector of zeros is accepted only with evidence that it was written that way.
+//! - Without a checksum, a value that overlaps a sector of zeros is accepted only with evidence that it was written
+//!   that way.
 
 use std::cell::OnceCell;
 use std::collections::HashSet;

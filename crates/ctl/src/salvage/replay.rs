@@ -1,8 +1,10 @@
-//! Builds exact states: applies the log with the real state machine, to an empty database or to a copy of an intact tree.
+//! Builds exact states: applies the log with the real state machine, to an empty database or to a copy of an intact
+//! tree.
 //!
 //! Invariants:
 //! - The replay ends at the first entry that is lost or not known to be committed.
-//! - The stored commit index can be behind. The log of the only voter is committed entirely, as it would be after a restart.
+//! - The stored commit index can be behind. The log of the only voter is committed entirely, as it would be after a
+//!   restart.
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;
@@ -29,18 +31,23 @@ pub(super) struct Exact {
     pub report: Report,
 }
 
-/// Replays a log that starts with the first entry of the cluster. `None` if it does not, or if the result contradicts `current`.
+/// Replays a log that starts with the first entry of the cluster. Returns `None` if it does not, or if the result
+/// contradicts `current`.
 pub(super) fn from_first_entry(context: &Context, current: Option<&Root>) -> Result<Option<Exact>, Error> {
     let log = context.log;
+    // A restored member started with data that is not in its log, so a replay from an empty database would lose it.
     if log.may_be_restored
         || !log.is_committed(1)
         || current.is_some_and(|root| !root.matches_log(context.log, context.member_id))
     {
         return Ok(None);
     }
+
     let path = context.workspace.new_file();
     let mut machine = open_machine(&path)?;
     let mut report = Report::default();
+
+    // Stop at the database's index first, to check that the log leads to the same revision.
     if let Some(root) = current {
         replay(
             context.log,
@@ -57,6 +64,7 @@ pub(super) fn from_first_entry(context: &Context, current: Option<&Root>) -> Res
             return Ok(None);
         }
     }
+
     replay(
         context.log,
         context.member_id,
@@ -81,7 +89,8 @@ fn revision_of(context: &Context, root: &Root) -> Option<i64> {
     last.map(|last| last.max(root.compacted))
 }
 
-/// Copies a tree and replays the rest of the log. `None` unless the tree is intact and provably a state of the member.
+/// Copies a tree and replays the rest of the log. Returns `None` unless the tree is intact and provably a state of the
+/// member.
 pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>, Error> {
     let others = Bucket::REQUIRED.into_iter().filter(|bucket| *bucket != Bucket::Key);
     let tables: Vec<_> = others.map(|bucket| (bucket, root.table(bucket))).collect();
@@ -92,11 +101,13 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
     if tables.iter().any(|(_, table)| !table.is_intact) || root.walk_keys(context, is_damaged).is_break() {
         return Ok(None);
     }
+
     let path = context.workspace.new_file();
     let mut writer = DatabaseWriter::create(&path)?;
     for (bucket, table) in tables {
         writer.put_all(bucket, table.pairs)?;
     }
+
     let mut newest = Change::Bump;
     let mut leased: HashMap<Bytes, i64> = HashMap::new();
     let copied = root.walk_keys(context, |step| {
@@ -122,10 +133,14 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
     });
     let is_copied = copied.break_value().transpose()?.is_none();
     writer.close()?;
+
     let machine = match open_machine(&path) {
         Err(Error::Open(error)) if matches!(*error, OpenError::Members(_) | OpenError::Record { .. }) => None,
         machine => Some(machine?),
     };
+
+    // The pages of any tree but the current one may have been reused. Such a tree can look intact with more or fewer
+    // records than its index implies, and a replay would then assign wrong revisions.
     let matches_log = root.matches_log(context.log, context.member_id);
     let is_proven = |machine: &StateMachine<RealDisk>| {
         let has_leases = leased.values().all(|lease| machine.leases().contains(*lease));
@@ -135,6 +150,7 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
         context.workspace.discard(&path);
         return Ok(None);
     };
+
     let mut report = Report::default();
     report.sources.push(root.describe());
     if matches_log {
@@ -189,7 +205,8 @@ pub(super) fn replay(
     Ok(())
 }
 
-/// Applies an entry and the compaction that it starts. Returns a sentence for the report if the entry cannot be applied.
+/// Applies an entry and the compaction that it starts. Returns a sentence for the report if the entry cannot be
+/// applied.
 pub(super) fn apply(machine: &mut StateMachine<RealDisk>, entry: &Entry) -> Result<Option<String>, Error> {
     let applied = match entry.r#type {
         0 => machine.apply(entry, Uptime::ZERO).map(drop),

@@ -61,6 +61,7 @@ impl fmt::Display for Report {
                 "PARTIAL: the snapshot is exact at revision {revision}, but later changes may be missing."
             )?,
         }
+
         let cluster_id = if self.cluster_id.is_empty() {
             "unknown"
         } else {
@@ -72,6 +73,7 @@ impl fmt::Display for Report {
             "Size:       {}\nCluster ID: {cluster_id}",
             human_bytes(self.total_size)
         )?;
+
         for (title, lines) in [
             ("Sources", &self.sources),
             ("Uncertain", &self.uncertain),
@@ -97,11 +99,13 @@ pub(super) fn examples(mut keys: Vec<&[u8]>) -> String {
     quoted.chain(more).collect::<Vec<_>>().join(", ")
 }
 
-/// Describes the entries after index `applied` that the member had, or may have had. `stored` is the highest index in its database.
+/// Describes the entries after index `applied` that the member had, or may have had. `stored` is the highest index in
+/// its database.
 pub(super) fn missing_entries(log: &Log, applied: u64, stored: u64) -> Vec<String> {
     let mut sentences = Vec::new();
     let committed = log.commit.max(stored);
     let place = |(path, offset): &(std::path::PathBuf, u64)| format!("{} at byte {offset}", path.display());
+
     if committed > applied {
         let cause = log
             .damage
@@ -113,6 +117,7 @@ pub(super) fn missing_entries(log: &Log, applied: u64, stored: u64) -> Vec<Strin
             cause.unwrap_or_default()
         ));
     }
+
     let mut reader = log.reader();
     let (first, last) = (committed.max(applied).saturating_add(1), log.last_index());
     // The empty entry of a new leader changes nothing.
@@ -122,6 +127,7 @@ pub(super) fn missing_entries(log: &Log, applied: u64, stored: u64) -> Vec<Strin
              acknowledged."
         ));
     }
+
     match log.damage.last() {
         Some(damage) if log.is_end_lost => sentences.push(format!(
             "The end of the log is torn or damaged ({}). A crash leaves this behind without loss, but acknowledged writes may also be \

@@ -1,6 +1,7 @@
 //! Finds the states of a database: the trees of its meta pages, and those of earlier commits in free pages.
 //!
-//! Invariant: only the newer of two valid meta pages proves that its pages were not reused. All other trees need further evidence.
+//! Invariant: only the newer of two valid meta pages proves that its pages were not reused. All other trees need
+//! further evidence.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -93,7 +94,7 @@ impl Source {
     }
 }
 
-/// All states that may belong to this member, newest first.
+/// Returns all states that may belong to this member, newest first.
 pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
     let mut roots = Vec::new();
     for source in sources {
@@ -107,9 +108,11 @@ pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
         };
         let has_current = current.is_some();
         roots.extend(current);
+
         let origin = ["the only valid meta page", "the older meta page"][usize::from(metas.len() == 2)];
         let older = metas.last().and_then(|page| Root::read(source, *page, false, origin));
         roots.extend(older.filter(|root| !has_current || root.index <= index_max));
+
         let others = source
             .root_pages
             .iter()
@@ -124,6 +127,7 @@ pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
         });
         roots.extend(others.filter(|root| root.index <= index_max && root.has_term_of(log)));
     }
+
     roots.sort_by_key(|root| std::cmp::Reverse((root.index, root.is_current, root.finished)));
     roots
 }
@@ -174,6 +178,7 @@ impl<'a> Root<'a> {
             finished: 0,
             buckets: BTreeMap::new(),
         };
+
         let walked = source.file.walk(&Tree::Page(page), root.pages(), &mut |record| {
             let Some((tree, name)) = record.and_then(|record| Some((record.bucket()?, record.key))) else {
                 return ControlFlow::Break(());
@@ -181,11 +186,13 @@ impl<'a> Root<'a> {
             root.buckets.insert(name, tree);
             ControlFlow::Continue(())
         });
+
         let has = |bucket: Bucket| root.buckets.contains_key(bucket.name());
         let meta = root.table(Bucket::Meta);
         if walked.is_break() || !has(Bucket::Key) || !has(Bucket::Meta) || !meta.is_intact {
             return None;
         }
+
         let number = |key| {
             meta.get(key)
                 .map_or(Some(0), |value| schema::decode_u64(value))
@@ -254,7 +261,8 @@ impl<'a> Root<'a> {
         table
     }
 
-    /// Visits the `key` bucket in order. Since the last compaction, revisions are consecutive: a missing one is a gap, too.
+    /// Visits the `key` bucket in order. Since the last compaction, revisions are consecutive: a missing one is a gap,
+    /// too.
     pub fn walk_keys<B>(&self, context: &Context, mut visit: impl FnMut(Step) -> ControlFlow<B>) -> ControlFlow<B> {
         let floor = self.compacted.max(1);
         let mut previous = Revision::default();

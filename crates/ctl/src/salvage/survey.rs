@@ -1,7 +1,8 @@
 //! Finds the newest record of each key in a damaged tree and in leaves outside of it.
 //!
-//! A record never changes after it was written, so one in a free page is a true part of the history. It may be outdated, though: a
-//! compaction removes old records together with the deletions that ended them. A record is provably outdated if
+//! A record never changes after it was written, so one in a free page is a true part of the history. It may be
+//! outdated, though: a compaction removes old records together with the deletions that ended them. A record is provably
+//! outdated if
 //! - a later record of its key exists anywhere, even a damaged one, or
 //! - an intact part of the tree, or any intact leaf, spans its revision without containing it.
 
@@ -133,6 +134,7 @@ impl<'a> Survey<'a> {
                 starts.push(first.0.min(last.0));
                 ends.push(first.0.max(last.0));
             }
+
             for (revision, change, _) in leaf.iter().flatten() {
                 let gap = self.gaps.get(self.gaps.partition_point(|gap| gap.1 <= *revision));
                 if gap.is_some_and(|gap| gap.0 < *revision) {
@@ -142,6 +144,9 @@ impl<'a> Survey<'a> {
                 }
             }
         }
+
+        // If an intact leaf spans a record's revision without containing it, the record was compacted. Keeping it could
+        // bring back a deleted key.
         starts.sort_unstable();
         ends.sort_unstable();
         for newest in self.keys.values_mut().filter(|newest| !newest.is_in_tree) {
@@ -158,6 +163,7 @@ impl<'a> Survey<'a> {
         if !matches!(change, Change::Damaged(_)) {
             self.revision = self.revision.max(revision.main);
         }
+
         let (key, state) = match change {
             Change::Bump => return,
             Change::Delete(key) => (key, State::Deleted),
@@ -172,6 +178,7 @@ impl<'a> Survey<'a> {
             is_in_tree: place == Place::Tree,
             copies: is_leaf_intact.into(),
         };
+
         match self.keys.get_mut(&key[..]) {
             None => {
                 self.keys.insert(key[..].into(), found);
@@ -180,6 +187,7 @@ impl<'a> Survey<'a> {
             Some(known) if known.revision < revision => *known = found,
             Some(known) if known.revision == revision => {
                 known.copies += found.copies;
+                // Another page may have an intact copy of a damaged record.
                 if known.state == State::Damaged {
                     known.state = state;
                 }
@@ -195,7 +203,8 @@ enum Place {
     Tree,
     /// In any leaf, with a revision that the tree has lost.
     Gap,
-    /// In any leaf, with a revision for which the tree is intact. Unless the tree has the same record, it was compacted.
+    /// In any leaf, with a revision for which the tree is intact. Unless the tree has the same record, it was
+    /// compacted.
     BesideTree,
 }
 

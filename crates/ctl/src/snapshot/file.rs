@@ -69,7 +69,8 @@ pub(crate) fn layout(path: &Path) -> Result<Layout, FileError> {
     }
 }
 
-/// The command that unpacks the file, if it is compressed. A database starts with the number of its first page, which is 0.
+/// The command that unpacks the file, if it is compressed. A database starts with the number of its first page, which
+/// is 0.
 fn unpacker(path: &Path) -> Option<&'static str> {
     let mut magic = [0; 4];
     fs::File::open(path).ok()?.read_exact(&mut magic).ok()?;
@@ -88,6 +89,7 @@ pub(crate) fn copy_verified(path: &Path, layout: Layout, out: &mut impl Write) -
         source,
     };
     let mut file = fs::File::open(path).map_err(error)?;
+
     let mut hash = Sha256::new();
     let mut left = layout.database_len;
     let mut chunk = vec![0; 1 << 20];
@@ -98,6 +100,7 @@ pub(crate) fn copy_verified(path: &Path, layout: Layout, out: &mut impl Write) -
         out.write_all(&chunk[..want]).map_err(error)?;
         left -= want as u64;
     }
+
     if layout.has_hash {
         let mut expected = [0; HASH as usize];
         file.read_exact(&mut expected).map_err(error)?;

@@ -44,6 +44,7 @@ impl Identity {
             flag: "initial-cluster",
             error,
         })?;
+
         let own = list
             .get(name)
             .ok_or_else(|| FlagError::NoLocalMember { name: name.to_owned() })?;
@@ -60,6 +61,7 @@ impl Identity {
                 list: cluster.to_owned(),
             });
         }
+
         let mut members = Membership::new(usize::MAX);
         let mut member_id = 0;
         for (member_name, urls) in &list {
@@ -72,6 +74,7 @@ impl Identity {
             }
             members.apply_change(Change::Add(member));
         }
+
         let cluster_id = cluster_id(members.members().map(|member| member.id));
         Ok(Identity {
             member_id,

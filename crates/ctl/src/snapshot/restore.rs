@@ -146,8 +146,8 @@ pub fn restore(config: &RestoreConfig) -> Result<RestoreSummary, RestoreError> {
     restore_by(config, copy)
 }
 
-/// Like [`restore`], for a snapshot that the caller has verified. The file is not copied: it becomes the member's database, so it must
-/// be on the same file system. It may be gone after an error.
+/// Like [`restore`], for a snapshot that the caller has verified. The file is not copied: it becomes the member's
+/// database, so it must be on the same file system. It may be gone after an error.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -155,7 +155,8 @@ pub fn restore_verified(config: &RestoreConfig) -> Result<RestoreSummary, Restor
     restore_by(config, move_file)
 }
 
-/// Prepares a copy of a member's database for a restore by any tool: see [`salvage::catch_up`]. A snapshot stays as it is.
+/// Prepares a copy of a member's database for a restore by any tool: see [`salvage::catch_up`]. A snapshot stays as it
+/// is.
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -176,10 +177,12 @@ fn restore_by(config: &RestoreConfig, transfer: Transfer) -> Result<RestoreSumma
         &config.initial_cluster_token,
         &config.initial_advertise_peer_urls,
     )?;
+
     let member_dir = config.data_dir.join("member");
     // Specifying the default log directory explicitly is allowed.
     let wal_dir = config.wal_dir.clone().filter(|dir| *dir != member_dir.join("wal"));
     check_directories(&config.data_dir, wal_dir.as_deref())?;
+
     let layout = layout(&config.snapshot)?;
     if !layout.has_hash && !config.skip_hash_check {
         return Err(FileError::NoHash {
@@ -187,6 +190,8 @@ fn restore_by(config: &RestoreConfig, transfer: Transfer) -> Result<RestoreSumma
         }
         .into());
     }
+
+    // The directory becomes `member/` only once it is durable, so that a member never starts from partial data.
     let temporary_dir = config.data_dir.join(TEMPORARY_DIR);
     let result = build(config, transfer, &identity, &temporary_dir, wal_dir.as_deref());
     match result {
@@ -251,9 +256,12 @@ fn build(
     RealDisk
         .create_dir_all(&snap_dir)
         .map_err(io_error("create", &snap_dir))?;
+
     let db_path = snap_dir.join("db");
     let is_snapshot = layout(&config.snapshot)?.has_hash;
     transfer(config, &db_path)?;
+    // Only a single member replays the log. Other members may be restored from a copy without the log, and would then
+    // form a healthy cluster with different data.
     let catch_up = if is_snapshot {
         CatchUp::default()
     } else if identity.members.members().count() == 1 {
@@ -261,9 +269,11 @@ fn build(
     } else {
         check_complete(&db_path, &config.snapshot)?
     };
+
     let revision = update_database(config, identity, &db_path)?;
     let wal_dir = wal_dir.map_or_else(|| temporary_dir.join("wal"), Path::to_owned);
     write_log(identity, &snap_dir, &wal_dir)?;
+
     RealDisk.sync_dir(&snap_dir).map_err(io_error("sync", &snap_dir))?;
     RealDisk
         .sync_dir(temporary_dir)
@@ -349,6 +359,7 @@ fn update_database(config: &RestoreConfig, identity: &Identity, db_path: &Path) 
     ] {
         write.create_bucket(bucket.name())?;
     }
+
     for bucket in [Bucket::Members, Bucket::MembersRemoved] {
         clear(&mut write, bucket.name())?;
     }
@@ -359,10 +370,13 @@ fn update_database(config: &RestoreConfig, identity: &Identity, db_path: &Path) 
             member.to_json().as_bytes(),
         )?;
     }
+
     let mut revision = latest_revision(&write)?.map_err(|error| corrupt(config, error))?;
     if config.bump_revision > 0 {
         revision = bump(&mut write, revision, config.bump_revision)?;
     }
+
+    // The new log starts with one entry for each member, and the database already contains their effect.
     let meta = Bucket::Meta.name();
     let members = identity.members.members().count() as u64;
     write.put(meta, schema::CONSISTENT_INDEX, &schema::encode_u64(members))?;
@@ -426,6 +440,7 @@ fn write_log(identity: &Identity, snap_dir: &Path, wal_dir: &Path) -> Result<(),
         cluster_id: identity.cluster_id,
     };
     let mut wal = Wal::create(&RealDisk, wal_dir, &metadata.encode_to_vec())?;
+
     let mut entries = Vec::new();
     for (member, index) in identity.members.members().zip(1..) {
         let change = ConfChange {
@@ -442,6 +457,7 @@ fn write_log(identity: &Identity, snap_dir: &Path, wal_dir: &Path) -> Result<(),
             data,
         });
     }
+
     let commit = entries.len() as u64;
     let vote = identity.members.members().next().map_or(0, |member| member.id);
     wal.save(
@@ -452,6 +468,7 @@ fn write_log(identity: &Identity, snap_dir: &Path, wal_dir: &Path) -> Result<(),
         },
         &entries,
     )?;
+
     let conf_state = conf_state(identity);
     let metadata = SnapshotMetadata {
         conf_state: Some(conf_state.clone()),
@@ -463,6 +480,8 @@ fn write_log(identity: &Identity, snap_dir: &Path, wal_dir: &Path) -> Result<(),
         data,
         metadata: Some(metadata),
     })?;
+
+    // A member starts only from a snapshot that has a record in the log.
     let record = walpb::Snapshot {
         index: Some(commit),
         term: Some(TERM),

@@ -84,12 +84,14 @@ impl Tally {
             Item::Pair(key, value) => (key, value),
         };
         status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, &key), &value);
+
         if self.bucket[..] == *Bucket::Meta.name()
             && key[..] == *STORAGE_VERSION
             && let Ok(version) = String::from_utf8_lossy(&value).parse::<Version>()
         {
             status.version = version.to_string();
         }
+
         if self.bucket[..] != *Bucket::Key.name() {
             return Ok(());
         }
@@ -99,6 +101,7 @@ impl Tally {
             let Revision { main, sub } = revision;
             state_machine::Error::Storage(format!("the record of revision {main}/{sub}: {error}"))
         })?;
+
         // Copy the key, so that it does not keep a page in memory.
         let key = Bytes::copy_from_slice(&record.key);
         if tombstone {
