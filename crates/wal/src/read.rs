@@ -90,6 +90,9 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
                     // A repeated index means that a new leader has overwritten the uncommitted tail.
                     entries.truncate(position as usize);
                     entries.push(entry);
+                } else {
+                    // It overwrites all later entries. They would otherwise follow a snapshot of a later term.
+                    entries.clear();
                 }
             }
             Kind::State => {

@@ -614,3 +614,19 @@ fn zeros_ahead_of_small_writes_never_replace_a_record_or_grow_the_segment() {
     }
     assert!(Wal::open(&disk, dir, &start()).unwrap().1.entries == entries);
 }
+
+#[test]
+fn overwritten_entries_do_not_follow_a_snapshot() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("wal");
+    let mut wal = Wal::create(&RealDisk, &dir, b"meta").unwrap();
+    wal.save(&state(1, 1), &[1, 2, 3, 4].map(|index| entry(index, 1, 10)))
+        .unwrap();
+    wal.save(&state(2, 2), &[entry(2, 2, 10)]).unwrap();
+    let mut snapshot = start();
+    (snapshot.index, snapshot.term, snapshot.conf_state) = (Some(2), Some(2), Some(Default::default()));
+    wal.save_snapshot(&snapshot).unwrap();
+    wal.close().unwrap();
+
+    assert_eq!(wal::read(&RealDisk, &dir, &snapshot).unwrap().entries, []);
+}
