@@ -62,7 +62,7 @@ impl Workspace {
             if parent.starts_with(&input) {
                 return Err(Error::OutputInside { path, dir: input });
             }
-            if input.starts_with(&dir) {
+            if input.starts_with(&dir) || dir.is_symlink() {
                 return Err(Error::OutputExists { path: dir });
             }
         }
