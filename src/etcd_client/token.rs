@@ -185,7 +185,12 @@ impl TokenChannel {
             Ok(credential) => (credential, None),
             Err(failure) => (Credential::None, Some(failure)),
         };
-        let outcome = self.attempt(&parts, &body, credential).await?;
+        let has_token = matches!(credential, Credential::Token(_));
+        let mut outcome = self.attempt(&parts, &body, credential).await?;
+        // The token for a learner comes from a voter, which may issue another type during an update.
+        if outcome.is_err() && has_token {
+            outcome = self.attempt(&parts, &body, Credential::None).await?.or(outcome);
+        }
         outcome.map_err(|rejection| failure.unwrap_or(rejection).into())
     }
 

@@ -3,7 +3,7 @@
 //! Invariant: a stall changes only the status. The operator keeps retrying, and only the user changes the source.
 
 use super::{QuorumLoss, abandoned_survivor, archived, execution, proposal, replacement, stores};
-use crate::actions::step::{RestoreData, Step};
+use crate::actions::step::RestoreData;
 use crate::data::resolver::{Choice, RestorePlan};
 use crate::data::survey::Answer;
 use crate::input::journal::{Journal, RecoveryDecision, RecoverySource};
@@ -91,10 +91,7 @@ fn recovery_options(view: &ClusterView<'_>, journal: &Journal, decision: &Recove
 
     let mut options = Vec::new();
     match &decision.from {
-        RecoverySource::Survivor { .. } => {
-            options.extend(unreadable_survivor(view, journal));
-            options.extend(recovered_survivor(view, decision));
-        }
+        RecoverySource::Survivor { .. } => options.extend(recovered_survivor(view, decision)),
         RecoverySource::Replacement(_) => options.extend(survivor(view, journal).or_else(|| abandoned_survivor(view))),
     }
     match decision.from.replacement().and_then(|new| new.data.as_ref()) {
@@ -109,20 +106,6 @@ fn recovery_options(view: &ClusterView<'_>, journal: &Journal, decision: &Recove
         Some(RestoreData::Salvage { .. } | RestoreData::Empty) | None => options.extend(latest_state(view, journal)),
     }
     options
-}
-
-/// A survivor can have damage that it did not notice while it ran. The inspection then fails before anything changes.
-fn unreadable_survivor(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
-    let inspection = |member| Step::InspectLog {
-        member: view.member_ref(member),
-    };
-    let member = view
-        .voter_members()
-        .find(|member| journal.failure(&inspection(member)).is_some())?;
-    Some(format!(
-        "if the data of {} is damaged, set spec.recovery.from to Salvage, which shows its loss for your approval",
-        member.name
-    ))
 }
 
 /// The survivor that waits while the later writes are restored from a store.
