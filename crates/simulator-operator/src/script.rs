@@ -15,6 +15,7 @@
 //! remove-node N ...            with the data on it           alarm N KIND         raises an alarm
 //! fragment N MIB               mostly free database          corrupt-record       of all clusters
 //! hang N ...                   processes stop responding     damage N ...         no server starts on their data
+//! damage-unnoticed N ...       the same, but their processes keep running
 //! spoil BACKUP damaged|sealed|foreign|missing                store down|up        the store of backups
 //! annotate NAME KEY VALUE...   an EtcdCluster                check BACKUP         requests a check of the stored backup
 //! spoil-archive [unnoticed]    damages the newest segment    no-loss NAME         it has every write that was acknowledged
@@ -416,16 +417,20 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                     .map(|process| process.address.clone()),
             );
         }),
-        ["damage", members @ ..] => for_each_member(state, members, |state, key, pod| {
-            let volume = state.etcd.processes.get(uid(pod)).map(|process| process.volume.clone());
-            state
-                .etcd
-                .volumes
-                .entry(volume.unwrap_or_default())
-                .or_default()
-                .damaged = true;
-            kill(state, key, pod);
-        }),
+        [command @ ("damage" | "damage-unnoticed"), members @ ..] => {
+            for_each_member(state, members, |state, key, pod| {
+                let volume = state.etcd.processes.get(uid(pod)).map(|process| process.volume.clone());
+                state
+                    .etcd
+                    .volumes
+                    .entry(volume.unwrap_or_default())
+                    .or_default()
+                    .damaged = true;
+                if *command == "damage" {
+                    kill(state, key, pod);
+                }
+            })
+        }
         ["edit-object", plural, name, patch @ ..] => {
             let kind = Kind::from_plural(plural).ok_or("unknown resource")?;
             let (key, patch) = (Key::new(kind.plural, NAMESPACE, name), parse(&patch.join(" "))?);

@@ -7,8 +7,9 @@
 //! 3. A voter is removed only while a majority of the remaining voters responds.
 
 use super::etcd::{self, error_contains};
+use super::exit_log;
 use super::runtime::{Error, MemberRuntime, MemberVolume, Observer, Runtime};
-use super::volume::OriginRecord;
+use super::volume::{OriginRecord, Refusal};
 use crate::etcd_client::{self, Listed, Member, Status};
 use crate::planner::backup::Provenance;
 use crate::planner::resources::template;
@@ -75,7 +76,14 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         }
         Step::InspectLog { member } => {
             let mut volume = stopped_volume(runtime, member).await?;
-            volume.state.log = Some(runtime.inspect_data(&member.name).await?);
+            match runtime.inspect_data(&member.name).await {
+                Ok(log) => volume.state.log = Some(log),
+                // A member can run with damage that it has not read yet.
+                Err(error) if exit_log::inspection_found_damage(&error.to_string()) => {
+                    volume.state.refused = Some(Refusal::Corrupt(error.to_string()));
+                }
+                Err(error) => return Err(error),
+            }
             runtime.save_volume(&member.name, volume.state).await
         }
         Step::InspectDamage { member } => {

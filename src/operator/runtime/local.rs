@@ -348,6 +348,8 @@ impl MemberRuntime for LocalRuntime {
         };
         if state.refused.is_none() {
             volume.refused_print = None;
+        } else if volume.state.refused.is_none() {
+            volume.refused_print = presence::fingerprint(&self.observer.layout, member);
         }
         volume.state = state;
         Ok(self.observer.record.put_volume(&self.observer.layout, member, volume)?)

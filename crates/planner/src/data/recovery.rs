@@ -52,6 +52,8 @@ const GRACE_PROVEN: Duration = Duration::from_secs(5);
 const GRACE_SILENT: Duration = Duration::from_secs(15);
 /// A process that has just started is given this long, however long its member has been down.
 const GRACE_STARTED: Duration = Duration::from_secs(30);
+/// A leader keeps about this many entries for its followers, even if all are as large as a request may be.
+const KEPT_ENTRIES_MIN: u64 = 64;
 const REQUEUE: Duration = Duration::from_secs(1);
 
 /// Marks the data of a survivor as lost if an abandoned recovery changed it. `None` if there is no such survivor.
@@ -307,7 +309,8 @@ fn alive(member: &Member) -> bool {
             && !matches!(member.process, Process::Unknown { .. }))
 }
 
-/// The member has had a process for all of `repair.after` without quorum, and has not responded: it hangs, crashes or is never started.
+/// The member has had a process for all of `repair.after` without quorum, and cannot take part in one: it
+/// hangs, crashes, is never started, or does not get the snapshot that it needs.
 fn is_hung(view: &ClusterView<'_>, member: &Member) -> bool {
     let after = view.spec.repair.after;
     let had_time = match member.process {
@@ -317,7 +320,28 @@ fn is_hung(view: &ClusterView<'_>, member: &Member) -> bool {
         Process::Exited { restarts, .. } => restarts > 2,
         Process::Absent | Process::Unknown { .. } => false,
     };
-    had_time && member.report.is_none() && member.health_for(view.now).min(lost_for(view, &view.state.journal)) >= after
+    // While all voters respond, the quorum does not depend on one that lags.
+    let is_needed = view
+        .voters()
+        .any(|listed| view.member_for(listed).is_none_or(|other| other.report.is_none()));
+    let is_stuck = member.report.is_none() || (is_needed && needs_snapshot(view, member));
+    had_time && is_stuck && member.health_for(view.now).min(lost_for(view, &view.state.journal)) >= after
+}
+
+/// Whether a member responds, but lacks so many committed entries that only a snapshot may bring it up to date.
+fn needs_snapshot(view: &ClusterView<'_>, member: &Member) -> bool {
+    let committed = view
+        .state
+        .journal
+        .members
+        .iter()
+        .map(|known| known.index)
+        .max()
+        .unwrap_or(0);
+    member
+        .report
+        .as_ref()
+        .is_some_and(|report| committed.saturating_sub(report.index) > KEPT_ENTRIES_MIN)
 }
 
 /// Describes a member that is neither available nor proven lost.
@@ -335,6 +359,9 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
             cause::short(&member.health.message)
         ),
         Data::Fresh | Data::Present | Data::Lost => match member.process {
+            Process::Running { .. } if needs_snapshot(view, member) => {
+                format!("{name}: does not catch up; if its volume has no room for a snapshot, raise spec.storage.size")
+            }
             Process::Running { .. } => format!("{name}: running, but does not respond; a restart may bring it back"),
             Process::Pending { .. } | Process::Exited { .. } => {
                 format!("{name}: does not start ({})", bootstrap::detail(member))

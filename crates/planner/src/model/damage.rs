@@ -96,3 +96,48 @@ fn damage_with_a_second_fault_never_replaces_the_correct_data() {
     }
     assert!(decided_by_user > 0);
 }
+
+#[test]
+fn voter_without_room_for_its_snapshot_does_not_block_a_recovery() {
+    let mut world = World::new(1, 3);
+    world.converge(300);
+    (world.members[2].disk, world.members[2].running) = (None, None);
+    let mut state = world.observe();
+    for (member, index) in state.members.iter_mut().zip([20_000, 10_000]) {
+        let report = member.report.as_mut().unwrap();
+        (report.index, report.linearizable, report.leader) = (index, false, None);
+        member.health = crate::state::Health::unhealthy("it has no leader".into(), world.now);
+    }
+    let mut plan_after = |spec: &crate::ClusterSpec, seconds| {
+        let plan = crate::plan(spec, &state, world.now.plus(core::time::Duration::from_secs(seconds)));
+        state.journal = plan.journal.clone();
+        plan
+    };
+
+    assert_eq!(plan_after(&world.spec, 0).status.recovery, None);
+    let offer = plan_after(&world.spec, 400).status.recovery.unwrap();
+    assert!(
+        !offer.acting && offer.plan.contains("no room for a snapshot"),
+        "{offer:?}"
+    );
+    assert!(
+        offer
+            .plan
+            .starts_with(&format!("continue with {}", world.members[0].name)),
+        "{offer:?}"
+    );
+
+    world.spec.recovery.acknowledged.push(offer.hash);
+    plan_after(&world.spec, 401);
+    let next = plan_after(&world.spec, 402).next;
+    assert!(
+        matches!(
+            next,
+            Next::Take {
+                step: Step::StopMember { .. },
+                ..
+            }
+        ),
+        "{next:?}"
+    );
+}

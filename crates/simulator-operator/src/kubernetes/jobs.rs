@@ -101,6 +101,7 @@ fn work_on_volume(etcd: &mut Etcd, id: &str, command: &str, pod: &Value) -> Resu
     }
     let data = data.ok_or("the volume has no data")?;
     match command {
+        "inspect" if volume.damaged => Err("snapshot file integrity check failed. 1 errors found.".to_owned()),
         "inspect" => {
             let (term, index) = data.last_position();
             Ok(json!({"term": term, "index": index, "commit": index, "revision": data.revision()}).to_string())

@@ -72,7 +72,8 @@ fn resume_with_survivor(
         .collect();
     // A survivor that the recovery has started to change no longer counts towards a quorum.
     let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
-    let is_available = |m: &Member| !changed(m) && (m.report.is_some() || !decision.hung.contains(&m.name));
+    let is_back = |m: &Member| m.report.is_some() && !super::needs_snapshot(view, m);
+    let is_available = |m: &Member| !changed(m) && (is_back(m) || !decision.hung.contains(&m.name));
     let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
 
     // A withdrawal gives up a changed survivor. Only a rollback justifies that, and only if the recovery keeps failing.
@@ -80,6 +81,11 @@ fn resume_with_survivor(
     let yields_to_rollback = stall::keeps_failing(view, journal) && in_place::open_request(view, journal).is_some();
     if decision.input_hash != input_hash(view, &decision.hash) && (yields_to_rollback || !has_changed_data) {
         return Some(withdraw(journal, decision, SPEC_CHANGED));
+    }
+    // The published loss may have relied on the data that is damaged.
+    let is_damaged = |m: &Member| candidates.contains(&m.name) && matches!(m.data, Data::Corrupt { .. });
+    if !has_changed_data && view.state.members.iter().any(is_damaged) {
+        return Some(withdraw(journal, decision, "the data of a survivor is damaged"));
     }
     if survivors.is_empty() || unchanged >= view.quorum() {
         journal.recovery = None;
