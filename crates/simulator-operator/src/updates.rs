@@ -95,9 +95,13 @@ fn quota_mib(version: u64) -> u64 {
     100 << version
 }
 
-/// The argument that identifies the settings of a version.
+fn snapshot_count(version: u64) -> u64 {
+    5000 + version
+}
+
+/// The argument that identifies the settings of a version. The quota does not, because a member keeps a higher one.
 fn mark(version: u64) -> String {
-    format!("--quota-backend-bytes={}", quota_mib(version) << 20)
+    format!("--snapshot-count={}", snapshot_count(version))
 }
 
 fn pool(nodes: [&str; 3]) -> Value {
@@ -126,9 +130,9 @@ impl Generator {
 
     fn settings(&self) -> Value {
         let size = format!("{}Mi", quota_mib(self.version));
+        let options = json!({"quotaBackendBytes": size, "snapshotCount": snapshot_count(self.version)});
         let resources = json!({"requests": {"memory": "64Mi"}, "limits": {"memory": size}});
-        let mut spec =
-            json!({"options": {"quotaBackendBytes": size}, "resources": resources, "tls": {"insecure": true}});
+        let mut spec = json!({"options": options, "resources": resources, "tls": {"insecure": true}});
         if let Some(demands) = self.demands_certificates {
             spec["tls"] = json!({"client": {"clientCertAuth": demands}});
             spec["auth"] = json!({"enabled": true});

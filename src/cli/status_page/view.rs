@@ -7,7 +7,7 @@ use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::{Schedule, parse_rfc3339};
 use crate::api::status::ConditionType;
-use crate::api::status::{Activity, ClusterPhase, EtcdClusterStatus, MemberRole, MemberStatus};
+use crate::api::status::{Activity, ClusterPhase, ConditionReason, EtcdClusterStatus, MemberRole, MemberStatus};
 use crate::cli::backend::ClusterEvent;
 use crate::cli::describe::conditions::{problem, problems, stalled_restore};
 use crate::etcd_client::usage::Usage;
@@ -278,12 +278,11 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         Some(ClusterPhase::Degraded) => (Level::Warning, "Needs attention", healthy),
         _ if is_true(ConditionType::Upgrading) => {
             let edit = status.condition(ConditionType::SpecApplied);
-            let level =
-                if edit.is_some_and(|edit| edit.reason == crate::api::status::ConditionReason::AdmitsOtherClients) {
-                    Level::Warning
-                } else {
-                    Level::Working
-                };
+            let level = if edit.is_some_and(|edit| edit.reason == ConditionReason::AdmitsOtherClients) {
+                Level::Warning
+            } else {
+                Level::Working
+            };
             (level, "Updating", edit.map_or(healthy, |edit| sentence(&edit.message)))
         }
         _ if status.ready_replicas < status.replicas => (Level::Warning, "Degraded, repair in progress", healthy),

@@ -46,7 +46,10 @@ pub fn identity(signer: &Signer, client: &Client, old: Option<Identity>) -> Resu
     if let Some(lifetimes) = client.certificate_lifetimes() {
         (signer.policy.validity, signer.policy.renew_before) = lifetimes;
     }
-    let usage = if client.requires_password {
+
+    let user = old.as_ref().filter(|_| client.keeps_named_certificate);
+    let user = user.and_then(|old| certificates::common_name_of(&old.certificate, &client.name).ok());
+    let usage = if client.requires_password && user.as_ref() != Some(&client.name) {
         Usage::Connection
     } else {
         Usage::Client

@@ -359,6 +359,7 @@ impl Runtime for KubernetesRuntime {
             turn: self.turn.clone(),
             may_move: self.may_move,
             needs_trial: working.is_some_and(|pod| PodFields::decode(pod).needs_trial_for(&render.pod)),
+            changes_placement: working.is_some_and(|pod| !PodFields::decode(pod).is_placed_like(&render.pod)),
             trial: self.trial_result(),
         });
         Ok(())

@@ -71,6 +71,7 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
                 .password
                 .as_ref()
                 .map(|password| password_source(password.secret_ref.as_ref())),
+            keeps_named_certificate: false,
             requires_password: client
                 .password
                 .as_ref()

@@ -71,7 +71,7 @@ struct CandidateRecord {
 impl From<Candidate> for CandidateRecord {
     fn from(candidate: Candidate) -> Self {
         CandidateRecord {
-            was_healthy: candidate.origin.is_some(),
+            was_healthy: true,
             was_complete: false,
             settings: candidate.settings,
             origin: candidate.origin,

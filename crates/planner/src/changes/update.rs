@@ -60,6 +60,8 @@ pub struct Operator {
     pub may_move: bool,
     /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to support.
     pub needs_trial: bool,
+    /// The scheduler may find other nodes for the spec than for the working settings.
+    pub changes_placement: bool,
     /// The hash of the settings that are being tried, once there is a result.
     pub trial: Option<(String, Trial)>,
 }
@@ -84,7 +86,7 @@ pub(crate) struct Decision {
 #[derive(Clone, Debug)]
 pub(crate) struct UnappliedEdit {
     pub fields: String,
-    /// The edit demands client certificates, and a member does not.
+    /// A member admits clients that the edit refuses.
     pub admits_other_clients: bool,
 }
 
@@ -148,17 +150,28 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
 
 fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> Option<UnappliedEdit> {
     let is_waiting = change.origin.is_none() && change.settings.template != updates.started().template;
-    let started = updates.candidate.as_ref().filter(|edit| edit.origin.is_none());
     let edit = if is_waiting {
         &change.settings
     } else {
-        &started?.settings
+        updates.started()
+    };
+    let is_edit = is_waiting
+        || updates
+            .candidate
+            .as_ref()
+            .is_some_and(|started| started.origin.is_none());
+    let fields = match edit.differences(&updates.working) {
+        fields if is_edit && !fields.is_empty() => fields,
+        // After a revert, nothing else is known about the settings that are being replaced.
+        _ if updates.has_mixed_access => "tls.client.clientCertAuth".to_owned(),
+        _ => return None,
     };
 
     let lacks_it = |member: &Member| member.may_run() && !member.has(edit);
-    voters(view).any(lacks_it).then(|| UnappliedEdit {
-        fields: edit.differences(&updates.working),
-        admits_other_clients: edit.client_cert_auth && updates.may_ignore_certificates(),
+    let admits_other_clients = updates.may_admit_more_than(edit);
+    voters(view).any(lacks_it).then_some(UnappliedEdit {
+        fields,
+        admits_other_clients,
     })
 }
 

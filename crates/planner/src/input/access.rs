@@ -104,6 +104,8 @@ pub struct Client {
     pub password: Option<PasswordSource>,
     /// Its certificate names no user.
     pub requires_password: bool,
+    /// Despite that, a published certificate that names its user is kept and renewed.
+    pub keeps_named_certificate: bool,
     pub secret: ClientSecret,
     /// `None`: that of all certificates.
     pub certificate_validity: Option<Duration>,
@@ -335,6 +337,7 @@ mod tests {
             name: name.into(),
             permissions,
             certificate_validity: None,
+            keeps_named_certificate: false,
             requires_password: false,
             limits: None,
             password: None,

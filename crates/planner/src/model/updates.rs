@@ -26,6 +26,7 @@ impl World {
             turn: Turn::Wait,
             may_move: true,
             needs_trial: false,
+            changes_placement: true,
             trial: None,
         });
         let tried = match self.journal.updates.as_ref().map(|updates| &updates.pending) {

@@ -28,7 +28,7 @@ pub(super) fn spec_applied(view: &ClusterView<'_>, planned: Option<&Reason>) -> 
 
     let kind = ConditionType::SpecApplied;
     Some(if edit.admits_other_clients {
-        let message = format!("members still admit clients without a certificate, because {message}");
+        let message = format!("members still admit clients that the spec refuses, because {message}");
         Draft::new(kind, false, ConditionReason::AdmitsOtherClients, message)
     } else {
         Draft::new(kind, false, ConditionReason::EditNotInEffect, message)

@@ -7,9 +7,12 @@ use mutant::Bug;
 
 use super::{Updates, own_members};
 use crate::input::access::{PasswordSource, Passwords, SecretFormat};
+use crate::input::settings::MemberSettings;
 use crate::input::spec::{ClusterSpec, Issuer};
 use crate::input::state::Member;
 use crate::input::view::ClusterView;
+
+const RESTRICTING_FLAGS: [&str; 2] = ["client-cert-allowed-hostname", "client-crl-file"];
 
 impl Updates {
     /// A member can outlive the record of its settings, for example after a revert, so the difference is remembered.
@@ -20,8 +23,16 @@ impl Updates {
             || (self.has_mixed_access && own_members(view).any(has_other_settings));
     }
 
-    pub(super) fn may_ignore_certificates(&self) -> bool {
-        self.has_mixed_access || !self.working.client_cert_auth
+    /// Whether a member may admit a client that it would refuse with the edit.
+    pub(super) fn may_admit_more_than(&self, edit: &MemberSettings) -> bool {
+        let working = &self.working;
+        let may_ignore_certificates = self.has_mixed_access || !working.client_cert_auth;
+        let mut tokens = working.tokens.iter().zip(&edit.tokens);
+        let mut new_flags = edit.flags.iter().filter(|flag| !working.flags.contains(flag));
+
+        (edit.client_cert_auth && may_ignore_certificates)
+            || tokens.any(|(old, new)| old.key != new.key)
+            || new_flags.any(|(flag, _)| RESTRICTING_FLAGS.contains(&flag.as_str()))
     }
 
     /// The spec, with the certificates or passwords that it has dropped and that members still need.
@@ -52,6 +63,9 @@ impl Updates {
         {
             // A password is generated only if the client's Secret has none.
             client.password.get_or_insert(PasswordSource::Generated);
+            // If only the members demand a certificate, a new one must not work without the password.
+            client.keeps_named_certificate = !spec.tls.client_cert_auth && !client.requires_password;
+            client.requires_password |= client.keeps_named_certificate;
         }
         Cow::Owned(spec)
     }

@@ -10,9 +10,10 @@ use core::time::Duration;
 use mutant::Bug;
 use serde::{Deserialize, Serialize};
 
+use super::fallback::RETURN_TIME;
 use super::{listed_members, urgency, voters};
 use crate::input::settings::MemberSettings;
-use crate::input::state::{Data, Member, NodeState, Process, Scheduling};
+use crate::input::state::{Data, Member, NodeState, Process, Scheduling, Topology};
 use crate::input::view::ClusterView;
 use crate::members::bootstrap;
 use crate::report::cause;
@@ -120,11 +121,13 @@ pub(super) fn cannot_start(view: &ClusterView<'_>, member: &Member) -> bool {
     had_time && does_not_start(view, member)
 }
 
-/// Whether the scheduler has had its time, and has found no node for a member.
+/// Whether the scheduler has found no node for a member, and might find one with the other settings.
 pub(super) fn is_unplaced(view: &ClusterView<'_>, member: &Member) -> bool {
-    member
-        .awaits_node_since()
-        .is_some_and(|since| view.now.since(since) >= START_TIME)
+    let operator = view.state.operator.as_ref();
+    operator.is_none_or(|operator| operator.changes_placement)
+        && member
+            .awaits_node_since()
+            .is_some_and(|since| view.now.since(since) >= START_TIME)
 }
 
 impl Attempt {
@@ -209,11 +212,8 @@ impl Candidate {
         self.attempt.failure.is_some()
     }
 
-    /// Widens, fails or retries the candidate according to this observation.
+    /// Widens or fails the candidate according to this observation.
     pub(super) fn judge(&mut self, view: &ClusterView<'_>, working: &MemberSettings) {
-        if self.has_failed() {
-            return self.judge_fallback(view, working);
-        }
         self.scope = self.scope.max(self.needed_scope(view, working));
         if mutant::planted(Bug::NeverGoBack) {
             return;
@@ -247,12 +247,16 @@ impl Candidate {
             let is_lost = self.attempt.lost_pods.get(&member.name) >= Some(&STARTS_MAX);
             return is_lost.then(|| CandidateFailure::new(view, member, Evidence::Timeout, "keeps losing its pod"));
         }
-        // A retry allows for a slower node or registry.
-        let patience = view
-            .spec
-            .repair
-            .after
-            .saturating_mul(if self.retries > 0 { 2 } else { 1 });
+
+        // A waking cluster does not stay down for an edit that has failed before, or that may exclude a volume's zone.
+        let is_waking = urgency::is_asleep(view) && self.swaps == 0;
+        let is_doubtful = self.retries > 0 || (member.volume.topology == Topology::Zone && is_unplaced(view, member));
+        let patience = match self.retries {
+            _ if is_waking && is_doubtful => RETURN_TIME,
+            0 => view.spec.repair.after,
+            // A retry allows for a slower node or registry.
+            _ => view.spec.repair.after.saturating_mul(2),
+        };
         self.failure_since(view, member, self.attempt.since, patience)
     }
 
@@ -319,13 +323,14 @@ impl Candidate {
     }
 
     /// Whether the `working` server is known to be able to open the members' data. etcd raises the version of the data
-    /// once every voter has run a later minor version.
+    /// once every voter has run a later minor version, which needs a quorum.
     pub(super) fn is_reversible(&self, view: &ClusterView<'_>, working: &MemberSettings) -> bool {
         let holds_version_back = |member: &Member| {
             member.has(working) || !self.given_to.contains(&member.name) || member.awaits_node_since().is_some()
         };
         self.settings.program.minor_version() <= working.program.minor_version()
             || self.has_failed()
+            || urgency::is_asleep(view)
             || voters(view).next().is_none()
             || voters(view).any(holds_version_back)
     }

@@ -12,7 +12,7 @@ use core::time::Duration;
 use super::candidate::{STARTS_MAX, is_unplaced};
 use super::{
     Attempt, Candidate, CandidateFailure, Evidence, Scope, awaits_its_node, closed_window, listed_members, serves,
-    voters,
+    urgency, voters,
 };
 use crate::Timestamp;
 use crate::input::settings::MemberSettings;
@@ -20,8 +20,8 @@ use crate::input::state::{Data, Member, Process};
 use crate::input::view::ClusterView;
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
-/// The first time that a member goes back after a crash, its pod gets this long to start.
-const RETURN_TIME: Duration = Duration::from_secs(45);
+/// A pod gets this long to start if the other settings are at least as likely to work.
+pub(super) const RETURN_TIME: Duration = Duration::from_secs(45);
 /// Without a quorum no member serves, so one does better once it has run for this long.
 const RUNNING_TIME: Duration = Duration::from_secs(10);
 
@@ -68,12 +68,23 @@ impl Candidate {
             return false;
         }
 
-        // A pod that has crashed had started, and may have crashed by chance. Otherwise, both sets get the same time.
-        let first_patience = match failure.evidence {
-            Evidence::Crash => RETURN_TIME,
-            Evidence::Timeout | Evidence::Confirmed => view.spec.repair.after,
+        // Where the working settings have proven better, one voter's trouble does not bring the candidate back. A halted
+        // operator upgrade returns only to a cluster that stays down without it.
+        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
+        let is_needed = match self.origin {
+            Some(_) => urgency::is_down_for(view, view.spec.repair.after),
+            None => is_learner || !view.quorate,
         };
-        let patience = first_patience.saturating_mul(4u32.pow(self.swaps.min(2)));
+        if failure.evidence == Evidence::Confirmed && !is_needed {
+            return false;
+        }
+
+        // A pod that has crashed had started, and may have crashed by chance. Otherwise, both sets get the same time.
+        let is_suspect = failure.evidence == Evidence::Crash && (self.origin.is_none() || !view.quorate);
+        let patience = match self.swaps {
+            0 if is_suspect => RETURN_TIME,
+            swaps => view.spec.repair.after.saturating_mul(2u32.pow(swaps.clamp(1, 4) - 1)),
+        };
 
         // A full quota refuses a pod with either set.
         let refusal = view.state.journal.start_failure(&member.name);
@@ -81,8 +92,8 @@ impl Candidate {
             return view.now.since(failure.at.max(member.health.since)) >= patience;
         }
 
-        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
-        let needs_other_nodes = is_learner && self.swaps == 0 && is_unplaced(view, member);
+        let needs_other_nodes =
+            (is_learner || urgency::is_asleep(view)) && self.swaps == 0 && is_unplaced(view, member);
         member.has(working) && (needs_other_nodes || self.failure_since(view, member, failure.at, patience).is_some())
     }
 

@@ -144,6 +144,7 @@ impl Updates {
         if let Some(edit) = self.candidate.as_mut().filter(|candidate| candidate.origin.is_none()) {
             edit.scope = Scope::Everything;
             if view.spec.replicas == 0 {
+                edit.retries += u32::from(edit.has_failed());
                 (edit.attempt, edit.swaps) = (Attempt::new(edit.attempt.since), 0);
             }
         }
@@ -191,6 +192,13 @@ impl Updates {
             return self.promote(view, proven);
         }
         match &mut self.candidate {
+            Some(candidate) if candidate.has_failed() => {
+                candidate.judge_fallback(view, working);
+                // What is retried for a new member reaches the others only in a window.
+                if !candidate.has_failed() && candidate.scope == Scope::NewMembers {
+                    self.pending.wait(view.now);
+                }
+            }
             Some(candidate) => candidate.judge(view, working),
             None => self.watch(view),
         }
@@ -200,7 +208,7 @@ impl Updates {
         let old = core::mem::replace(&mut self.working, candidate.settings);
         // Users rely on an edit once it has finished, also if an operator upgrade has carried it to the members.
         let is_only_upgrade = candidate.origin.is_some() && !old.differs_by_edit(&self.working);
-        let may_return = (is_only_upgrade && candidate.swaps == 0) || mutant::planted(Bug::UndoFinishedEdit);
+        let may_return = is_only_upgrade || mutant::planted(Bug::UndoFinishedEdit);
         self.previous = Some(Previous {
             settings: old,
             successor: candidate.attempt,

@@ -51,7 +51,7 @@ pub(super) fn is_down(view: &ClusterView<'_>) -> bool {
     view.state.journal.recovery.is_some() || is_down_for(view, BROKEN_AFTER)
 }
 
-fn is_down_for(view: &ClusterView<'_>, time: Duration) -> bool {
+pub(super) fn is_down_for(view: &ClusterView<'_>, time: Duration) -> bool {
     let lost_since = view.state.journal.quorum_lost_since;
     !view.quorate && lost_since.is_some_and(|since| view.now.since(since) >= time)
 }

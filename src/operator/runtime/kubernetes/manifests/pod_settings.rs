@@ -36,6 +36,22 @@ impl PodFields {
         }
     }
 
+    /// Whether the scheduler sees no difference. Labels and annotations may matter through affinities and admission.
+    pub fn is_placed_like(&self, other: &PodFields) -> bool {
+        let scheduled = |fields: &PodFields| {
+            let template = fields.template.clone().unwrap_or_default();
+            let pod = PodSpec {
+                env: Vec::new(),
+                security_context: None,
+                service_account_name: None,
+                termination_grace_period_seconds: None,
+                ..template.spec.unwrap_or_default()
+            };
+            (template.metadata, pod)
+        };
+        self.resources == other.resources && scheduled(self) == scheduled(other)
+    }
+
     /// Whether the members that run with these fields are no evidence that one would start with the `new` ones: its
     /// image is pulled for every start, or it asks for something that a node has to support.
     pub fn needs_trial_for(&self, new: &PodFields) -> bool {
