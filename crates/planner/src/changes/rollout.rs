@@ -334,7 +334,10 @@ fn disrupt(view: &ClusterView<'_>, member: &Member, step: Step, reason: Reason) 
     if !view.update.allows_restarts() || !member.healthy() {
         return None;
     }
-    let veto = safety::reason_unsafe_to_disrupt(view, member, view.spec.update.min_ready);
+
+    let candidate = view.update.updates.as_ref().and_then(Updates::active_candidate);
+    let min_ready = candidate.map_or(view.spec.update.min_ready, |candidate| candidate.min_ready(view));
+    let veto = safety::reason_unsafe_to_disrupt(view, member, min_ready);
     if let Some(reason) = veto.or_else(|| reason_unproven(view)) {
         return Some(Next::Wait {
             reason,

@@ -312,7 +312,10 @@ impl Candidate {
         } else {
             min_ready
         };
-        let has_recovered = |member: &Member| matches!(member.process, Process::Running { since } if view.now.since(since) >= recovered_time);
+        let has_recovered = |member: &Member| match member.process {
+            Process::Running { since } => view.now.since(since) >= recovered_time,
+            _ => false,
+        };
         let has_settled = |member: &Member| {
             member.has(&self.settings)
                 && serves(member)

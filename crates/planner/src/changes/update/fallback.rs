@@ -19,6 +19,7 @@ use crate::input::settings::MemberSettings;
 use crate::input::state::{Data, Member, Process};
 use crate::input::view::ClusterView;
 
+const RETRY_READY_MIN: Duration = Duration::from_secs(100);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
 /// A pod gets this long to start if the other settings are at least as likely to work.
 pub(super) const RETURN_TIME: Duration = Duration::from_secs(45);
@@ -51,7 +52,9 @@ impl Candidate {
             self.attempt = Attempt::new(view.now);
         } else if is_due && view.quorate && voters(view).all(serves) {
             (self.retries, self.swaps, self.scope) = (self.retries + 1, 0, Scope::Restarts);
-            self.attempt = Attempt::new(view.now);
+            // The earlier crashes still count, so that one more fails the retry.
+            (self.attempt.since, self.attempt.failure) = (view.now, None);
+            self.attempt.lost_pods.clear();
         }
     }
 
@@ -123,6 +126,18 @@ impl Candidate {
         let could_run =
             |member: &Member| member.data == Data::Present && !member.volume.deleted && !awaits_its_node(member);
         voters(view).any(|member| self.was_taken_from(member) && could_run(member) && !does_better(member))
+    }
+
+    /// How long a member must be healthy before the next one gets the candidate. A retry after crashes is slow, or it
+    /// could finish and become final before they recur.
+    pub(crate) fn min_ready(&self, view: &ClusterView<'_>) -> Duration {
+        let has_crashed_before = self.attempt.crashes.iter().any(|(_, at)| *at < self.attempt.since);
+        let min_ready = view.spec.update.min_ready;
+        if has_crashed_before {
+            min_ready.max(RETRY_READY_MIN)
+        } else {
+            min_ready
+        }
     }
 
     /// When the candidate is retried, because its failure may have had another cause.
