@@ -17,8 +17,7 @@ struct Member {
     _identity: Identity,
 }
 
-/// Starts a member and writes 300 keys, one of which is deleted.
-async fn start_member(dir: &Path) -> Member {
+async fn start_empty_member(dir: &Path) -> (Member, etcd_client::Client) {
     let identity = Identity::new("default");
     let cluster = initial_cluster([&identity]);
     let member = Member {
@@ -26,11 +25,17 @@ async fn start_member(dir: &Path) -> Member {
         url: identity.client.url(),
         _identity: identity,
     };
-    let mut client = eventually("the member serves reads", async || {
+    let client = eventually("the member serves reads", async || {
         let mut client = connect(&[&member.url], None).await.ok()?;
         client.get("ready", None).await.is_ok().then_some(client)
     })
     .await;
+    (member, client)
+}
+
+/// Starts a member and writes 300 keys, one of which is deleted.
+async fn start_member(dir: &Path) -> Member {
+    let (member, mut client) = start_empty_member(dir).await;
     for n in 0..300 {
         client.put(format!("key-{n:03}"), "v".repeat(n), None).await.unwrap();
     }
@@ -220,14 +225,18 @@ async fn errors_name_field_and_whether_to_retry() {
 }
 
 /// Starts a cluster whose members each have their own value for the key `account`, at the same revision.
+///
+/// Members that are restored with different keys raise an alarm. These get no keys, but a lease for their value, so
+/// that a later put with that lease succeeds only on them.
 async fn start_diverged(dir: &Path, values: &[&str]) -> Vec<Member> {
+    let lease_of = |value: &str| 1 + values.iter().position(|known| *known == value).unwrap() as i64;
     let identities: Vec<Identity> = (0..values.len()).map(|n| Identity::new(&format!("m{n}"))).collect();
     let (cluster, mut members) = (initial_cluster(&identities), Vec::new());
     for (identity, value) in identities.into_iter().zip(values) {
         let home = dir.join(&identity.name);
-        let (pod, origin) = (Pod::new(&home), start_member(&home).await);
-        let mut client = connect(&[&origin.url], None).await.unwrap();
-        client.put("account", *value, None).await.unwrap();
+        let (pod, (origin, mut client)) = (Pod::new(&home), start_empty_member(&home).await);
+        let options = etcd_client::LeaseGrantOptions::new().with_id(lease_of(value));
+        client.lease_grant(3600, Some(options)).await.unwrap();
         pod.backup(&object(PLAIN_FROM_ANY), &origin.url, &[]);
         let data = home.join("diverged");
         test_support::run(
@@ -245,16 +254,17 @@ async fn start_diverged(dir: &Path, values: &[&str]) -> Vec<Member> {
             _identity: identity,
         });
     }
-    for member in &members {
-        let serves = async || {
-            connect(&[&member.url], None)
-                .await
-                .ok()?
-                .get("account", None)
-                .await
-                .ok()
+
+    for (member, value) in members.iter().zip(values) {
+        let has_value = async || {
+            let mut client = connect(&[&member.url], None).await.ok()?;
+            if client.get("account", None).await.ok()?.count() == 0 {
+                let options = etcd_client::PutOptions::new().with_lease(lease_of(value));
+                client.put("account", *value, Some(options)).await.unwrap();
+            }
+            Some(())
         };
-        eventually("the member serves reads", serves).await;
+        eventually("the member serves reads", has_value).await;
     }
     members
 }
