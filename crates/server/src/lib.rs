@@ -13,6 +13,7 @@ mod launch;
 pub mod listener;
 pub mod logging;
 pub mod member;
+pub mod memory;
 pub mod metadata;
 pub mod metrics;
 pub mod pacing;

@@ -1,0 +1,3 @@
+//! Keeps a member within its memory limit.
+
+pub mod cgroup;
