@@ -1,12 +1,13 @@
 //! Backups: take a snapshot, check and store it, verify it, and fetch it for a restore.
 //!
-//! [`crate::planner::backup`] decides when backups are due; this module takes them. [`crate::planner::resolver`] decides what is restored:
-//! [`survey`] tells it what each of the [`stores`] holds, and [`restore`] executes its plan.
+//! [`crate::planner::backup`] decides when backups are due; this module takes them. [`crate::planner::resolver`]
+//! decides what is restored: [`survey`] tells it what each of the [`stores`] holds, and [`restore`] executes its plan.
 //!
 //! Invariants:
 //! - A backup exists once its manifest is written, which happens last and only after the content was checked.
 //! - Verification reads the artifact back from the store, and proves that it unpacks to the snapshot that was checked.
-//! - Memory usage depends on the number of keys, and not on their values. Spool files need as much disk space as the database.
+//! - Memory usage depends on the number of keys, and not on their values.
+//!   Spool files need as much disk space as the database.
 //! - A backup is never overwritten, and is deleted only by the object that describes it.
 //! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
@@ -60,7 +61,8 @@ pub enum Error {
     #[error("{uri} is not a usable manifest: {reason}")]
     Manifest { uri: String, reason: String },
     #[error(
-        "add key {key_id} to the Secret in encryptionSecretRef, as an entry such as key.old: {uri} is encrypted with that key, {found}"
+        "add key {key_id} to the Secret in encryptionSecretRef, as an entry such as key.old: \
+         {uri} is encrypted with that key, {found}"
     )]
     Sealed { uri: String, key_id: String, found: String },
     #[error("{uri} is not the expected backup: it holds {found} instead of {expected}")]
@@ -109,7 +111,8 @@ impl Error {
         }
     }
 
-    /// Why a stored backup cannot be restored, as a condition reason. `None` if the error proves nothing about the backup.
+    /// Why a stored backup cannot be restored, as a condition reason.
+    /// `None` if the error proves nothing about the backup.
     pub fn defect(&self) -> Option<&'static str> {
         match self {
             Error::Damaged { .. } | Error::Manifest { .. } => Some(ConditionReason::Damaged.name()),

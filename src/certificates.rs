@@ -1,8 +1,8 @@
 //! Creates CAs and certificates. The runtimes store them.
 //!
 //! Invariants:
-//! 1. Clients and peers have separate CAs: a client certificate is never accepted on a peer port, or vice versa. Only the CA of an
-//!    adopted cluster may serve both, until one side is rotated.
+//! 1. Clients and peers have separate CAs: a client certificate is never accepted on a peer port, or vice versa. Only
+//!    the CA of an adopted cluster may serve both, until one side is rotated.
 //! 2. A certificate never outlives its CA.
 //! 3. The current time is passed in.
 
@@ -218,6 +218,7 @@ impl CertificateAuthority {
         let signing = self.signing(usage);
         let signer = KeyPair::from_pem(&signing.key).map_err(refused)?;
         let issuer = Issuer::from_ca_cert_pem(&signing.certificate, signer).map_err(refused)?;
+
         let mut params = CertificateParams::new(names.to_vec()).map_err(refused)?;
         params.distinguished_name = match usage {
             Usage::Member | Usage::Client => distinguished_name(DnType::CommonName, subject),
@@ -234,6 +235,7 @@ impl CertificateAuthority {
             Usage::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
             Usage::Client | Usage::Connection => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
+
         let key = KeyPair::generate().map_err(refused)?;
         let certificate = params.signed_by(&key, &issuer).map_err(refused)?;
         Ok(Identity {

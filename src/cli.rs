@@ -1,7 +1,7 @@
 //! The command line. `quorate X` and `kubectl quorate X` are the same commands.
 //!
-//! Invariant: errors go to stderr, name a remedy, and set the exit code to 1. Wrong usage sets it to 2, unless `--exit-code` gives
-//! that code another meaning.
+//! Invariant: errors go to stderr, name a remedy, and set the exit code to 1. Wrong usage sets it to 2, unless
+//! `--exit-code` gives that code another meaning.
 
 mod arguments;
 pub mod backend;
@@ -68,7 +68,8 @@ pub enum Command {
     Operator {
         #[command(flatten)]
         options: controller::Options,
-        /// Port of a read-only status page for all clusters, on loopback only: `kubectl port-forward` reaches it. 0: disabled
+        /// Port of a read-only status page for all clusters, on loopback only: `kubectl port-forward` reaches it.
+        /// 0: disabled
         #[arg(long, env = "QUORATE_STATUS_PAGE_PORT", default_value_t = 0)]
         status_page_port: u16,
     },
@@ -122,6 +123,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
     ) {
         crate::system::pod_network::expect_delay();
     }
+
     let done: anyhow::Result<()> = match cli.command {
         Command::Cluster(command) => return commands::run(command, cli.shared).await,
         #[cfg(feature = "local")]

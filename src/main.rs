@@ -4,7 +4,8 @@ use quorate::cli::{self, describe};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Without optimization, a request of the AWS SDK inside a restore can exceed the default of 2 MiB. Unused stack costs no memory.
+/// Without optimization, a request of the AWS SDK inside a restore can exceed the default of 2 MiB.
+/// Unused stack costs no memory.
 const STACK_BYTES: usize = 8 << 20;
 
 fn main() -> ExitCode {
@@ -25,11 +26,13 @@ fn main() -> ExitCode {
             _ => {}
         }
     }
+
     let cli = match cli::parse(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => return report_usage(&error),
     };
     cli::log::init(&cli);
+
     let done = std::env::current_exe().map_err(anyhow::Error::from).and_then(|exe| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .thread_stack_size(STACK_BYTES)
@@ -40,6 +43,7 @@ fn main() -> ExitCode {
         runtime.shutdown_timeout(Duration::from_secs(5));
         done
     });
+
     match done {
         Ok(code) => code,
         Err(error) => {

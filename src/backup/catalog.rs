@@ -1,4 +1,5 @@
-//! Describes the contents of one store for the [resolver](crate::planner::resolver), and says what may be deleted. Pure.
+//! Describes the contents of one store for the [resolver](crate::planner::resolver),
+//! and says what may be deleted. Pure.
 //!
 //! ```text
 //! scope       the objects that a question is about       branches    what is stored of each cluster id
@@ -69,7 +70,8 @@ pub struct Unreadable {
     pub cause: String,
     /// Only its owner can make it readable, so it is not requested again.
     pub is_inaccessible: bool,
-    /// The modification time of the snapshot, or of the manifest if the snapshot is missing. `None` if it could not be read.
+    /// The modification time of the snapshot, or of the manifest if the snapshot is missing.
+    /// `None` if it could not be read.
     pub stored: Option<Timestamp>,
 }
 

@@ -56,6 +56,7 @@ async fn read_segment(location: &StoreLocation, key: &str, segment: &Segment) ->
     if let Some(id) = &segment.key_id {
         fetch::must_have_key(&location.keys, id, &uri)?;
     }
+
     let reader = location.store.get(key).await?;
     let reader = reader.ok_or_else(|| Error::Missing { uri: uri.clone() })?;
     let mut stored = Vec::new();
@@ -64,10 +65,12 @@ async fn read_segment(location: &StoreLocation, key: &str, segment: &Segment) ->
         .read_to_end(&mut stored)
         .await;
     read.map_err(|source| location.store.read_error(key, source))?;
+
     let damaged = |what: String| Error::Damaged { uri: uri.clone(), what };
     if !segment.matches(&stored) {
         return Err(damaged("its checksum differs from its name".to_owned()));
     }
+
     let Some(key) = location
         .keys
         .iter()

@@ -1,4 +1,5 @@
-//! Converts private keys to and from PKCS#8. kubeadm writes RSA keys as PKCS#1, and k3s and cfssl write elliptic curve keys as SEC 1.
+//! Converts private keys to and from PKCS#8. kubeadm writes RSA keys as PKCS#1,
+//! and k3s and cfssl write elliptic curve keys as SEC 1.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

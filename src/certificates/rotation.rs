@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - All members trust a new CA before it signs anything, and an old one stays trusted while a member uses it.
-//! - In a gradual rotation, members present certificates of the old CA until [`rotation_deadline`], and accept them until
-//!   it expires. Cross-signing is no alternative, because our CAs have a path length of 0.
+//! - In a gradual rotation, members present certificates of the old CA until [`rotation_deadline`], and accept them
+//!   until it expires. Cross-signing is no alternative, because our CAs have a path length of 0.
 //! - An expired CA protects no connection, so nothing waits for it.
 
 use std::time::{Duration, SystemTime};
@@ -65,6 +65,7 @@ impl CertificateAuthority {
         if self.replace_expired(name, policy, now)? {
             return Ok(true);
         }
+
         match self.stage() {
             RotationStage::Stable => {
                 let end = expiry(&self.current.certificate, name)?;
@@ -158,7 +159,8 @@ impl CertificateAuthority {
         Ok(true)
     }
 
-    /// Replaces a current or next CA that has expired, because no handshake with it can succeed. Returns whether there was one.
+    /// Replaces a current or next CA that has expired, because no handshake with it can succeed.
+    /// Returns whether there was one.
     fn replace_expired(&mut self, name: &str, policy: &Policy, now: SystemTime) -> Result<bool, Error> {
         let has_expired = |ca: &Identity| expiry(&ca.certificate, name).map(|end| end <= now);
         let is_next_expired = self.next.as_ref().map(has_expired).transpose()? == Some(true);
@@ -183,7 +185,7 @@ impl CertificateAuthority {
         Ok(true)
     }
 
-    /// Why a certificate must be renewed; `None` if it is still good.
+    /// Returns why a certificate must be renewed, or `None` if it is still good.
     pub fn reason_to_renew(
         &self,
         leaf: &Identity,
@@ -201,15 +203,19 @@ impl CertificateAuthority {
         let (Ok(cert), Ok(ca)) = (pem.parse_x509(), signing.parse_x509()) else {
             return Some("the certificate cannot be parsed".to_owned());
         };
+
         // Without the current key, only a CA that members may not trust yet can sign, so trusted certificates are kept.
         let is_issuer = |ca: &str| has_issued(ca, &leaf.certificate);
         let is_kept = self.current.key.is_empty() && pem_blocks(&self.bundle()).into_iter().any(is_issuer);
         if cert.issuer() != ca.subject() && !is_kept {
             return Some("the CA was rotated".to_owned());
         }
+
+        // A common name identifies a user, so the certificate of a client that must log in has none.
         if cert.subject().iter_common_name().next().is_some() == (usage == Usage::Connection) {
             return Some("password.required has changed".to_owned());
         }
+
         let not_after = timestamp(cert.validity().not_after.timestamp());
         if not_after <= now + policy.renew_before {
             // Renewal does not help if the CA expires as well.
@@ -218,6 +224,7 @@ impl CertificateAuthority {
                 return Some("the certificate expires soon".to_owned());
             }
         }
+
         let mut has = names_in(&cert);
         let mut wants = names.to_vec();
         has.sort();

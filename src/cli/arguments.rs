@@ -64,8 +64,8 @@ fn move_command_first(words: &mut [OsString]) {
     }
 }
 
-/// `restore` and `backup` each had a second meaning, which a required option identifies. Backup pods still use that form, because
-/// they may run an earlier image.
+/// `restore` and `backup` each had a second meaning, which a required option identifies. Backup pods still use that
+/// form, because they may run an earlier image.
 fn rename_command(words: &mut [OsString]) {
     let Some((command, options)) = words.split_first_mut() else {
         return;

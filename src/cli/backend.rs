@@ -194,7 +194,8 @@ pub struct KnownCluster {
 }
 
 impl KnownCluster {
-    /// How far the cluster is known to have come. It shows the resolver that an archive which ends earlier lacks writes.
+    /// How far the cluster is known to have come.
+    /// It shows the resolver that an archive which ends earlier lacks writes.
     pub fn observed(&self) -> Option<crate::planner::resolver::Survivor> {
         let revision = self.status.revision_high_water?;
         Some(crate::planner::resolver::Survivor::Observed { revision })

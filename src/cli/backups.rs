@@ -21,7 +21,8 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
-    /// s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of an EtcdBackup's spec.destination
+    /// s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path,
+    /// or the JSON of an EtcdBackup's spec.destination
     location: String,
     /// Directory with the Secrets that the JSON names, as DIR/SECRET/ENTRY
     #[arg(long, value_name = "DIR", default_value = ".")]
@@ -85,6 +86,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
     let Listing {
         contents, incomplete, ..
     } = Listing::read(&location.with_hidden(), None).await?;
+
     let place = Place {
         prefix: location.below(),
         ..Place::default()
@@ -93,7 +95,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
         scope: Scope::Everything,
         ..Question::default()
     };
-    // It reads only names and manifests, so the keys at hand make no difference.
+    // The command reads only names and manifests, so the available encryption keys make no difference.
     let contents = Contents {
         key_ids: Vec::new(),
         ..contents
@@ -106,6 +108,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
         SystemEnvironment.timestamp(),
     )
     .inventory;
+
     let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), None);
     let (store, mut branches) = (restore::named_store(&location), list_branches(&contents));
     let mut lineages = Vec::from_iter(graph.lineages().map(|node| (graph.lineage(node), graph.label(node))));
@@ -122,6 +125,7 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
             .chain(incomplete.map(|incomplete| incomplete.why))
             .collect(),
     };
+
     table::print(&listed, options.output, |_| {
         if contents.keys.is_empty() {
             format!("{} holds nothing\n", location.store.uri(&location.below()))
@@ -137,7 +141,7 @@ fn name(nodes: &[&Node<'_>]) -> String {
     newest.map(|(_, branch)| branch.cluster.clone()).unwrap_or_default()
 }
 
-/// The windows, the snapshots and the size of each branch.
+/// Returns the windows, the snapshots and the size of each branch.
 fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
     let mut branches: BTreeMap<ClusterId, ListedBranch> = BTreeMap::new();
     let mut manifests: Vec<&Manifest> = contents.manifests.values().collect();
@@ -156,6 +160,7 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
             missing: !contents.keys.contains(&manifest.artifact),
         });
     }
+
     let timelines = contents.timelines();
     for timeline in &timelines {
         let branch = branches.entry(timeline.id.cluster_id).or_default();
@@ -164,6 +169,7 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
             .iter()
             .fold(branch.size_bytes, |sum, segment| sum.saturating_add(segment.bytes));
     }
+
     for window in contents.windows(&timelines, &contents.bases(|manifest| manifest.verified.is_some())) {
         branches
             .entry(window.cluster_id.unwrap_or_default())
@@ -203,6 +209,7 @@ fn list(
         },
         Err(refusal) => (None, Some(refusal.cause.to_string())),
     };
+
     let branches = Vec::from_iter(nodes.iter().map(|node| {
         ListedBranch {
             cluster_id: node.id,
@@ -268,10 +275,12 @@ fn text(listed: &Listed) -> String {
             }));
         }
     }
+
     if lines.is_empty() {
         lines.push("there are objects, but no backup with a readable manifest".to_owned());
     }
     lines.extend(listed.unreadable.iter().map(|why| format!("warning: {why}")));
+
     lines.iter().fold(String::new(), |mut text, line| {
         // Names come from the store, and must not control the terminal.
         let _ = writeln!(text, "{}", line.replace(char::is_control, "?"));

@@ -1,13 +1,15 @@
 //! The commands that inspect clusters, and request maintenance from the operator.
 //!
 //! ```text
-//! selection   the options that choose a backend      status explain doctor top report     read only
-//! table, cause, exposition, follow   input and output   backup restore request handover      write objects for the operator
-//! keys        history, get, diff and undelete
+//! selection                              the options that choose a backend
+//! table, cause, exposition, follow       input and output
+//! status, explain, doctor, top, report   read only
+//! backup, restore, request, handover     write objects for the operator
+//! keys                                   history, get, diff and undelete
 //! ```
 //! Invariants:
-//! 1. Commands never change members directly. They write a request into an object, and the planner executes it when it is safe.
-//!    Only `undelete` writes keys, as a client.
+//! 1. Commands never change members directly. They write a request into an object, and the planner executes it when it
+//!    is safe. Only `undelete` writes keys, as a client.
 //! 2. Only results go to stdout; progress and hints go to stderr.
 //! 3. Colors are used on terminals only, and not with NO_COLOR.
 

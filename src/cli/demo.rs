@@ -57,6 +57,7 @@ pub async fn run(options: &Options, exe: &Path) -> anyhow::Result<ExitCode> {
         "quorate demo: etcd clusters on this machine, in {}\n",
         directory.display()
     ));
+
     let mut stage = Stage::open(&directory, exe, options.verbose).await?;
     let result = tokio::select! {
         result = run_steps(&mut stage) => Some(result),
@@ -67,12 +68,14 @@ pub async fn run(options: &Options, exe: &Path) -> anyhow::Result<ExitCode> {
         Some(Err(_)) => stage.print_diagnostics(),
         Some(Ok(_)) => {}
     }
+
     stage.close().await;
     if options.keep {
         print_line(format_args!("\nkept {}", directory.display()));
     } else {
         std::fs::remove_dir_all(&directory).with_context(|| format!("cannot remove {}", directory.display()))?;
     }
+
     let Some(result) = result else {
         return Ok(ExitCode::from(INTERRUPTED));
     };

@@ -35,8 +35,8 @@ pub fn to_the_second(time: &str) -> String {
     parse_rfc3339(time).map_or_else(|| time.to_owned(), rfc3339)
 }
 
-/// An error and its causes in one line. kube and tonic print responses as structures, so the chain ends with the server's message.
-/// That of the API server names the user, the verb and the resource.
+/// An error and its causes in one line. kube and tonic print responses as structures, so the chain ends with the
+/// server's message. That of the API server names the user, the verb and the resource.
 pub fn error(error: impl Into<anyhow::Error>) -> String {
     let mut parts: Vec<String> = Vec::new();
     for cause in error.into().chain() {

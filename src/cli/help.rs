@@ -83,11 +83,13 @@ pub(super) fn add(mut root: Command, binary: &str) -> Command {
             }
         }
     }
+
     if let Some(local) = root.find_subcommand_mut("local") {
         for example in LOCAL {
             add_example(local, &format!("{binary} local"), example);
         }
     }
+
     if cfg!(feature = "local") {
         let _ = writeln!(
             list,
@@ -97,6 +99,7 @@ pub(super) fn add(mut root: Command, binary: &str) -> Command {
             let _ = writeln!(list, "  {name:12} {about}");
         }
     }
+
     root.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\n{style}Options:{style:#}\n{{options}}\n\n\
          `{binary} COMMAND --help` shows the options of a command, and an example."

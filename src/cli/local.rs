@@ -29,7 +29,8 @@ pub enum Local {
         #[arg(long)]
         status_page_port: Option<u16>,
     },
-    /// Serve an S3 store on this machine for backups, and print the manifest settings for it. The settings are stable for each --dir
+    /// Serve an S3 store on this machine for backups, and print the manifest settings for it.
+    /// The settings are stable for each --dir
     #[cfg(feature = "local")]
     ObjectStore {
         /// Directory with one subdirectory per bucket
@@ -39,7 +40,8 @@ pub enum Local {
         #[arg(long, default_value = "backups")]
         bucket: String,
     },
-    /// Show the status of all clusters; the same as `quorate status --dir DIR`. JSON and YAML have a key per cluster here
+    /// Show the status of all clusters; the same as `quorate status --dir DIR`.
+    /// JSON and YAML have a key per cluster here
     #[command(hide = true)]
     Status(Show),
     /// Delete a cluster according to its deletionPolicy. (Removing it from the manifest file does not delete it.)

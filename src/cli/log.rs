@@ -27,9 +27,11 @@ pub fn init(cli: &Cli) {
         // Libraries log errors that the command also returns.
         _ => "quorate=info",
     };
+
     let written = std::env::var(EnvFilter::DEFAULT_ENV).unwrap_or_default();
     let filter = parse_filter(&written);
     let is_ignored = filter.is_none() && !written.trim().is_empty();
+
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|| default.into()))
         .with_ansi(stderr().is_terminal())
@@ -39,9 +41,11 @@ pub fn init(cli: &Cli) {
         LogFormat::Text if is_in_pod => log.init(),
         LogFormat::Text => log.event_format(PlainMessage).init(),
     }
+
     if is_ignored {
         tracing::warn!(
-            "RUST_LOG {written:?} is ignored: use error, warn, info, debug, trace, or a filter such as info,quorate=debug"
+            "RUST_LOG {written:?} is ignored: use error, warn, info, debug, trace, \
+             or a filter such as info,quorate=debug"
         );
     }
 }

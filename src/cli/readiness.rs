@@ -1,7 +1,8 @@
 //! `quorate readiness`: the pod of the chart `etcd` that makes `helm --wait` wait for the cluster.
 //!
 //! Invariants:
-//! 1. The probe succeeds only for the spec that was rendered together with this pod. Helm updates the cluster after the pod.
+//! 1. The probe succeeds only for the spec that was rendered together with this pod.
+//!    Helm updates the cluster after the pod.
 //! 2. After its first success, the probe always succeeds and no longer calls the API server.
 
 use crate::api::EtcdCluster;

@@ -55,8 +55,8 @@ impl ObjectStore {
             Some(stored) => {
                 let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, stored.port)).await.map_err(|error| {
                     io::Error::other(format!(
-                        "port {} of this store is not free ({error}): stop the process that listens there, or remove {} to get a new \
-                         port and CA, and update both in the manifests",
+                        "port {} of this store is not free ({error}): stop the process that listens there, or remove \
+                         {} to get a new port and CA, and update both in the manifests",
                         stored.port,
                         file.display()
                     ))

@@ -8,9 +8,12 @@
 //! page.html, page.css, page.js, icon.svg
 //! ```
 //! Invariants:
-//! 1. It changes nothing, and listens on loopback only. On Kubernetes, `kubectl port-forward` reaches it, with the permissions of its user.
-//! 2. It answers only requests for a loopback name. Otherwise a website could read it by pointing its own name to this address.
-//! 3. The browser loads nothing from elsewhere, and runs only the script of this page: the Content-Security-Policy forbids the rest.
+//! 1. It changes nothing, and listens on loopback only.
+//!    On Kubernetes, `kubectl port-forward` reaches it, with the permissions of its user.
+//! 2. It answers only requests for a loopback name.
+//!    Otherwise a website could read it by pointing its own name to this address.
+//! 3. The browser loads nothing from elsewhere,
+//!    and runs only the script of this page: the Content-Security-Policy forbids the rest.
 
 mod collector;
 mod history;
@@ -85,7 +88,8 @@ pub async fn start_for_operator(options: &controller::Options, port: u16) -> any
     Ok(RunningPage(tokio::spawn(serve(listener, backend))))
 }
 
-/// Serves the page for a data directory, and prints its URL once `up` manages the directory. Without a port, one is chosen.
+/// Serves the page for a data directory, and prints its URL once `up` manages the directory.
+/// Without a port, one is chosen.
 pub async fn start_for_directory(options: &up::Options, port: Option<u16>) -> anyhow::Result<Option<RunningPage>> {
     files::make_directory(&options.directory)?;
     let directory = std::fs::canonicalize(&options.directory)?;
@@ -150,6 +154,7 @@ async fn respond<B>(collector: Arc<Collector>, request: Request<B>) -> TextRespo
             _ => text(StatusCode::NOT_FOUND, "not found: the page is at /\n"),
         }
     };
+
     let headers = response.headers_mut();
     for (name, value) in SECURITY_HEADERS {
         headers.insert(HeaderName::from_static(name), HeaderValue::from_static(value));

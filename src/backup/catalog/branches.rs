@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 const MARKER_SUFFIX: &str = ".branch";
 
-/// An empty object in the directory of a cluster. Its name says that a branch existed at a time, and what it was restored from.
+/// An empty object in the directory of a cluster.
+/// Its name says that a branch existed at a time, and what it was restored from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marker {
     pub cluster_id: ClusterId,
@@ -80,7 +81,7 @@ impl Contents {
         self.keys.iter().filter_map(|key| Some((key, Marker::parse(key)?)))
     }
 
-    /// The facts about each branch, without routes.
+    /// Returns the facts about each branch, without routes.
     pub fn branches(&self) -> Vec<Branch> {
         let mut found: BTreeMap<ClusterId, Branch> = BTreeMap::new();
         let mut manifests: Vec<&Manifest> = self.manifests.values().collect();
@@ -95,6 +96,7 @@ impl Contents {
             if !base.may_reuse_revisions {
                 (branch.from, branch.to) = (start.unwrap_or(branch.from), Timestamp(time));
             }
+
             branch.cluster.clone_from(&manifest.cluster);
             branch.last_revision = branch.last_revision.max(base.revision);
             branch.has_snapshots = true;
@@ -113,11 +115,13 @@ impl Contents {
                 });
             }
         }
+
         for (key, marker) in self.markers() {
             let branch = extend(&mut found, marker.cluster_id, key, (marker.at.0, marker.at.0));
             branch.uid = branch.uid.take().or(marker.uid);
             branch.parent = branch.parent.take().or(marker.parent);
         }
+
         for timeline in self.stored_timelines() {
             let Some(tip) = timeline.tip() else { continue };
             let from = timeline.segments().first().unwrap_or(tip).from;
@@ -125,6 +129,7 @@ impl Contents {
             branch.last_revision = branch.last_revision.max(tip.last);
             branch.parent = branch.parent.take().or_else(|| self.parent(&timeline));
         }
+
         found.into_values().collect()
     }
 }

@@ -14,14 +14,15 @@ use crate::planner::{ClusterId, Timestamp};
 use archive::Base;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Of remarks, and of damaged manifests.
+/// The maximum number of remarks, and of damaged manifests, in an inventory.
 const LISTED_MAX: usize = 3;
 const CAUSE_BYTES_MAX: usize = 400;
 
 #[derive(Debug, Default)]
 pub struct Draft {
     pub inventory: Inventory,
-    /// The inventory lacks the routes through these segments. They must be read to find the revision of the requested time.
+    /// The inventory lacks the routes through these segments.
+    /// They must be read to find the revision of the requested time.
     pub unread: Vec<Unread>,
     /// A recorder is about to upload the target.
     pub is_upload_due: bool,
@@ -45,6 +46,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
         .iter()
         .map(|defect| (defect.key.clone(), defect.cause.clone()));
     contents.defects.extend(defects);
+
     if contents.narrow(place, question) {
         let remark = "backups in deeper directories are not considered: name their prefix, or set restore.clusterID";
         draft.inventory.remarks.push(remark.to_owned());
@@ -57,14 +59,17 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
             .any(|key| !key.ends_with(PROBE_SUFFIX) && !key.ends_with('/')),
     };
     if contents.manifests.is_empty() && !contents.hidden.is_empty() {
-        let remark = "the bucket keeps deleted objects of this cluster: to start empty, remove bootstrap.restore or use another prefix";
+        let remark = "the bucket keeps deleted objects of this cluster: to start empty, remove \
+            bootstrap.restore or use another prefix";
         draft.inventory.remarks.push(remark.to_owned());
     }
+
     contents.drop_other_names(place, question);
     let mut encrypted_only = BTreeSet::new();
     if question.request == Request::LATEST && !question.lists_parts {
         (encrypted_only, draft.inventory.unencrypted_revision) = contents.drop_unencrypted();
     }
+
     let mut branches = contents.branches();
     let mut cuts: BTreeMap<ClusterId, BTreeSet<i64>> = BTreeMap::new();
     let recorded = match &question.subject {
@@ -80,6 +85,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
             cuts.entry(id).or_default().insert(parent.revision);
         }
     }
+
     let mut objects = BranchObjects::of_each(&contents);
     for branch in &mut branches {
         let Some(objects) = objects.remove(&branch.id) else {
@@ -88,6 +94,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
         (branch.verified_revision, branch.doubt) = (objects.verified_revision(), objects.doubt());
         let is_hidden = |base: &Base| contents.is_deleted(&base.name);
         branch.is_deleted = !objects.bases.is_empty() && objects.bases.iter().all(is_hidden);
+
         match &question.request {
             Request::State(Target::Latest) => {
                 branch.routes.extend(objects.end(&objects.bases));
@@ -133,6 +140,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
                 }
             }
         }
+
         if question.lists_parts {
             branch.parts = objects.parts();
         }
@@ -140,6 +148,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
             route.is_encrypted_only = encrypted_only.contains(home(&route.snapshot.key));
         }
     }
+
     draft.inventory.branches = branches;
     add_findings(&mut draft.inventory, &contents, place, question);
     draft
@@ -221,6 +230,7 @@ fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, q
             Some(_) => {}
         }
     }
+
     let concerns_request = |key: &String| match (&question.request, contents.manifests.get(key)) {
         (Request::Backup { backup, .. }, Some(manifest)) => is_named(manifest, backup, place),
         _ => true,
@@ -234,6 +244,7 @@ fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, q
     let causes = defects.map(|(_, cause)| abridge(cause, CAUSE_BYTES_MAX));
     let causes = causes.chain(missing.map(|key| format!("{key} does not exist")));
     inventory.remarks.extend(causes.take(LISTED_MAX));
+
     let mut damaged = Vec::from_iter(contents.unreadable.iter().map(|(key, unreadable)| DamagedManifest {
         defect: Defect {
             key: key.clone(),
@@ -241,6 +252,7 @@ fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, q
         },
         stored: unreadable.stored,
     }));
+    // A restore must wait if a damaged backup may be the newest, so those with an unknown or a late time are kept.
     damaged.sort_by_key(|manifest| (manifest.stored.is_some(), std::cmp::Reverse(manifest.stored)));
     damaged.truncate(LISTED_MAX);
     inventory.damaged = damaged;

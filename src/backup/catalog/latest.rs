@@ -1,6 +1,7 @@
 //! Finds the end of a branch, and the reasons to doubt it.
 //!
-//! Invariant: the end is the highest revision, unless the revisions of two timelines show that a restore by hand has discarded it.
+//! Invariant: the end is the highest revision,
+//! unless the revisions of two timelines show that a restore by hand has discarded it.
 
 use super::routes::BranchObjects;
 use crate::planner::Timestamp;

@@ -51,8 +51,9 @@ impl Contents {
             .then_some("users or roles have changed")
     }
 
-    /// Keys of a timeline that no restore of a time after `horizon` needs.
+    /// Returns the keys of a timeline that no restore of a time after `horizon` needs.
     pub fn expired(&self, timeline: &Timeline, bases: &[Base], cluster: &RecordedCluster, horizon: u64) -> Vec<String> {
+        // An earlier cluster with the same name shares the directory, and its timelines must not be deleted.
         let is_foreign = |manifest: &Manifest| {
             let is_own = match &cluster.uid {
                 Some(uid) => manifest.cluster_uid.as_ref() == Some(uid),
@@ -60,6 +61,7 @@ impl Contents {
             };
             manifest.cluster_id == timeline.id.cluster_id && !is_own
         };
+
         // A manifest that cannot be read may be the one that names another owner.
         let is_owner_known = || {
             let id = timeline.id.cluster_id;
@@ -78,6 +80,7 @@ impl Contents {
         if self.manifests.values().any(is_foreign) || !is_owner_known() {
             return Vec::new();
         }
+
         let mut keys = timeline.expired(bases, horizon);
         let is_last = keys.len() + 1 == self.keys_below(&timeline.directory).count();
         // The timeline that is being recorded has segments after the horizon.

@@ -50,8 +50,9 @@ impl<'a> Start<'a> {
         Start::among(timeline, &timeline.bases(bases), revision)
     }
 
-    /// The same for the revision that the cluster had at a time. Users and leases change without a revision, so a later snapshot of
-    /// that revision is used only if no earlier one exists, or if only the later one has the users of that time.
+    /// The same for the revision that the cluster had at a time. Users and leases change without a revision, so a later
+    /// snapshot of that revision is used only if no earlier one exists, or if only the later one has the users of that
+    /// time.
     fn at_time(timeline: &Timeline, bases: &'a [Base], revision: i64, time: u64) -> Option<Start<'a>> {
         let (earlier, later): (Vec<&Base>, Vec<&Base>) = timeline
             .bases(bases)
@@ -101,6 +102,7 @@ impl<'a> BranchObjects<'a> {
                 stored_timelines: Vec::new(),
             })
         }
+
         let mut all = BTreeMap::new();
         for manifest in contents.manifests.values() {
             let base = base(manifest);
@@ -112,6 +114,7 @@ impl<'a> BranchObjects<'a> {
         for base in contents.bases(|manifest| manifest.verified.is_some()) {
             of(&mut all, contents, base.cluster_id).bases.push(base);
         }
+
         for timeline in contents.timelines() {
             of(&mut all, contents, timeline.id.cluster_id).timelines.push(timeline);
         }
@@ -120,6 +123,7 @@ impl<'a> BranchObjects<'a> {
                 .stored_timelines
                 .push(timeline);
         }
+
         all
     }
 
@@ -178,7 +182,7 @@ impl<'a> BranchObjects<'a> {
             .unwrap_or(0)
     }
 
-    /// The routes to a time or a revision. A time has one for each clock that has shown it.
+    /// Returns the routes to a time or a revision. A time has one for each clock that has shown it.
     pub fn exact(
         &self,
         bases: &[Base],
@@ -201,6 +205,7 @@ impl<'a> BranchObjects<'a> {
                 }
             }
         }
+
         if routes.is_empty() {
             let is_target =
                 |base: &&Base| [Target::Revision(base.revision), Target::Time(Timestamp(base.taken))].contains(&target);
@@ -232,6 +237,7 @@ impl<'a> BranchObjects<'a> {
                 })
             }
         };
+
         let (earliest, latest) = (
             revision_at(time.saturating_sub(TOLERANCE))?,
             revision_at(time + TOLERANCE)?,
@@ -240,11 +246,13 @@ impl<'a> BranchObjects<'a> {
         if latest < window.first {
             return Ok(None);
         }
+
         // That snapshot may have a write that the recorder received a moment later.
         let revision = revision_at(time)?.max(window.first);
         let Some(start) = Start::at_time(timeline, bases, revision, time) else {
             return Ok(None);
         };
+
         let mut route = self.route(timeline, start, revision);
         route.around = Some((earliest.min(revision), latest.max(revision)));
         if timeline.tip().is_some_and(|tip| tip.clock > window.clock) {
@@ -257,7 +265,8 @@ impl<'a> BranchObjects<'a> {
         Timeline::current(self.timelines.iter(), i64::MAX)
     }
 
-    /// An idle cluster gets few segments, so none may follow the target. Its recorder would have stored the next write at once.
+    /// An idle cluster gets few segments, so none may follow the target.
+    /// Its recorder would have stored the next write at once.
     fn idle(&self, bases: &[Base], target: Target, now: Timestamp) -> Option<Route> {
         let Target::Time(Timestamp(time)) = target else {
             return None;
@@ -305,7 +314,7 @@ impl<'a> BranchObjects<'a> {
         nearest.into_iter().flatten().map(describe).collect()
     }
 
-    /// The history that each usable snapshot starts.
+    /// Returns the history that each usable snapshot starts.
     pub fn parts(&self) -> Vec<Part> {
         let mut parts: BTreeMap<&str, Part> = BTreeMap::new();
         for base in &self.bases {
@@ -321,14 +330,16 @@ impl<'a> BranchObjects<'a> {
             };
             parts.insert(&base.name, part);
         }
+
         for timeline in &self.timelines {
-            // The end of the current chain, and its time.
+            // This holds the last revision of the current chain, and its time.
             let mut end = (i64::MIN, 0);
             for base in timeline.bases(&self.bases) {
                 if base.revision > end.0 {
                     let revision = timeline.reach(base.revision);
                     end = (revision, self.last_time_at(revision));
                 }
+
                 let (revision, time) = end;
                 let Some(part) = parts
                     .get_mut(base.name.as_str())
@@ -343,6 +354,7 @@ impl<'a> BranchObjects<'a> {
                 part.to = part.to.max(Timestamp(time));
             }
         }
+
         parts.into_values().collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Reduces the contents of a store to the objects that a question is about.
 //!
-//! Invariant: an object counts for the directory that it is in, and for no directory above that. Another environment may use a prefix
-//! below this one.
+//! Invariant: an object counts for the directory that it is in, and for no directory above that. Another environment
+//! may use a prefix below this one.
 
 use super::{Contents, home};
 use crate::backup::Manifest;
@@ -95,6 +95,7 @@ impl Contents {
             }
             Scope::Children | Scope::Everything => true,
         };
+
         let mut others: BTreeSet<ClusterId> = BTreeSet::new();
         others.extend(
             self.manifests
@@ -107,6 +108,7 @@ impl Contents {
         if others.is_empty() {
             return;
         }
+
         let timelines = self
             .stored_timelines()
             .into_iter()
@@ -124,8 +126,9 @@ impl Contents {
         }
     }
 
-    /// If there is a key, removes the unencrypted snapshots and segments from each directory that has an encrypted snapshot, because
-    /// anyone who can write to the store can forge them. Returns those directories, and the highest revision that was removed.
+    /// If there is a key, removes the unencrypted snapshots and segments from each directory that has an encrypted
+    /// snapshot, because anyone who can write to the store can forge them. Returns those directories, and the highest
+    /// revision that was removed.
     pub(super) fn drop_unencrypted(&mut self) -> (BTreeSet<String>, Option<i64>) {
         let encrypted = self
             .manifests

@@ -1,5 +1,5 @@
-//! Collects the keys of a listing, without the segments that a merged one contains. A replica or a locked bucket keeps thousands of
-//! those for every day.
+//! Collects the keys of a listing, without the segments that a merged one contains. A replica or a locked bucket keeps
+//! thousands of those for every day.
 //!
 //! Invariant: a segment is left out only for one with the same encryption key that is not known to be unusable.
 
@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const BATCH: usize = 4096;
 /// The most contained segments that a recorder gets for one round of deletions.
 const GARBAGE_MAX: usize = 2000;
-/// A listing resumes about this many segments before the end of what is known, because those of two recorders may overlap.
+/// A listing resumes about this many segments before the end of what is known,
+/// because those of two recorders may overlap.
 const OVERLAP: i64 = 20;
 
 /// The segments of one directory with one encryption key.

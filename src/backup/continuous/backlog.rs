@@ -2,7 +2,8 @@
 //!
 //! They are encrypted when they are uploaded, because the key may change while they wait.
 //!
-//! Invariant: a file with the name of a segment was written completely. It is not synced, so its checksum is compared when it is read.
+//! Invariant: a file with the name of a segment was written completely.
+//! It is not synced, so its checksum is compared when it is read.
 
 use crate::backup::Error;
 use crate::planner::ClusterId;

@@ -313,6 +313,7 @@ async fn verify(
         });
         decoded.await.map_err(failure(listing.location.store.uri(&key)))
     };
+
     match read.await {
         Ok((file, activity)) => {
             let mut state = recording.state();

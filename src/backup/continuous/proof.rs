@@ -35,6 +35,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     let Some((listing, timelines)) = own_timelines(recording) else {
         return Ok(());
     };
+
     // Any snapshot can serve as a witness.
     let unusable = recording.state().known.unusable.clone();
     let contents = &listing.contents;
@@ -58,6 +59,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     let Some((timeline, before, newest, manifest)) = due else {
         return Ok(());
     };
+
     let spool = &recording.job.spool;
     let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
     let mut replay = Replay {
@@ -80,6 +82,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         recording.wake.notify_one();
         return Err(Error::Search("part of the segment chain is unusable".to_owned()));
     };
+
     let proof = Proof {
         from: before.revision,
         to: newest.revision,
@@ -88,11 +91,13 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
     let key = format!("{}{}", timeline.directory, proof.name());
     upload_empty(&listing.location, &key, spool).await?;
     recording.state().add_key(key);
+
     let (from, to) = (proof.from, proof.to);
     if proof.holds {
         tracing::info!("the replay from revision {from} to {to} has the hash of the snapshot");
         return Ok(());
     }
+
     tracing::warn!(
         "the replay from revision {from} to {to} has hash {hash}, but the snapshot has {}",
         manifest.hash

@@ -1,4 +1,5 @@
-//! Serves the commands that read the history of keys. They survey each store, ask the resolver, and then read the routes that it names.
+//! Serves the commands that read the history of keys.
+//! They survey each store, ask the resolver, and then read the routes that it names.
 
 use super::failure;
 use super::replay::Replay;
@@ -39,7 +40,7 @@ pub enum Response {
     Unusable(Defect),
 }
 
-/// A part is appended to `out`.
+/// Answers a query. The part that a [`Query::Read`] returns is appended to `out`.
 pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Path) -> Result<Response, Error> {
     let (filter, cluster_id, route) = match query {
         Query::Survey(question) => return Ok(Response::Inventory(survey::run(location, question, spool).await?)),
@@ -49,6 +50,7 @@ pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Pa
             route,
         } => (filter, cluster_id, route),
     };
+
     let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
     let failed = || failure(spool.display().to_string());
     let mut replay = Replay::open(&location.with_hidden(), route).await?;
@@ -58,6 +60,7 @@ pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Pa
     else {
         return Ok(Response::Unusable(replay.defect(route)));
     };
+
     let part = Part {
         source: route.to_string(),
         cluster_id: cluster_id.map_or(0, |id| id.0),

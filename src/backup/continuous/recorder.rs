@@ -1,7 +1,8 @@
 //! The recorder of a policy: it watches one member, and uploads segments in order. It runs as a pod or as a task.
 //!
 //! Invariants:
-//! - Memory holds one segment. Those that wait for the store are in the backlog, and the watch stops while that is full.
+//! - Memory holds one segment. Those that wait for the store are in the backlog,
+//!   and the watch stops while that is full.
 //! - It needs no lock. Every segment is true by itself, so two recorders can write to one timeline.
 
 use super::backlog::{Backlog, Waiting};
@@ -224,7 +225,8 @@ impl Watcher<'_> {
     async fn run(&mut self) {
         for attempt in 0_usize.. {
             let Err(interruption) = self.watch(attempt).await;
-            // The cluster may not come back, so the time for which it was idle is stored too. After a break, that time is in doubt.
+            // The cluster may not come back, so the time for which it was idle is stored too.
+            // After a break, that time is in doubt.
             let spooled = self.spool(match interruption {
                 Interruption::Break(_) => Recorder::flush_changes,
                 _ => Recorder::flush,
@@ -285,6 +287,7 @@ impl Watcher<'_> {
 
     /// Continues the newest timeline of this cluster in the backlog or in the store, or starts one.
     async fn open_timeline(&self, cluster_id: ClusterId, probe: Probe) -> Result<Recorder, Error> {
+        // The backlog comes first, so that recording continues after a restart even while the store cannot be listed.
         let newest_waiting = || self.recording.state().backlog.newest_of(cluster_id).cloned();
         while let Some(tip) = newest_waiting() {
             if !self.can_continue(tip.timeline, &tip.segment) {
@@ -296,6 +299,7 @@ impl Watcher<'_> {
                 return Ok(Recorder::resume(tip.timeline, &tip.segment, header.anchor_last));
             }
         }
+
         loop {
             let Some(listing) = self.recording.state().listing.clone() else {
                 return Ok(Recorder::start(cluster_id, probe));
@@ -310,6 +314,7 @@ impl Watcher<'_> {
             let Some((timeline, tip)) = tip.filter(|(timeline, tip)| self.can_continue(timeline.id, tip)) else {
                 return Ok(Recorder::start(cluster_id, probe));
             };
+
             let key = timeline.key(tip);
             let header = read_segment(&listing.location, &key, tip).await.and_then(|file| {
                 Ok(segment::open(&file, timeline.id, tip)
@@ -335,6 +340,7 @@ impl Watcher<'_> {
         let source = (job.source)().map_err(Interruption::Source)?;
         let (cluster_id, members) = source.members(job.policy.spec.source).await?;
         let keys = KeySpace::new(&members[attempt % members.len()].member)?;
+
         let clock = Clock::read();
         let mut probes = pin!(probes(keys.clone(), cluster_id));
         let Some(first) = probes.try_next().await? else {
@@ -344,6 +350,7 @@ impl Watcher<'_> {
             id: cluster_id,
             uid: source.cluster_uid.clone(),
         });
+
         let recorder = match self
             .recorder
             .take()
@@ -353,13 +360,16 @@ impl Watcher<'_> {
             None => self.open_timeline(cluster_id, first).await?,
         };
         let recorder = self.recorder.insert(recorder);
+
         must_be_steady(&clock)?;
         if std::mem::replace(&mut self.clock, clock).has_jumped() {
             recorder.set_clock(first.time).map_err(Break::from)?;
         }
+
         let start = recorder.connect(first)?;
         let mut watch = keys.watch(&ALL_KEYS, start).await?;
         tracing::debug!("recording cluster {cluster_id} from revision {start}");
+
         let (mut ticks, mut received, mut known) = (tokio::time::interval(TICK), Instant::now(), Known::default());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let interval = u64::try_from((self.recording.interval() - TICK).as_millis()).unwrap_or(u64::MAX);
@@ -387,6 +397,7 @@ impl Watcher<'_> {
                     if received.elapsed() > STALL {
                         return Err(Interruption::Other(format!("the watch has stalled for {STALL:?}")));
                     }
+
                     if recorder.has_due_changes(now())
                         && let Some(probe) = probe_changed_users(&keys, cluster_id, last_probe).await
                     {
@@ -394,6 +405,7 @@ impl Watcher<'_> {
                         last_probe = probe;
                         recorder.probe(probe)?;
                     }
+
                     let (is_disproved, latest) = {
                         let state = self.recording.state();
                         (state.disproved.contains(&recorder.timeline()), state.known.clone())
@@ -408,6 +420,7 @@ impl Watcher<'_> {
                 }
             }
         }
+
         self.recorder = None;
         Err(Interruption::Other(
             "the replayed timeline differs from a snapshot".to_owned(),
@@ -478,8 +491,8 @@ async fn probe(keys: &KeySpace, cluster_id: ClusterId, auth: u64, compacted: i64
     })
 }
 
-/// A probe, if users or roles have changed since the `previous` one. Without it, writes would be archived before an earlier change of
-/// users is noticed. A cluster that does not respond must not delay them.
+/// A probe, if users or roles have changed since the `previous` one. Without it, writes would be archived before an
+/// earlier change of users is noticed. A cluster that does not respond must not delay them.
 async fn probe_changed_users(keys: &KeySpace, cluster_id: ClusterId, previous: Probe) -> Option<Probe> {
     let changed = async {
         let auth = keys.auth_state().await.ok()?;

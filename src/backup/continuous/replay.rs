@@ -1,6 +1,7 @@
 //! Follows a route: downloads its snapshot, and replays segments on top of it.
 //!
-//! Invariant: an unusable segment or snapshot is noted as a defect. Only a segment with the same revisions takes its place.
+//! Invariant: an unusable segment or snapshot is noted as a defect.
+//! Only a segment with the same revisions takes its place.
 
 mod holes;
 
@@ -83,7 +84,8 @@ impl Replay {
         structure::open(into).await.map(Some).map_err(failure(uri))
     }
 
-    /// Passes the changes of the snapshot and of the segments of the route to the sink. `None` if they do not reach its revision.
+    /// Passes the changes of the snapshot and of the segments of the route to the sink.
+    /// `None` if they do not reach its revision.
     pub async fn feed<S: Sink + 'static>(
         &mut self,
         snapshot: &Arc<Snapshot>,
@@ -110,6 +112,7 @@ impl Replay {
             let Some(timeline) = timeline.filter(|timeline| timeline.reach(cursor.revision) >= until) else {
                 return Ok(None);
             };
+
             let chain = Vec::from_iter(timeline.chain(cursor.revision).into_iter().cloned());
             let download = |segment: Segment| {
                 let (key, location) = (timeline.key(&segment), &location);
@@ -128,6 +131,7 @@ impl Replay {
                         continue 'listing;
                     }
                 };
+
                 let (id, is_first) = (timeline.id, cursor.revision == start.revision);
                 let read = blocking(move || {
                     cursor
@@ -145,6 +149,7 @@ impl Replay {
                             .map(|()| None);
                     }
                 };
+
                 if reported.elapsed() >= PROGRESS_INTERVAL {
                     reported = Instant::now();
                     tracing::info!("replayed revision {} of {until}", cursor.revision);

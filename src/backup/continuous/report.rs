@@ -252,10 +252,15 @@ impl State {
                 gaps.push(ArchiveGap {
                     from: previous.to.min(window.from).exact(),
                     to: previous.to.max(window.from).exact(),
-                    reason: format!("the recorder's clock jumped from {from} to {to} at revision {}; a time works only if one window has it", window.first),
+                    reason: format!(
+                        "the recorder's clock jumped from {from} to {to} at revision {}; \
+                         a time works only if one window has it",
+                        window.first
+                    ),
                 });
                 before = None;
             }
+
             let hole = before.filter(|before| before.to < window.from).map(|before| {
                 let timeline = timelines
                     .iter()
@@ -275,6 +280,7 @@ impl State {
                 };
                 (before.to, window.from, reason)
             });
+
             let late = (!window.is_timed && window.from < window.to).then(|| {
                 let reason = format!(
                     "the recorder was behind: only the revisions {} to {} can be targets",
@@ -282,6 +288,7 @@ impl State {
                 );
                 (window.from, window.to, reason)
             });
+
             gaps.extend(hole.into_iter().chain(late).map(|(from, to, reason)| ArchiveGap {
                 from: from.exact(),
                 to: to.exact(),
@@ -335,9 +342,11 @@ impl State {
         {
             open.to = open.to.max(Timestamp(time));
         }
+
         let windows = &windows[windows.len().saturating_sub(WINDOWS_MAX)..];
         let tip = || timelines.last()?.tip().map(|tip| (tip.last, tip.to));
         let end = recorded.map(|(_, end)| end).or_else(tip);
+
         let activities = self.activities(timelines);
         let deletions = activity::mass_deletions(activities.iter().copied());
         let cluster_id = timelines.last().map(|timeline| timeline.id.cluster_id);
@@ -346,6 +355,7 @@ impl State {
             .filter(|timeline| Some(timeline.id.cluster_id) == cluster_id);
         let proofs = current.flat_map(|timeline| &timeline.proofs);
         let segments = timelines.iter().flat_map(Timeline::segments);
+
         ArchiveStatus {
             revision: end.map(|(revision, _)| revision),
             queued_revision: self.queued_revision(),
@@ -412,12 +422,14 @@ impl Recording {
             state.known = known;
             self.wake.notify_one();
         }
+
         let problem = |reason: ConditionReason, message: &str| (reason.to_string(), abridge(message, TEXT_BYTES_MAX));
         let store = state.upload_problem.as_ref().or(state.listing_problem.as_ref());
         let store = store.map(|why| problem(ConditionReason::StoreUnreachable, why));
         let backlog = Some(state.backlog.count())
             .filter(|count| store.is_some() || *count > 1)
             .unwrap_or(0);
+
         let starting = || problem(ConditionReason::Starting, "the recorder has not stored a segment yet");
         let Some(listing) = &state.listing else {
             return Report {
@@ -426,6 +438,7 @@ impl Recording {
                 ..Report::default()
             };
         };
+
         let (directory, mut timelines, bases) = (
             self.directory(listing),
             listing.contents.timelines(),
@@ -433,6 +446,7 @@ impl Recording {
         );
         timelines.retain(|timeline| timeline.directory.starts_with(&directory));
         let missing_base = state.missing_base(&timelines, &bases);
+
         let lag_max = LAG_MAX + TOLERANCE + self.interval().as_secs() * 1000;
         let lag = match state.recorded() {
             None => Some(starting()),
@@ -443,12 +457,14 @@ impl Recording {
                 )
             }),
         };
+
         let omission = state.omission.as_ref().map(|omission| {
             problem(
                 ConditionReason::ListingFailed,
                 &format!("a restore may not find every write, because {omission}"),
             )
         });
+
         let refusal = state.refused_deletion.as_ref().map(|why| abridge(why, TEXT_BYTES_MAX));
         let is_reachable = store.is_none() && state.watch_problem.is_none();
         Report {

@@ -76,6 +76,7 @@ pub fn store_volumes(store: &Store, read_only: bool) -> (Vec<Volume>, Vec<Volume
         volume.secret.get_or_insert_default().optional = read_only.then_some(true);
         volumes.push(volume);
     }
+
     if let Some(pvc) = &store.pvc {
         volumes.push(Volume {
             name: "backups".into(),
@@ -92,14 +93,15 @@ pub fn store_volumes(store: &Store, read_only: bool) -> (Vec<Volume>, Vec<Volume
             ..VolumeMount::default()
         });
     }
+
     (volumes, mounts)
 }
 
 /// Attaching a volume that is free takes less than this.
 const ATTACH_TIME: Duration = Duration::from_secs(20);
 
-/// Whether the recorder of a claim must stay stopped, so that a pod can read the claim for a restore. That pod is placed like a member,
-/// so it may not be able to run on the recorder's node.
+/// Whether the recorder of a claim must stay stopped, so that a pod can read the claim for a restore. That pod is
+/// placed like a member, so it may not be able to run on the recorder's node.
 pub fn must_yield(recorder: Option<&Pod>, reader: &Pod, claim: &str, now: Timestamp) -> bool {
     let node = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
     let phase = reader
@@ -164,8 +166,15 @@ mod tests {
     #[test]
     fn recorder_yields_its_volume_only_to_a_restore_that_waits_on_another_node() {
         let pod = |node: &str, phase: &str| -> Pod {
-            let metadata = serde_json::json!({"labels": {RESTORES_FROM: short_hash("backups")}, "creationTimestamp": "1970-01-01T00:01:00Z"});
-            let pod = serde_json::json!({"metadata": metadata, "spec": {"nodeName": node, "containers": []}, "status": {"phase": phase}});
+            let metadata = serde_json::json!({
+                "labels": {RESTORES_FROM: short_hash("backups")},
+                "creationTimestamp": "1970-01-01T00:01:00Z"
+            });
+            let pod = serde_json::json!({
+                "metadata": metadata,
+                "spec": {"nodeName": node, "containers": []},
+                "status": {"phase": phase}
+            });
             serde_json::from_value(pod).unwrap()
         };
         let recorder = pod("a", "Running");

@@ -122,8 +122,8 @@ pub struct BackupArgs {
 /// Download a stored backup as a snapshot file and verify it against its manifest.
 #[derive(Debug, Clone, Args)]
 pub struct DownloadArgs {
-    /// Location of the backup: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of an
-    /// EtcdBackup's spec.destination
+    /// Location of the backup: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the
+    /// JSON of an EtcdBackup's spec.destination
     #[arg(long)]
     pub source: String,
     /// Key of the artifact [default: the one that --source names, or the latest state there]
@@ -132,14 +132,15 @@ pub struct DownloadArgs {
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
     #[arg(long, conflicts_with = "key")]
     pub cluster_id: Option<String>,
-    /// Restore this revision, time (RFC 3339) or time ago (10m) from a continuous backup [default: the last archived revision;
-    /// with --artifact, that snapshot]
+    /// Restore this revision, time (RFC 3339) or time ago (10m) from a continuous backup [default: the last archived
+    /// revision; with --artifact, that snapshot]
     #[arg(long, value_name = "WHEN", value_parser = crate::backup::recovery::target::parse_when)]
     pub at: Option<Target>,
     /// Snapshot file to write. An existing file is replaced once the snapshot is complete
     #[arg(long = "output-file", short = 'O', alias = "into", value_name = "FILE")]
     pub into: PathBuf,
-    /// Directory with the Secrets that the JSON names, as DIR/SECRET/ENTRY [default: /run/quorate/secrets if it exists, or else .]
+    /// Directory with the Secrets that the JSON names,
+    /// as DIR/SECRET/ENTRY [default: /run/quorate/secrets if it exists, or else .]
     #[arg(long, value_name = "DIR")]
     pub secrets: Option<PathBuf>,
     /// Mount path of the volume of destination.pvc
@@ -269,6 +270,7 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
         open: Box::new(move || open(&destination, &mounts)),
         spool: options.mounts.spool.join("recorder"),
     }));
+
     let listener = http_server::listen((std::net::Ipv6Addr::UNSPECIFIED, REPORT_PORT).into()).await;
     let listener = listener.with_context(|| format!("cannot listen on port {REPORT_PORT}"))?;
     let reporter = Arc::clone(&recording);
@@ -289,13 +291,15 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
             }
         }
     }));
+
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     Ok(recording
         .run(async { terminate.recv().await.unwrap_or_default() })
         .await?)
 }
 
-/// Writes the response to a query to stdout as one line of JSON, and then the excerpt. The plugin runs it with `exec`, so that no value reaches a log.
+/// Writes the response to a query to stdout as one line of JSON, and then the excerpt. The plugin runs it with `exec`,
+/// so that no value reaches a log.
 pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
     let Some(query) = &options.query else {
         return Ok(idle::wait(&options.mounts.spool).await?);
@@ -317,7 +321,8 @@ pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
 
 /// Opens a location from the command line, where a user may name any directory and any address.
 pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Result<StoreLocation> {
-    // As in the AWS CLI, the profile's endpoint applies unless a variable names one. Errors of the profile are reported later.
+    // As in the AWS CLI, the profile's endpoint applies unless a variable names one.
+    // Errors of the profile are reported later.
     let of_profile = |name: &str| (name == "AWS_ENDPOINT_URL").then(|| Profile::load().ok()?.get("endpoint_url"))?;
     let store =
         crate::backup::storage::address::parse(source, |name| std::env::var(name).ok().or_else(|| of_profile(name)))
@@ -383,6 +388,7 @@ pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
     let mounted = Some(Path::new(SECRETS)).filter(|directory| directory.is_dir());
     let secrets = options.secrets.as_deref().or(mounted).unwrap_or(Path::new("."));
     let location = open_source(&options.source, secrets, &options.volume)?;
+
     let request = match options.key.clone().or(location.key.clone()) {
         Some(key) => Request::Backup {
             backup: BackupRef::Key(key),
@@ -396,6 +402,7 @@ pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
         request,
         ..Question::default()
     };
+
     // A file that exists is replaced only by a complete snapshot.
     let partial = options.into.with_added_extension("partial");
     let found = restore::download(&location, question, &partial).await?;
@@ -406,6 +413,7 @@ pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
             status.inspect_err(|_| drop(std::fs::remove_file(&partial)))?.revision
         }
     };
+
     std::fs::rename(&partial, &options.into).with_context(|| format!("cannot write {}", options.into.display()))?;
     tracing::info!(revision, "wrote snapshot {} from {found}", options.into.display());
     Ok(())

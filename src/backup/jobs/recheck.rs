@@ -12,7 +12,8 @@ use crate::backup::storage::location::StoreLocation;
 use crate::planner::Timestamp;
 use crate::planner::backup::Fingerprint;
 
-/// Every check reads artifacts up to this size. Larger ones would cost too much traffic every day, and are read once a week.
+/// Every check reads artifacts up to this size.
+/// Larger ones would cost too much traffic every day, and are read once a week.
 const ALWAYS_READ_BYTES: u64 = 64 << 20;
 const WEEK_SECONDS: u64 = 7 * 24 * 3600;
 

@@ -190,11 +190,13 @@ pub async fn probe(policy: &EtcdBackup, location: Result<StoreLocation, store::E
     }
 }
 
-/// Whether a restore of the latest state would find a stored backup. `None` if the user has chosen its key, and restores it by that.
+/// Whether a restore of the latest state would find a stored backup.
+/// `None` if the user has chosen its key, and restores it by that.
 async fn listed_condition(location: &StoreLocation, key: &str) -> Option<Condition> {
     if location.key.is_some() {
         return None;
     }
+
     let found = tokio::time::timeout(SEARCH_TIMEOUT, store_probe::find(&location.store, key, key)).await;
     let now = Timestamp::now().to_string();
     let unknown = |why: &str| Condition {
@@ -207,6 +209,7 @@ async fn listed_condition(location: &StoreLocation, key: &str) -> Option<Conditi
             &now,
         )
     };
+
     Some(match found {
         Ok(Ok(())) => condition(
             ConditionType::Listed,
@@ -304,7 +307,8 @@ pub async fn take(
     outcome
 }
 
-/// Searches the directory of a new backup. The backup is complete, so a failure is only logged: the condition `Listed` reports it.
+/// Searches the directory of a new backup. The backup is complete,
+/// so a failure is only logged: the condition `Listed` reports it.
 async fn find_predecessor(location: &StoreLocation, backup: &Manifest) -> Option<String> {
     if location.key.is_some() || backup.cluster_uid.is_none() {
         return None;
@@ -354,6 +358,7 @@ fn verified_condition(manifest: &Manifest, now: &str) -> Option<Condition> {
             text += &format!("; {verb} by member {}", ids.join(" and "));
         }
     }
+
     match (manifest.verified, manifest.disputed_by.is_empty()) {
         (None, true) => None,
         (None, false) => Some(condition(

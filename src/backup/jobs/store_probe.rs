@@ -85,12 +85,14 @@ async fn write(store: &Store, key: &str, spool: &Path) -> Result<(), Error> {
 async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), ProbeFailure> {
     let store = &location.store;
     find(store, crate::backup::catalog::home(key), key).await?;
+
     let sha256 = {
         let mut hashing = crate::backup::artifact::checksum::Hashing::new(());
         hashing.update(CONTENT);
         hashing.finish().sha256
     };
     unless_archived(fetch::read(store, key, Some(&sha256), None).await)?;
+
     let listing = Listing::read(location, Some(key)).await.map_err(ProbeFailure::Read)?;
     // Snapshots may have another KMS key or storage class than small objects. The daily check reads them completely.
     let manifests = listing.contents.manifests.iter();
@@ -104,11 +106,13 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), ProbeF
             return Err(ProbeFailure::Read(Error::Missing { uri: store.uri(newest) }));
         }
     }
+
     // A merge may have replaced the segment since the listing, so only a refusal counts.
     let is_segment = |key: &&String| archive::Segment::from_key(key).is_some();
     if let Some(segment) = listing.contents.keys.iter().rfind(is_segment) {
         unless_archived(store.get(segment).await.map(drop).map_err(Error::from))?;
     }
+
     match listing.incomplete {
         Some(incomplete) => Err(ProbeFailure::Incomplete(incomplete)),
         None => Ok(()),

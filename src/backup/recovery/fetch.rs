@@ -1,7 +1,7 @@
 //! Reads backups: finds and parses manifests, and turns an artifact back into a snapshot.
 //!
-//! Invariant: a file written by [`fetch`] matches its manifest and the expected fingerprint, as far as there are any. Otherwise
-//! it is removed, and the error says what differs.
+//! Invariant: a file written by [`fetch`] matches its manifest and the expected fingerprint, as far as there are any.
+//! Otherwise it is removed, and the error says what differs.
 
 use std::io::Write;
 use std::path::Path;
@@ -43,8 +43,8 @@ pub async fn read_manifest(store: &Store, artifact: &str) -> Result<Manifest, Er
     Ok(manifest)
 }
 
-/// Deletes a backup, the manifest first: an interrupted deletion leaves no backup behind. Neither does one whose data is
-/// still locked.
+/// Deletes a backup, the manifest first: an interrupted deletion leaves no backup behind.
+/// Neither does one whose data is still locked.
 pub async fn delete(store: &Store, artifact: &str) -> Result<(), Error> {
     let manifest = store.delete(&format!("{artifact}{SUFFIX}")).await;
     if !matches!(manifest, Ok(()) | Err(store::Error::Locked { .. })) {
@@ -54,7 +54,8 @@ pub async fn delete(store: &Store, artifact: &str) -> Result<(), Error> {
     Ok(manifest?)
 }
 
-/// The manifest of an artifact, which must be the expected one. With a fingerprint, a lost or unreadable manifest is not needed.
+/// The manifest of an artifact, which must be the expected one.
+/// With a fingerprint, a lost or unreadable manifest is not needed.
 pub(crate) async fn expected_manifest(
     store: &Store,
     key: &str,
@@ -69,7 +70,8 @@ pub(crate) async fn expected_manifest(
         (Ok(manifest), _) => Ok(Some(manifest)),
         (Err(Error::Missing { .. }), _)
         | (Err(Error::Manifest { .. } | Error::Store(store::Error::Inaccessible { .. })), Some(_)) => Ok(None),
-        // The artifact can be verified without it. If the credentials are at fault, the request for the artifact shows that.
+        // The artifact can be verified without it.
+        // If the credentials are at fault, the request for the artifact shows that.
         (Err(error), _) if error.cause() == Some(store::ErrorCause::Undisclosed) => {
             tracing::warn!(%error, "continuing without the manifest, which is missing or may not be read");
             Ok(None)
@@ -78,8 +80,8 @@ pub(crate) async fn expected_manifest(
     }
 }
 
-/// Downloads a backup as a snapshot file for `etcdutl snapshot restore`. Returns its manifest, if it has one. Only such a backup has
-/// been verified completely.
+/// Downloads a backup as a snapshot file for `etcdutl snapshot restore`. Returns its manifest, if it has one. Only such
+/// a backup has been verified completely.
 pub async fn fetch(
     location: &StoreLocation,
     key: &str,
@@ -90,6 +92,7 @@ pub async fn fetch(
     let unwritable = Error::unwritable(into);
     fs::remove_file(into).await.ok();
     let file = create_private(into).await.map_err(&unwritable)?;
+
     let written = CancellationToken::new();
     let write = async {
         let is_writing = written.clone().drop_guard();
@@ -115,6 +118,7 @@ pub async fn fetch(
         }
         file.sync_all().await
     };
+
     let (result, synced) = tokio::join!(write, sync);
     let result = result.and(synced.map_err(&unwritable));
     if result.is_err() {
@@ -123,7 +127,8 @@ pub async fn fetch(
     result.map(|()| manifest)
 }
 
-/// Unpacks the artifact that a manifest describes into `target`, and proves that the result is the snapshot that was taken.
+/// Unpacks the artifact that a manifest describes into `target`,
+/// and proves that the result is the snapshot that was taken.
 pub(crate) async fn read_back(
     location: &StoreLocation,
     manifest: &Manifest,
@@ -142,6 +147,7 @@ pub(crate) async fn read_back(
         }
         must_have_key(&location.keys, &encryption.key_id, &uri)?;
     }
+
     let unpacker = Unpacker {
         uri,
         keys: location.keys.clone(),
@@ -206,8 +212,8 @@ pub(crate) async fn open(store: &Store, key: &str) -> Result<store::Reader, Erro
 
 type Unpacking = Worker<Result<Checksum, Error>>;
 
-/// Writes the snapshot in an object to `target`, and returns the snapshot's checksum. If the stored bytes differ from `sha256`, that is
-/// the error, whatever else they have caused.
+/// Writes the snapshot in an object to `target`, and returns the snapshot's checksum. If the stored bytes differ from
+/// `sha256`, that is the error, whatever else they have caused.
 async fn download(
     store: &Store,
     key: &str,

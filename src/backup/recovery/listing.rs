@@ -27,7 +27,8 @@ pub struct Listing {
     pub prefix: String,
     pub contents: Contents,
     pub incomplete: Option<Incomplete>,
-    /// The archive in which the reader deletes the segments that others contain. A large listing leaves them out elsewhere.
+    /// The archive in which the reader deletes the segments that others contain.
+    /// A large listing leaves them out elsewhere.
     pub garbage_prefix: Option<String>,
     /// The number of visible objects, including those that were left out.
     pub objects: u64,
@@ -65,7 +66,8 @@ impl Listing {
         }
     }
 
-    /// Lists the directory of the snapshot `key`, in which the other backups of its cluster are, or else the whole location.
+    /// Lists the directory of the snapshot `key`, in which the other backups of its cluster are,
+    /// or else the whole location.
     pub async fn read(location: &StoreLocation, key: Option<&str>) -> Result<Listing, Error> {
         let directory = key.map(|key| key.rfind('/').map_or("", |at| &key[..=at]).to_owned());
         let mut listing = Listing::new(location.clone(), directory.unwrap_or_else(|| location.below()));
@@ -156,12 +158,14 @@ impl Listing {
         contents
             .unreadable
             .retain(|artifact, known| known.is_inaccessible && keys.contains(&format!("{artifact}{SUFFIX}")));
+
         let mut reads = Vec::new();
         for artifact in keys.iter().filter_map(|key| key.strip_suffix(SUFFIX)) {
             if !contents.manifests.contains_key(artifact) && !contents.unreadable.contains_key(artifact) {
                 reads.push(artifact.to_owned());
             }
         }
+
         let read = |artifact: String| async move {
             let result = fetch::read_manifest(store, &artifact).await;
             let mut stored = None;
@@ -176,6 +180,7 @@ impl Listing {
         let mut results = futures_util::stream::iter(reads)
             .map(read)
             .buffer_unordered(CONCURRENCY);
+
         let (mut failure, mut absent) = (None, Vec::new());
         while let Some((result, artifact, stored)) = results.next().await {
             match result {
@@ -200,6 +205,7 @@ impl Listing {
                             },
                         );
                     }
+
                     if error.defect().is_none() {
                         failure = Some(error);
                     }
@@ -211,7 +217,8 @@ impl Listing {
             }
         }
         drop(results);
-        // Only a second listing shows that they were deleted after the first one.
+
+        // Only a second listing shows whether the absent manifests were deleted after the first one.
         if !absent.is_empty() && failure.is_none() {
             let mut listed = Vec::new();
             store
@@ -230,6 +237,7 @@ impl Listing {
                 is_lasting: false,
             });
         }
+
         match failure {
             Some(error) if contents.manifests.is_empty() => Err(error),
             // A store that fails to list as well is down, which says nothing about single objects.

@@ -108,6 +108,7 @@ pub async fn execute(
             Err(error) => return Err(error),
         }
     };
+
     Ok(Ok(Fetched {
         provenance: provenance(plan, &source),
         highest_revision: Some(plan.highest_revision),
@@ -167,7 +168,8 @@ fn resolve(store: &KnownStore, inventory: &Inventory, question: &Question) -> Re
     }
 }
 
-/// Resolves a question in one location and executes the plan. After an unusable object, another route may lead to the same state.
+/// Resolves a question in one location and executes the plan.
+/// After an unusable object, another route may lead to the same state.
 pub async fn download(location: &StoreLocation, mut question: Question, into: &Path) -> Result<Fetched, Error> {
     let (store, mut failed) = (named_store(location), None);
     loop {

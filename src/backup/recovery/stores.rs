@@ -1,8 +1,8 @@
-//! Collects the stores in which a cluster may find its data: the destinations of its `EtcdBackup`s, and the source of its bootstrap.
-//! Both runtimes and the command line use it. Pure.
+//! Collects the stores in which a cluster may find its data: the destinations of its `EtcdBackup`s, and the source of
+//! its bootstrap. Both runtimes and the command line use it. Pure.
 //!
-//! Invariant: a store is opened with the newest settings that name it. The spec of a backup is immutable, but its Secret, ServiceAccount
-//! or node pool may be gone.
+//! Invariant: a store is opened with the newest settings that name it. The spec of a backup is immutable, but its
+//! Secret, ServiceAccount or node pool may be gone.
 
 use crate::api::etcd_backup::CHECK;
 use crate::api::etcd_cluster::{EtcdClusterSpec, Restore};
@@ -40,7 +40,8 @@ pub struct ClusterStores {
 pub struct UnknownStore;
 
 impl ClusterStores {
-    /// `objects` are all known `EtcdBackup`s. Those of other clusters count only if the bootstrap refers to one of them.
+    /// `objects` are all known `EtcdBackup`s. Those of other clusters count only if the bootstrap refers to one of
+    /// them.
     pub fn new(cluster: &str, spec: Option<&EtcdClusterSpec>, objects: &[&EtcdBackup]) -> ClusterStores {
         let restore = spec.and_then(|spec| spec.bootstrap.as_ref()?.restore.as_ref());
         let referenced = restore
@@ -56,10 +57,12 @@ impl ClusterStores {
                 .filter(|restore| restore.optional || referenced.is_some())
                 .map(|_| cluster.to_owned()),
         };
+
         let mut all = ClusterStores::default();
         if let Some(restore) = restore {
             all.add_location(cluster, restore);
         }
+
         let mut objects: Vec<&EtcdBackup> = objects.to_vec();
         objects.retain(|object| object.is_of(cluster) || Some(directory_name(object)) == origin);
         // Policies come first, then the newest backups.
@@ -77,6 +80,7 @@ impl ClusterStores {
                 object.name_any(),
             )
         });
+
         for object in &objects {
             let is_origin = Some(directory_name(object)) == origin;
             all.add_object(object, object.is_of(cluster), is_origin);
@@ -155,6 +159,7 @@ impl ClusterStores {
             object.spec.schedule.is_some(),
         );
         let destination = destination(object);
+
         let can_open = |(store, access): (&KnownStore, &Access)| {
             let key = &destination.encryption_secret_ref;
             // An unencrypted backup can be read whatever the key of its store is.
@@ -181,11 +186,13 @@ impl ClusterStores {
                 };
                 self.push(store, access)
             });
+
         let store = &mut self.stores.known[index];
         if is_policy {
             let is_archiving = object
                 .condition(ConditionType::Archiving)
                 .is_some_and(|condition| condition.is_true());
+            // A recovery that ignored the recorder's backlog would lose the writes in it.
             let queued = object.archive().and_then(|archive| archive.queued_revision);
             if is_own {
                 store.queued_revision = store.queued_revision.max(queued);
@@ -225,8 +232,8 @@ impl ClusterStores {
         }
     }
 
-    /// A store that a policy has left cannot have later revisions than the first snapshot of that policy elsewhere. The snapshots of
-    /// other policies say nothing about its recorder.
+    /// A store that a policy has left cannot have later revisions than the first snapshot of that policy elsewhere. The
+    /// snapshots of other policies say nothing about its recorder.
     fn add_bounds(&mut self, objects: &[&EtcdBackup]) {
         let policies: BTreeMap<&String, &String> = objects
             .iter()
@@ -235,6 +242,7 @@ impl ClusterStores {
         let policy_of = |backup: &StoredBackup| policies.get(&backup.snapshot.backup).copied();
         let active = self.stores.known.iter().filter(|store| !store.policies.is_empty());
         let elsewhere: Vec<StoredBackup> = active.flat_map(|store| store.backups.clone()).collect();
+
         let places: Vec<&Store> = self
             .stores
             .known
@@ -248,6 +256,7 @@ impl ClusterStores {
             .iter()
             .map(|access| places.iter().any(|place| place.is_same_place(&access.store)))
             .collect();
+
         for (store, is_written) in self
             .stores
             .known
@@ -260,6 +269,7 @@ impl ClusterStores {
                 .chain(store.windows.iter().map(|window| window.last))
                 .max()
                 .unwrap_or(0);
+
             let mut last_by_policy: BTreeMap<&String, Timestamp> = BTreeMap::new();
             if !is_written {
                 let backups = store.backups.iter();

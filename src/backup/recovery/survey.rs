@@ -1,4 +1,5 @@
-//! Reads one store, and answers the resolver's [`Question`] about it. It runs in a pod, in a task, or in the command line.
+//! Reads one store, and answers the resolver's [`Question`] about it.
+//! It runs in a pod, in a task, or in the command line.
 //!
 //! Invariants:
 //! - A store that cannot be read is an error, and a part that cannot be read is named in the inventory.
@@ -133,6 +134,7 @@ async fn read(location: &StoreLocation, place: &Place, question: &Question) -> R
         .contents
         .defects
         .extend(defects.map(|defect| (defect.key, defect.cause)));
+
     let mut keys: Vec<&str> = question.known_keys.iter().map(String::as_str).collect();
     match &question.request {
         // Only a manifest connects a file to a lineage, so the surroundings of other files are not listed.
@@ -155,11 +157,13 @@ async fn read(location: &StoreLocation, place: &Place, question: &Question) -> R
         }
         | Request::State(_) => keys.extend(place.key.as_deref()),
     }
+
     let denial = match listing.refresh().await {
         Ok(()) => return Ok(listing),
         Err(error) if error.retryable() && listing.contents.manifests.is_empty() => return Err(error),
         Err(error) => error,
     };
+
     for key in keys {
         if add_object(&mut listing, key).await.is_err() {
             break;
@@ -168,6 +172,7 @@ async fn read(location: &StoreLocation, place: &Place, question: &Question) -> R
     if listing.contents.manifests.is_empty() {
         return Err(denial);
     }
+
     listing.incomplete = Some(Incomplete {
         why: denial.to_string(),
         is_lasting: denial.is_lasting(),
@@ -230,7 +235,8 @@ pub fn missing_markers(contents: &Contents, identity: &Identity, now: Timestamp)
     let mut markers =
         Vec::from_iter(missing.map(|link| marker(link.cluster_id, link.at.unwrap_or(now), Some(link.parent.clone()))));
 
-    // A clone looks like the successor of a cluster that has stored nothing since, until that cluster shows that it is alive.
+    // A clone looks like the successor of a cluster that has stored nothing since,
+    // until that cluster shows that it is alive.
     let branches = contents.branches();
     let graph = Graph::new(branches.iter().map(|branch| (0, branch)), Some(identity));
     if let Some(start) = graph.replaced_at(identity.cluster_id) {

@@ -20,7 +20,8 @@ pub(crate) async fn examine(snapshot: &Arc<Snapshot>) -> Result<Summary, archive
     blocking(move || snapshot.examine(&|| token.is_cancelled())).await
 }
 
-/// Examines a file whose content was intact when it was written. A failure is a local one, and proves nothing about a backup.
+/// Examines a file whose content was intact when it was written.
+/// A failure is a local one, and proves nothing about a backup.
 pub(crate) async fn examine_written(path: &Path) -> Result<(Arc<Snapshot>, Summary), Error> {
     let failed = |error| Error::Tool(format!("checking {}: {error}", path.display()));
     let snapshot = open(path).await.map_err(failed)?;

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - The member listens on loopback only, and is stopped when [`Server::inspect`] returns or is cancelled.
-//! - The data may require authentication, so the member is asked as root, with a certificate of a CA that exists for this purpose
-//!   only.
+//! - The data may require authentication, so the member is asked as root,
+//!   with a certificate of a CA that exists for this purpose only.
 
 use crate::backup::Error;
 use crate::certificates::{self, CertificateAuthority, Policy, Usage};
@@ -51,6 +51,7 @@ impl Server {
         let access = issue_certificates(data)?;
         let output = std::fs::File::create(&log).map_err(|error| failed("its log", error))?;
         let errors = output.try_clone().map_err(|error| failed("its log", error))?;
+
         let mut child = Command::new(&self.program)
             .args(&self.leading)
             .arg("--data-dir")
@@ -69,10 +70,11 @@ impl Server {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed("it cannot be started", error))?;
+
         let db_bytes = std::fs::metadata(data.join("member/snap/db")).map_or(0, |file| file.len());
         let timeout = crate::system::clock::scaled_to_size(START, db_bytes);
         let found = ask(&mut child, &client, access, revision, &log, timeout).await;
-        // Its files are removed with the spool directory.
+        // The member's files are removed with the spool directory.
         child.kill().await.ok();
         found
     }
@@ -116,6 +118,7 @@ async fn ask(
     let end = Instant::now() + timeout;
     let connections = Connections::new();
     connections.trust(Some(access));
+
     loop {
         if let Ok(Some(status)) = child.try_wait() {
             return Err(Error::Tool(format!(
@@ -123,6 +126,7 @@ async fn ask(
                 last_line(log)
             )));
         }
+
         let responded = async {
             let member = connections.member(url).await?;
             member.linearizable().await?;

@@ -1,4 +1,5 @@
-//! Asks other members whether they have the data of a snapshot. Its source cannot tell, because it may be damaged itself.
+//! Asks other members whether they have the data of a snapshot.
+//! Its source cannot tell, because it may be damaged itself.
 
 use crate::etcd_client::comparison::once_applied;
 use crate::etcd_client::{HashKv, Member};

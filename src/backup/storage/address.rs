@@ -6,7 +6,8 @@ use serde_json::json;
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidLocation {
     #[error(
-        "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the JSON of spec.destination"
+        "use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, \
+         or the JSON of spec.destination"
     )]
     UnknownForm,
     #[error("it starts or ends with a space: remove that")]
@@ -16,7 +17,8 @@ pub enum InvalidLocation {
     #[error("a URL takes no pattern: name the directory that the backups are in")]
     Pattern,
     #[error(
-        "{0:?} is not the name of a bucket or an account: set the endpoint in the environment, or use the JSON of spec.destination"
+        "{0:?} is not the name of a bucket or an account: set the endpoint in the environment, \
+         or use the JSON of spec.destination"
     )]
     Name(String),
     #[error(transparent)]
@@ -26,12 +28,13 @@ pub enum InvalidLocation {
 /// A URL with such an end names one snapshot, and not a prefix.
 const FILE_ENDS: [&str; 5] = [".db", ".zst", ".sealed", ".gz", ".zip"];
 
-/// Parses a URL, a path, or the JSON of a destination. A URL has no Secrets, so the credentials come from the environment, as
-/// do the endpoints of S3 and Azure.
+/// Parses a URL, a path, or the JSON of a destination. A URL has no Secrets, so the credentials come from the
+/// environment, as do the endpoints of S3 and Azure.
 pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Store, InvalidLocation> {
     if text.trim_start().starts_with('{') {
         return Ok(serde_json::from_str(text)?);
     }
+
     let (scheme, rest) = text.split_once("://").unwrap_or(("file", text));
     let (first, path) = rest.split_once('/').unwrap_or((rest, ""));
     let (field, mut store, path) = match (scheme, path.split_once('/').unwrap_or((path, ""))) {
@@ -46,6 +49,7 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
     if path.is_some() {
         check_url(text, first)?;
     }
+
     let endpoint = match field {
         "s3" => ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
             .into_iter()
@@ -60,6 +64,7 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
             store["forcePathStyle"] = true.into();
         }
     }
+
     if let Some(path) = path {
         let is_file = FILE_ENDS.iter().any(|end| path.ends_with(end));
         store[if is_file { "key" } else { "prefix" }] = path.into();

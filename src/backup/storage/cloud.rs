@@ -86,6 +86,7 @@ impl Container {
             };
             return in_time(limit, self.uri(key), put).await;
         }
+
         // The library has no conditional multipart upload.
         let mut upload = self.store.put_multipart(&path).await.map_err(failed)?;
         let sent = async {
@@ -96,6 +97,7 @@ impl Container {
             upload.complete().await.map(drop).map_err(failed)
         };
         let sent = in_time(limit, self.uri(key), sent).await;
+
         if sent.is_err() {
             let failed = |error| self.error("aborting the upload of", key, &error);
             abort_upload(self.uri(key), async { upload.abort().await.map_err(failed) }).await;

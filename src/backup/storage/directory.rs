@@ -1,7 +1,8 @@
 //! A directory as a store, for the local runtime and for mounted volumes.
 //!
-//! Invariants: a file is renamed to its final name only once it is complete and durable; it replaces no other file; only its
-//! owner can read it; keys never escape the directory; a volume that hangs fails an operation as a stalled connection does.
+//! Invariants: a file is renamed to its final name only once it is complete and durable; it replaces no other file;
+//! only its owner can read it; keys never escape the directory; a volume that hangs fails an operation as a stalled
+//! connection does.
 
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -160,6 +161,7 @@ pub async fn list(root: &Path, prefix: &str, found: Found<'_>) -> Result<(), Err
             }
             Err(error) => return Err(failed(error)),
         };
+
         while let Some(entry) = step(entries.next_entry()).await.map_err(failed)? {
             let path = entry.path();
             let key = path.strip_prefix(root).ok().and_then(Path::to_str);
@@ -177,8 +179,8 @@ pub async fn list(root: &Path, prefix: &str, found: Found<'_>) -> Result<(), Err
     Ok(())
 }
 
-/// Whether a directory belongs to the file system or the file server, as `.snapshot`, `#recycle` and `@eaDir` do. No cluster has such
-/// a name.
+/// Whether a directory belongs to the file system or the file server, as `.snapshot`, `#recycle` and `@eaDir` do.
+/// No cluster has such a name.
 fn is_of_volume(directory: &Path) -> bool {
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with(['.', '#', '@', '$']) || name == "lost+found" || name == "System Volume Information"

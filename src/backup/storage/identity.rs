@@ -28,7 +28,8 @@ use crate::system::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Errors that are temporary, although the security token service reports them with status 400. The AWS SDKs retry the same.
+/// Errors that are temporary, although the security token service reports them with status 400.
+/// The AWS SDKs retry the same.
 const TEMPORARY: [&str; 6] = [
     "IDPCommunicationError",
     "InvalidIdentityToken",

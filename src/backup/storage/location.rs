@@ -68,6 +68,7 @@ impl StoreLocation {
             None => Vec::new(),
             Some(named) => encryption_keys(&named.name, secrets)?,
         };
+
         if let Some(names) = written.object_names() {
             let prefix = names.prefix.as_deref().unwrap_or_default().trim_matches('/').to_owned();
             return Ok(StoreLocation {
@@ -77,6 +78,7 @@ impl StoreLocation {
                 keys,
             });
         }
+
         let directory = match (context, &written.directory, &written.pvc) {
             (StoreContext::Local(base), Some(directory), _) => base.join(&directory.path),
             (StoreContext::Pod(volume), _, Some(pvc)) => match pvc.sub_path.as_deref() {
@@ -98,6 +100,7 @@ impl StoreLocation {
             }
             (_, None, None) => return invalid("destination", "set one of s3, gcs, azure, pvc and directory".into()),
         };
+
         // The source of a restore may be one file.
         let (directory, key) = match (directory.parent(), directory.file_name()) {
             (Some(parent), Some(name)) if directory.is_file() => {
@@ -113,7 +116,8 @@ impl StoreLocation {
         })
     }
 
-    /// The keys that a new backup may have, in order of preference. The last one is unique, unless the user has chosen it.
+    /// The keys that a new backup may have, in order of preference.
+    /// The last one is unique, unless the user has chosen it.
     ///
     /// A file system always refuses to create a name twice, so the plain name is safe there. Some object stores do not.
     pub fn artifact_keys(&self, cluster: &str, backup: &EtcdBackup, unique: &str) -> Vec<String> {

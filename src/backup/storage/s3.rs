@@ -87,7 +87,8 @@ pub fn static_credentials(
     SharedCredentialsProvider::new(keys)
 }
 
-/// The value of Content-MD5. Buckets with Object Lock refuse uploads without a checksum, and every server knows this one.
+/// The value of Content-MD5. Buckets with Object Lock refuse uploads without a checksum,
+/// and every server knows this one.
 fn md5(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(Md5::digest(bytes))
 }
@@ -155,6 +156,7 @@ impl Bucket {
             location.refuse_node_addresses,
             Proxies::from_env(),
         )?;
+
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
             .http_client(transport.into_sdk_client())
@@ -172,6 +174,7 @@ impl Bucket {
         if let Some(endpoint) = &location.endpoint {
             config = config.endpoint_url(endpoint);
         }
+
         Ok(Bucket {
             client: Client::from_conf(config.build()),
             name: location.bucket.clone(),
@@ -208,6 +211,7 @@ impl Bucket {
             };
             return in_time(limit, self.uri(key), self.unless_exists(key, put)).await;
         }
+
         let create = self
             .client
             .create_multipart_upload()
@@ -218,6 +222,8 @@ impl Bucket {
         let upload = create.send().await.map_err(|error| self.error("writing", key, error))?;
         let id = upload.upload_id().unwrap_or_default().to_owned();
         let sent = in_time(limit, self.uri(key), self.put_parts(key, &id, first, &mut from)).await;
+
+        // The parts of an upload that is not aborted stay in the bucket, and are billed.
         if sent.is_err() {
             let abort = self
                 .client
@@ -262,6 +268,7 @@ impl Bucket {
             );
             part = read_part(self.uri(key), from).await?;
         }
+
         let parts = CompletedMultipartUpload::builder().set_parts(Some(parts)).build();
         let complete = |condition| {
             let request = self

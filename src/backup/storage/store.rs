@@ -26,7 +26,8 @@ pub use self::ErrorCause as Cause;
 /// Size of a part of an upload. All services allow at least 10,000 parts, so an object can have 156 GiB.
 pub(crate) const PART: usize = 16 << 20;
 
-/// A transfer without progress fails after this time. A job may meet two stalls in a row, and must fail within two minutes.
+/// A transfer without progress fails after this time.
+/// A job may meet two stalls in a row, and must fail within two minutes.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(55);
 /// Time limit for removing what a failed transfer has left. The store may be the reason for the failure.
 pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -116,7 +117,8 @@ pub enum ErrorCause {
 pub(crate) const NETWORK_REMEDY: &str = "check the store, and the network and proxies on the way to it";
 const ARCHIVED: &str =
     "is in an archive class: restore or rehydrate it, and exempt the backups from lifecycle transitions";
-pub(crate) const TRUST_REMEDY: &str = "name a Secret whose ca.crt has the store's CA or its self-signed certificate, and use a host name of that certificate";
+pub(crate) const TRUST_REMEDY: &str = "name a Secret whose ca.crt has the store's CA or its self-signed \
+    certificate, and use a host name of that certificate";
 
 #[derive(Debug, thiserror::Error)]
 #[error("the transfer made no progress for {STALL_TIMEOUT:?}")]
@@ -139,7 +141,8 @@ pub(crate) enum IncompleteListing {
 }
 
 impl IncompleteListing {
-    pub const REMEDY: &str = "use the endpoint of a server that implements listings with continuation tokens, and check the proxies on the way to it";
+    pub const REMEDY: &str = "use the endpoint of a server that implements listings with continuation tokens, \
+        and check the proxies on the way to it";
 }
 
 /// Reads the next part of an upload to `uri`. Only the last one is smaller than [`PART`].
@@ -213,7 +216,8 @@ impl Error {
     }
 }
 
-/// The futures of the clients are large. They are boxed, because every caller's future and stack frame would contain them.
+/// The futures of the clients are large. They are boxed,
+/// because every caller's future and stack frame would contain them.
 #[derive(Debug, Clone)]
 pub enum Store {
     S3(s3::Bucket),
@@ -231,8 +235,8 @@ impl Store {
         })
     }
 
-    /// Stores a file. Fails with [`Error::Exists`] if the key is in use and the store can detect that. On failure nothing becomes
-    /// visible. After `limit`, the upload fails.
+    /// Stores a file. Fails with [`Error::Exists`] if the key is in use and the store can detect that. On failure
+    /// nothing becomes visible. After `limit`, the upload fails.
     pub async fn put_file(&self, key: &str, path: &Path, limit: Duration) -> Result<(), Error> {
         let open = |error| Error::File {
             what: "reading",
@@ -258,7 +262,8 @@ impl Store {
             Err(error) if error.cause() == Some(ErrorCause::Forbidden) => error,
             opened => return opened,
         };
-        // S3 denies a request for a missing key unless the whole bucket may be listed. Ceph RGW does so even if its prefix may.
+        // S3 denies a request for a missing key unless the whole bucket may be listed.
+        // Ceph RGW does so even if its prefix may.
         match self.list(key).await {
             Ok(keys) if keys.iter().all(|listed| listed != key) => return Ok(None),
             Ok(_) => {}

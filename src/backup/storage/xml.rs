@@ -18,8 +18,8 @@ pub(crate) fn element(document: &str, name: &str) -> Option<String> {
     }
 }
 
-/// Whether the document ends inside its root element. Parsers accept that, and only the HTTP layer would notice it, if the response
-/// has a length.
+/// Whether the document ends inside its root element. Parsers accept that, and only the HTTP layer would notice it, if
+/// the response has a length.
 pub(crate) fn is_cut(document: &[u8]) -> bool {
     let (mut reader, mut depth) = (Reader::from_reader(document), 0_usize);
     loop {

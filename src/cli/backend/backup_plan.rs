@@ -68,8 +68,8 @@ mod tests {
     fn only_new_and_changed_backups_are_planned() {
         let backup = |schedule: &str| -> EtcdBackup {
             let text = format!(
-                "apiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata: {{name: daily}}\nspec: {{clusterRef: {{name: db}}, \
-                 {schedule}destination: {{directory: {{path: b}}}}}}"
+                "apiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata: {{name: daily}}\n\
+                 spec: {{clusterRef: {{name: db}}, {schedule}destination: {{directory: {{path: b}}}}}}"
             );
             serde_yaml::from_str(&text).unwrap()
         };

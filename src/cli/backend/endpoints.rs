@@ -25,6 +25,7 @@ impl Endpoints {
             login.clone(),
             Vec::new(),
         );
+
         let mut list = None;
         for endpoint in &connections.endpoints {
             if let Ok(member) = connections.member(endpoint).await
@@ -34,6 +35,7 @@ impl Endpoints {
                 break;
             }
         }
+
         let mut named: Vec<(u64, usize)> = Vec::new();
         for (at, endpoint) in connections.endpoints.iter().enumerate() {
             if let Ok(member) = connections.member(endpoint).await
@@ -42,6 +44,7 @@ impl Endpoints {
                 named.push((status.member_id, at));
             }
         }
+
         for member in list.unwrap_or_default() {
             match named.iter().find(|(id, _)| *id == member.id) {
                 Some((_, at)) => connections.endpoints[*at].name = member.name,

@@ -335,6 +335,7 @@ fn connect(directory: &Path, known: &KnownCluster) -> anyhow::Result<MemberConne
     let layout = Layout::new(directory, &known.name);
     let record = ClusterRecord::load(&layout)?
         .with_context(|| format!("{} has no cluster {}", directory.display(), known.name))?;
+
     let tls = layout.file("tls");
     let read = |name: &str| {
         let path = tls.join(name);
@@ -344,7 +345,7 @@ fn connect(directory: &Path, known: &KnownCluster) -> anyhow::Result<MemberConne
         Some(Access {
             ca_bundle: read("ca.crt")?,
             identity: Identity {
-                // An external cluster may need none.
+                // An external cluster may not need a client certificate.
                 certificate: read("client.crt").unwrap_or_default(),
                 key: read("client.key").unwrap_or_default(),
             },
@@ -352,6 +353,7 @@ fn connect(directory: &Path, known: &KnownCluster) -> anyhow::Result<MemberConne
     } else {
         None
     };
+
     let scheme = if access.is_some() { "https" } else { "http" };
     let endpoints = record.volumes.iter().map(|(name, volume)| MemberEndpoint {
         name: name.clone(),

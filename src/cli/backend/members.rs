@@ -86,7 +86,8 @@ impl MemberConnections {
         let errors = errors.join("; ");
         if is_denied {
             anyhow::anyhow!(
-                "access is denied ({errors}): with --endpoints, check --user and ETCDCTL_PASSWORD, or --cacert, --cert and --key"
+                "access is denied ({errors}): with --endpoints, check --user and ETCDCTL_PASSWORD, or --cacert, \
+                 --cert and --key"
             )
         } else {
             anyhow::anyhow!("no member responds: {errors}")

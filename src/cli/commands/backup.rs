@@ -1,6 +1,7 @@
 //! `kubectl quorate backup`: creates an `EtcdBackup` and waits for it.
 //!
-//! Invariant: the new object has the settings of a policy but does not belong to it, so the policy's retention ignores it.
+//! Invariant: the new object has the settings of a policy but does not belong to it,
+//! so the policy's retention ignores it.
 
 use super::follow::ChangeOptions;
 use super::table::{self, bytes};
@@ -46,6 +47,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let known = backend.one(options.cluster.as_deref()).await?;
     let existing = backend.backups(&known).await?;
     let template = template(&existing, &known.name, options.like.as_deref())?;
+
     let now = jiff::Timestamp::now();
     let name = match &options.name {
         Some(name) => name.clone(),
@@ -56,12 +58,15 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     };
     let is_plain = name.starts_with(char::is_alphanumeric) && !name.contains('/');
     anyhow::ensure!(is_plain, "--name {name:?} is not an object name: use a-z, 0-9 and -");
+
     // Without waiting, a backup can be queued for an operator that starts later.
     if !options.change.no_wait {
         backend.require_operator()?;
     }
+
     let moment = Timestamp(u64::try_from(now.as_millisecond()).unwrap_or(0));
     let mut object = convert::child(template, &name, moment);
+    // The backup must not belong to the policy, whose retention would delete it.
     object.metadata = ObjectMeta {
         name: Some(name.clone()),
         namespace: object.metadata.namespace,
@@ -72,6 +77,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         let action = format!("take the backup {name} with the settings of {}", template.name_any());
         return dry_run::print(&*backend, &known, &action, Vec::new(), output).await;
     }
+
     eprintln!("{name}: created");
     let status = if options.change.no_wait {
         EtcdBackupStatus::default()
@@ -81,6 +87,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let failed = matches!(status.phase, Some(BackupPhase::Failed | BackupPhase::Unusable));
     let outcome = Outcome { name, status };
     table::print(&outcome, output, |_| text(&outcome))?;
+
     if failed {
         bail!(
             "{}: {}",
@@ -157,6 +164,7 @@ async fn wait_for(
             .status
             .clone()
             .unwrap_or_default();
+
         let phase = status.phase.unwrap_or_default();
         let line = match &status.message {
             Some(message) => format!("{phase}: {message}"),
@@ -166,6 +174,7 @@ async fn wait_for(
             eprintln!("{name}: {line}");
             printed = line;
         }
+
         if matches!(
             phase,
             BackupPhase::Completed | BackupPhase::Unusable | BackupPhase::Failed

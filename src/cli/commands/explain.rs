@@ -40,9 +40,10 @@ struct Explanation {
 pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Format) -> anyhow::Result<()> {
     let backend = selection.backend().await?;
     let known = backend.one(cluster).await?;
-    // They are only a part of the explanation: without permission to read them the rest is still useful.
+    // Events are only a part of the explanation: without permission to read them, the rest is still useful.
     let mut events = backend.events(&known).await.unwrap_or_default();
     let events = events.split_off(events.len().saturating_sub(EVENTS_MAX));
+
     let explained = Explanation {
         observed_at: known.observed_at().map(str::to_owned),
         phase: known.status.phase.clone(),
@@ -72,6 +73,7 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
         events: events.into_iter().map(|event| event.line).collect(),
         name: known.name.clone(),
     };
+
     let approve = backend.approval(&known);
     let operator = backend.operator().await;
     let observed_at = operator.observed_at(&known);
@@ -95,8 +97,8 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
     })
 }
 
-/// What happens next, and what somebody has to do: the lines that `status` and `explain` share. `approve` is how to approve the
-/// pending recovery.
+/// What happens next, and what somebody has to do: the lines that `status` and `explain` share. `approve` is how to
+/// approve the pending recovery.
 pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Format) -> String {
     if let Some(stall) = stalled_restore(status) {
         let plan = status
@@ -191,12 +193,14 @@ fn text(
     if let Some(why) = stale {
         let _ = writeln!(text, "  not updated since then: {}", line(why, output));
     }
+
     if stale.is_none() {
         text.push_str(&next(status, approve, output));
     }
     if let Some(migration) = &explained.migration {
         write_migration(&mut text, migration);
     }
+
     for member in status.members.iter().filter(|member| !member.is_healthy()) {
         let time = parse_rfc3339(&member.health_since).map_or(String::new(), |since| format!(" for {}", age(since)));
         let why = member.message.as_deref().unwrap_or("unknown reason");
@@ -209,10 +213,11 @@ fn text(
         );
     }
     text.push_str(&problem_lines(status, output));
+
     let wide = output == Format::Wide;
     if wide {
         for condition in &explained.conditions {
-            // Most of them repeat the reason above.
+            // Most conditions repeat the reason above.
             let is_new = !condition.message.is_empty() && !text.contains(&condition.message);
             let message = if is_new {
                 format!(": {}", condition.message)
@@ -226,6 +231,7 @@ fn text(
             );
         }
     }
+
     let events_max = if wide { EVENTS_MAX } else { RECENT_EVENTS_MAX };
     let events = &explained.events[explained.events.len().saturating_sub(events_max)..];
     if !events.is_empty() {

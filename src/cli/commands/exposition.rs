@@ -121,8 +121,9 @@ mod tests {
 
     #[test]
     fn parses_labels_and_returns_the_highest_quantile() {
-        let text = "# HELP x y\nup 1\nrtt_bucket{To=\"a\",le=\"0.01\"} 99\nrtt_bucket{To=\"a\",le=\"+Inf\"} 100\n\
-            rtt_bucket{To=\"b\",le=\"0.01\"} 0\nrtt_bucket{To=\"b\",le=\"0.02\"} 10\nrtt_bucket{To=\"b\",le=\"+Inf\"} 10\n\
+        let text = "# HELP x y\nup 1\nrtt_bucket{To=\"a\",le=\"0.01\"} 99\n\
+            rtt_bucket{To=\"a\",le=\"+Inf\"} 100\nrtt_bucket{To=\"b\",le=\"0.01\"} 0\n\
+            rtt_bucket{To=\"b\",le=\"0.02\"} 10\nrtt_bucket{To=\"b\",le=\"+Inf\"} 10\n\
             odd{a=\"x\\\"}\",b=\"\"} 2.5e1 1700000000\nnot a sample\nhalf{a=\"\n";
         let samples = Samples::parse(text);
         assert_eq!(samples.sum("up"), Some(1.0));

@@ -65,6 +65,7 @@ pub(super) async fn follow(
         if done(&known) {
             return Ok(known);
         }
+
         let blocked_by = known.status.plan.as_ref().and_then(|plan| plan.blocked_by.clone());
         let first: &Option<String> = first.get_or_insert(blocked_by);
         let line = match &known.status.plan {
@@ -79,6 +80,7 @@ pub(super) async fn follow(
             },
             None => "no plan yet".to_owned(),
         };
+
         let progress = progress(&known);
         // The estimate alone is not news.
         let news = (line, progress.map(|progress| progress.done));
@@ -87,6 +89,7 @@ pub(super) async fn follow(
             eprintln!("{cluster}: {progress}{}", news.0);
             printed = news;
         }
+
         if Instant::now() > end {
             bail!(
                 "not finished after {} s; the operator continues: {}",

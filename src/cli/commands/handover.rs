@@ -86,9 +86,11 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
             known.name
         );
     }
+
     if options.join || options.leave || options.cancel {
         return change(&*backend, &known, options, output).await;
     }
+
     let members = list(&*backend, &known).await?;
     let new_member = NewMember::from(options)?;
     if let (Some(directory), Some(new)) = (&options.certificates, &new_member) {
@@ -98,6 +100,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         }
         issue(&*backend, &known, new, directory).await?;
     }
+
     let handover = Handover {
         steps: steps(
             &backend.command("handover", &known),
@@ -118,11 +121,12 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
         (_, true) => ("Leave", Some(MigrationStage::Left), "remove the operator's members"),
         _ => ("Cancel", None, "remove the external members"),
     };
+
     let current = known.status.migration.as_ref().and_then(|migration| migration.stage());
     ensure!(
         !options.cancel || current != Some(MigrationStage::Left),
-        "the operator's members have left {}, so --cancel would remove the members that clients use. To take the cluster back, \
-         use --join first",
+        "the operator's members have left {}, so --cancel would remove the members that clients use. To take the \
+         cluster back, use --join first",
         known.name
     );
     let warning = if options.leave {
@@ -131,17 +135,20 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
         None
     };
     backend.require_operator()?;
+
     if options.request.change.dry_run {
         return dry_run::print(backend, known, action, Vec::from_iter(warning), output).await;
     }
     if let Some(warning) = warning {
         eprintln!("{warning}");
     }
+
     request::annotate(backend, known, HANDOVER_ANNOTATION, value).await?;
     let wait: &ChangeOptions = &options.request.change;
     if wait.no_wait {
         return Ok(());
     }
+
     let is_done = |known: &KnownCluster| match &known.status.migration {
         Some(migration) if stage.is_some() => migration.stage() == stage && settled(known),
         _ => stage.is_none() && settled(known) && known.external_members().next().is_none(),
@@ -150,6 +157,7 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
     if options.cancel {
         request::annotate(backend, known, HANDOVER_ANNOTATION, "").await?;
     }
+
     eprintln!(
         "{}: done; {} shows the next step",
         known.name,
@@ -215,6 +223,7 @@ impl NewMember {
             let host = host.with_context(|| format!("{flag} {url}: use the form https://HOST:PORT"))?;
             Ok(host.trim_matches(['[', ']']).to_owned())
         };
+
         let peer_host = host("--peer-url", peer_url)?;
         let client_url = match &options.client_url {
             Some(url) => {
@@ -226,6 +235,7 @@ impl NewMember {
                 format!("{base}:2379")
             }
         };
+
         Ok(Some(NewMember {
             name: name.clone(),
             peer_url: peer_url.trim_end_matches('/').to_owned(),
@@ -255,6 +265,7 @@ impl NewMember {
             }
         });
         let initial: Vec<String> = listed.chain(new).collect();
+
         let mut start = format!(
             "etcd --name={name} --data-dir={name}.etcd --initial-cluster-state=existing --initial-cluster={} \
              --initial-advertise-peer-urls={peer_url} --listen-peer-urls={} --advertise-client-urls={client_url} \
@@ -268,10 +279,12 @@ impl NewMember {
             let _ = write!(
                 start,
                 " --peer-cert-file={directory}/peer.crt --peer-key-file={directory}/peer.key \
-                 --peer-trusted-ca-file={directory}/peer-ca.crt --peer-client-cert-auth --cert-file={directory}/server.crt \
-                 --key-file={directory}/server.key --trusted-ca-file={directory}/client-ca.crt --client-cert-auth"
+                 --peer-trusted-ca-file={directory}/peer-ca.crt --peer-client-cert-auth \
+                 --cert-file={directory}/server.crt --key-file={directory}/server.key \
+                 --trusted-ca-file={directory}/client-ca.crt --client-cert-auth"
             );
         }
+
         let add = format!("etcdctl member add {name} --learner --peer-urls={peer_url}");
         (!known).then_some(add).into_iter().chain([start]).collect()
     }
@@ -318,10 +331,11 @@ fn steps(
     let healthy_outside: Vec<&MemberStatus> = known.external_members().filter(|m| m.is_healthy_voter()).collect();
     let own = all.len() - known.external_members().count();
     let left = stage == Some(MigrationStage::Left);
-    // As many as will leave.
+    // As many members must join as will leave.
     let desired = own.max(1);
     let has_joined = new_member.is_none_or(|new| healthy_outside.iter().any(|member| member.name == new.name));
     let names: Vec<&str> = healthy_outside.iter().map(|member| member.name.as_str()).collect();
+
     let list = |items: &[&str], separator| {
         if items.is_empty() {
             "none yet".to_owned()
@@ -341,6 +355,7 @@ fn steps(
     };
     let request = |flag: &str| vec![format!("{command} {flag}")];
     let example = format!("{command} --member NAME --peer-url https://HOST:2380 --certificates DIRECTORY");
+
     vec![
         step(
             "the cluster is healthy",
@@ -365,8 +380,8 @@ fn steps(
             "your members join, one at a time",
             Some(healthy_outside.len() >= desired && has_joined),
             format!(
-                "{} of {desired} are healthy voters ({}); the operator promotes each when it has caught up. Between two additions, etcd \
-                 returns \"unhealthy cluster\" for a few seconds: retry the command",
+                "{} of {desired} are healthy voters ({}); the operator promotes each when it has caught up. Between \
+                 two additions, etcd returns \"unhealthy cluster\" for a few seconds: retry the command",
                 healthy_outside.len(),
                 list(&names, ", ")
             ),
@@ -426,6 +441,7 @@ async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, dir
         new.peer_url.starts_with("https://"),
         "--certificates has no effect with an http peer URL"
     );
+
     let policy = Policy {
         validity: DAY * 365,
         renew_before: DAY * 90,
@@ -434,6 +450,7 @@ async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, dir
         ..Policy::default()
     };
     let now = SystemTime::now();
+
     // etcd compares addresses in the certificate of a peer with the caller's.
     let mut names = vec![new.host.clone()];
     for side in [PEER, CLIENT] {
@@ -444,15 +461,18 @@ async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, dir
             names.sort();
             names.dedup();
         }
+
         let ca = backend.ca(known, side).await?.with_context(|| {
             format!(
-                "{} has no operator-managed {} CA: issue the new member's certificates with the CA that its other members use",
+                "{} has no operator-managed {} CA: \
+                 issue the new member's certificates with the CA that its other members use",
                 known.name, side.name
             )
         })?;
         let identity = ca.issue(&new.name, &names, Usage::Member, &policy, now)?;
         write_side(directory, side, &ca.bundle(), &identity)?;
     }
+
     eprintln!("certificates of {} are in {}", new.name, directory.display());
     Ok(())
 }

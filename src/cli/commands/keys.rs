@@ -221,11 +221,13 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
         Some(target) => sources.state(target).await.map(|state| state.revision + 1).or(Ok(0)),
         None => anyhow::Ok(0),
     }?;
+
     let is_enough =
         |excerpt: &Excerpt| Ok(excerpt.parts.iter().any(|part| part.first <= start.max(1)) || excerpt.newest(limit)?.1);
     let excerpt = sources.changes(Discarded::Include, &is_enough, &is_enough).await;
     let filter = sources.close().await;
     let excerpt = excerpt?;
+
     let (changes, has_more) = excerpt.newest(limit)?;
     let version = |change: &Change| Version::new(change, options.key.show_secrets);
     let mut versions: Vec<Version> = changes.iter().map(version).collect();
@@ -241,9 +243,11 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
         sources: source_names(&excerpt),
         versions,
     };
+
     if shown.sources.is_empty() {
         bail!(
-            "the history of {filter} is unknown, because no revision can be read; `quorate backups` shows what a store holds"
+            "the history of {filter} is unknown, because no revision can be read; \
+             `quorate backups` shows what a store holds"
         );
     }
     eprintln!("source: {}", shown.sources.join("\nsource: "));
@@ -280,8 +284,10 @@ fn history_text(versions: &[Version], colors: bool) -> String {
             plain(value),
         ]
     };
+
     let rows: Vec<_> = versions.iter().map(row).collect();
     let table = table::table(["REVISION", "TIME", "CHANGE", "KEY", "VALUE"], &rows, colors);
+
     let mut lines = table.split_inclusive('\n');
     let (mut text, mut before) = (lines.next().unwrap_or_default().to_owned(), String::new());
     for (version, line) in versions.iter().zip(lines) {
@@ -350,6 +356,7 @@ pub(super) async fn diff(selection: &Selection, options: &DiffOptions, output: F
     sources.close().await;
     let (from, to) = states?;
     eprintln!("from: {}\nto: {}", from.source, to.source);
+
     let mut keys = Vec::new();
     for key in from.keys.keys().chain(to.keys.keys()).collect::<BTreeSet<_>>() {
         let (change, diff) = match (from.keys.get(key), to.keys.get(key)) {
@@ -373,6 +380,7 @@ pub(super) async fn diff(selection: &Selection, options: &DiffOptions, output: F
             diff,
         });
     }
+
     let shown = Differences {
         from_revision: from.revision,
         to_revision: to.revision,

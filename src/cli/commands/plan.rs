@@ -45,7 +45,8 @@ fn text(plan: &ManifestPlan, directory: Option<&Path>) -> String {
     for name in &plan.not_in_manifest {
         let _ = writeln!(
             text,
-            "EtcdCluster {name}: not in the manifest, keeps running; to delete it: quorate local delete {name} --dir {}",
+            "EtcdCluster {name}: not in the manifest, keeps running; to delete it: \
+             quorate local delete {name} --dir {}",
             directory.unwrap_or(Path::new("")).display()
         );
     }
@@ -61,13 +62,14 @@ fn total(steps: &[PlannedStep]) -> String {
     estimate::about(Duration::from_secs(seconds))
 }
 
-/// A plan as a numbered list.
+/// Formats a plan as a numbered list.
 pub fn text_of(plan: &ClusterPlan) -> String {
     let mut text = String::new();
     let mut line = |arguments: std::fmt::Arguments<'_>| {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{arguments}");
     };
+
     let summary = match (plan.steps.len(), plan.end) {
         (0, Ending::Settled) => "up to date".to_owned(),
         (0, _) => "no steps at present".to_owned(),
@@ -82,6 +84,7 @@ pub fn text_of(plan: &ClusterPlan) -> String {
         "EtcdCluster {namespace}{} ({}): {summary}",
         plan.name, plan.phase
     ));
+
     let mut because = "";
     for (number, step) in (1..).zip(plan.steps.iter().chain(&plan.once_replacing)) {
         if number == plan.steps.len() + 1 {
@@ -100,6 +103,7 @@ pub fn text_of(plan: &ClusterPlan) -> String {
         (Ending::Open, None) => line(format_args!("  the result of the last step decides what follows")),
         _ => {}
     }
+
     for note in &plan.notes {
         line(format_args!("  note: {note}"));
     }

@@ -16,10 +16,12 @@ use serde::Serialize;
 use std::path::PathBuf;
 
 const CONTENT: &str = "\
-This archive was written by `quorate report`. For each cluster it has the resource with its status, backups, events, the plan of the
+This archive was written by `quorate report`. For each cluster it has the resource with its status, backups, events, \
+the plan of the
 operator, and logs and metrics of the members. Files that could not be read are listed in problems.txt.
 
-It has no Secrets, no private keys, no values of environment variables and no values of etcd keys. Logs and events may contain names of
+It has no Secrets, no private keys, no values of environment variables and no values of etcd keys. \
+Logs and events may contain names of
 etcd keys, addresses and names of nodes.
 ";
 
@@ -46,6 +48,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     if clusters.is_empty() {
         bail!("{}", backend.hint_without_clusters());
     }
+
     let name = format!("quorate-report-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
     let file = options
         .file
@@ -57,11 +60,13 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         "version.txt",
         &format!("quorate {} on {}\n", env!("CARGO_PKG_VERSION"), std::env::consts::OS),
     )?;
+
     for known in &clusters {
         eprintln!("collecting {}", known.name);
         add_cluster(&mut archive, &*backend, known).await?;
     }
     backend.add_to_report(&mut archive, &clusters).await?;
+
     let (files, problems) = archive.finish()?;
     let written = Written { file, files, problems };
     table::print(&written, output, |_| {

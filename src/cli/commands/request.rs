@@ -1,5 +1,5 @@
-//! Requests maintenance from the operator by an annotation of the EtcdCluster. The planner decides when it is safe, and the status
-//! shows what blocks it.
+//! Requests maintenance from the operator by an annotation of the EtcdCluster. The planner decides when it is safe, and
+//! the status shows what blocks it.
 //!
 //! Invariants:
 //! 1. Only the annotation is written.
@@ -164,6 +164,7 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
             .map(|member| member.name.clone())
             .context("there is no other healthy voter")?,
     };
+
     let value = format!("{to} {}", token());
     let action = if known.status.leader.as_ref() == Some(&to) {
         format!("change nothing, because {to} is the leader")
@@ -204,6 +205,7 @@ pub(super) async fn replace(selection: &Selection, options: &Replace, output: Fo
             known.name
         );
     }
+
     let gone = |known: &KnownCluster| known.status.members.iter().all(|listed| listed.name != *member);
     let done = |known: &KnownCluster| settled(known) && gone(known);
     request_and_wait(
@@ -293,6 +295,7 @@ async fn request_and_wait(
         return dry_run::print(backend, known, &action, Vec::new(), output).await;
     }
     annotate(backend, known, annotation, &value).await?;
+
     // If the approved data is unusable, the operator offers another plan and waits.
     let other_plan = |now: &KnownCluster| {
         let offer = now.status.recovery.clone();
@@ -307,6 +310,7 @@ async fn request_and_wait(
             true,
         )
     };
+
     let explain = backend.command("explain", &known);
     if let Some(offer) = other_plan(&known) {
         bail!(
@@ -315,6 +319,7 @@ async fn request_and_wait(
             offer.plan
         );
     }
+
     let outcome = Outcome {
         annotation,
         value,

@@ -1,8 +1,10 @@
 //! `kubectl quorate restore`: shows what a restore would use, and its data loss.
 //!
 //! ```text
-//! manifest   `--manifest`: a new EtcdCluster, which the user applies      in_place   `--in-place`: rolls the cluster back
-//! choice     asks the resolver                                            snapshot   lets the operator check the chosen snapshot
+//! choice     asks the resolver
+//! snapshot   lets the operator check the chosen snapshot
+//! manifest   `--manifest`: a new EtcdCluster, which the user applies
+//! in_place   `--in-place`: rolls the cluster back
 //! ```
 //! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
 
@@ -122,12 +124,14 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         .unwrap_or_else(|| format!("{}-restored", known.name));
     if into == known.name {
         bail!(
-            "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use --in-place instead of --manifest"
+            "--into {into}: this cluster exists, and bootstrap applies only to a new one. To roll it back, use \
+             --in-place instead of --manifest"
         );
     }
     if options.manifest {
         manifest::check_name(&into)?;
     }
+
     let since = backend.creation(&known)?.map(|creation| creation.time);
     let lineage = Lineage {
         cluster_id: known.status.cluster_id.as_deref().and_then(ClusterId::parse),
@@ -147,6 +151,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     if options.backup.is_none() && options.at.is_none() {
         must_not_follow_a_loss(&runs, lineage)?;
     }
+
     let chooser = Chooser {
         backend: &*backend,
         cluster: &known,
@@ -157,12 +162,19 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         let list: String = alternatives(&[]).iter().map(|line| format!("\n  {line}")).collect();
         match (&options.backup, options.at) {
             (_, Some(_)) if objects.iter().all(|object| object.spec.continuous.is_none()) => {
-                anyhow!("--at needs a continuous backup: set `continuous: {{}}` in an EtcdBackup with a schedule. {error:#}")
+                anyhow!(
+                    "--at needs a continuous backup: set `continuous: {{}}` in an EtcdBackup with a schedule. \
+                     {error:#}"
+                )
             }
             (_, Some(_)) => anyhow!("--at: {error:#}"),
             (Some(name), None) => anyhow!("--backup {name}: {error:#}{list}"),
             (None, None) => {
-                anyhow!("{} has no usable verified backup; bootstrap.restore.source can name one in a store: {error:#}{list}", known.name)
+                anyhow!(
+                    "{} has no usable verified backup; bootstrap.restore.source can name one in a store: \
+                     {error:#}{list}",
+                    known.name
+                )
             }
         }
     })?;
@@ -172,17 +184,20 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     {
         bail!("nothing was changed: {why}. Correct the cause, and run the command again");
     }
+
     let current = current_revision(&*backend, &known).await;
     if let (Some(When::Revision(target)), Some(current)) = (options.at, current)
         && target > current
     {
         bail!("--at {target}: the cluster has only reached revision {current}");
     }
+
     let excluded = [chosen.skipped.clone(), vec![chosen.plan.route.snapshot.backup.clone()]].concat();
     let mut plan = plan(&known, chosen, options.at, current, lineage, alternatives(&excluded))?;
     if options.in_place {
         return in_place::run(&*backend, &known, options, &plan, output).await;
     }
+
     if backend.one(Some(&into)).await.is_ok() {
         let warning = format!("{into} exists, and bootstrap applies only to a new cluster: choose another --into");
         plan.warnings.push(warning);
@@ -224,7 +239,8 @@ fn must_not_follow_a_loss(runs: &[Run], lineage: Lineage) -> anyhow::Result<()> 
     };
     if let Some(larger) = usable.iter().find(|run| run.keys > newest.keys.saturating_mul(2)) {
         bail!(
-            "the newest backup has {} keys, and {} has {}: it may have been taken after a loss. Choose one with --backup:{}",
+            "the newest backup has {} keys, and {} has {}: it may have been taken after a loss. \
+             Choose one with --backup:{}",
             newest.keys,
             larger.name,
             larger.keys,
@@ -280,12 +296,14 @@ fn plan(
     };
     plan.warnings
         .extend(chosen.warnings.into_iter().chain(chosen.unchecked));
+
     if chosen.snapshot.is_none() || at.is_some() || route.revision > route.snapshot.revision {
         plan.cluster_id = chosen.plan.cluster_id;
     }
     if at.is_none() && route.revision == route.snapshot.revision {
         return Ok(plan);
     }
+
     plan.policy = chosen.policy;
     // What is shown is what is restored, although the archive keeps growing.
     plan.target = at
@@ -317,6 +335,7 @@ fn snapshot_plan(
             if others.is_empty() { "" } else { "\nOther backups:" }
         );
     };
+
     let highest = current.max(known.status.revision_high_water).max(known.status.revision);
     let mut warnings = Vec::new();
     if !run.verified {
@@ -327,6 +346,7 @@ fn snapshot_plan(
             "{name} was taken from an earlier cluster with this name: it has none of the current data"
         ));
     }
+
     Ok(Plan {
         target: None,
         policy: None,
@@ -357,7 +377,7 @@ fn snapshot_plan(
     })
 }
 
-/// The content and the data loss, one statement per line.
+/// Describes the content and the data loss, one statement per line.
 fn summary(plan: &Plan) -> Vec<String> {
     let size = bytes(plan.size_bytes.unsigned_abs());
     let mut lines = vec![
@@ -380,6 +400,7 @@ fn summary(plan: &Plan) -> Vec<String> {
         },
         "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
     ];
+
     if let Some(policy) = &plan.policy {
         let start = format!("{policy}: starting from {}", plan.artifact);
         let segments = "the segments of the archive are checked only when the restore reads them".to_owned();

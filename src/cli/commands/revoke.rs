@@ -37,15 +37,18 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let (backend, known) = open(selection, &options.request).await?;
     ensure!(
         known.external_members().next().is_none(),
-        "{} has members that the operator does not run: replace their credentials where they run, or finish the migration",
+        "{} has members that the operator does not run: replace their credentials where they run, \
+         or finish the migration",
         known.name
     );
+
     let (notes, change) = (preview(&*backend, &known), &options.request.change);
     if change.dry_run || !options.yes {
         dry_run::print(&*backend, &known, ACTION, notes, output).await?;
         ensure!(change.dry_run, "nothing was revoked: add --yes to confirm");
         return Ok(());
     }
+
     let token = SystemEnvironment.timestamp().exact();
     annotate(&*backend, &known, REVOKE_ANNOTATION, &token).await?;
     let result = |known: &KnownCluster| {
@@ -61,6 +64,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         let last = follow(&*backend, &known.name, change, |_| None, |now| result(now).is_some()).await?;
         result(&last).unwrap_or_default()
     };
+
     let outcome = Outcome {
         cluster: &known.name,
         token: &token,

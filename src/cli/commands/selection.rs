@@ -23,7 +23,8 @@ pub struct Selection {
     /// Namespace [default: the context's namespace]
     #[arg(short, long)]
     pub namespace: Option<String>,
-    /// Data directory of `quorate local up`, instead of Kubernetes [default for `quorate`, but not for `kubectl quorate`: ./quorate-data if it exists]
+    /// Data directory of `quorate local up`, instead of Kubernetes [default for `quorate`, but not for
+    /// `kubectl quorate`: ./quorate-data if it exists]
     #[arg(long, conflicts_with_all = ["kubeconfig", "context", "namespace"])]
     pub dir: Option<PathBuf>,
     /// Client URLs of any etcd, for doctor, top and the commands for keys; its other members are discovered
@@ -38,7 +39,8 @@ pub struct Selection {
     /// Key of the client certificate
     #[arg(long, requires_all = ["endpoints", "cert"])]
     pub key: Option<PathBuf>,
-    /// User for the endpoints; its password is read from ETCDCTL_PASSWORD [default: ETCDCTL_USER, as NAME or NAME:PASSWORD]
+    /// User for the endpoints; its password is read from ETCDCTL_PASSWORD [default: ETCDCTL_USER,
+    /// as NAME or NAME:PASSWORD]
     #[arg(long, requires = "endpoints")]
     pub user: Option<String>,
     /// The directory to use if no option is given.
@@ -73,7 +75,8 @@ impl Selection {
         }
         if !self.endpoints.is_empty() {
             bail!(
-                "this command needs an EtcdCluster. With --endpoints use `doctor`, `top`, or `etcdctl --endpoints {} endpoint status --cluster`",
+                "this command needs an EtcdCluster. With --endpoints use `doctor`, `top`, or \
+                 `etcdctl --endpoints {} endpoint status --cluster`",
                 self.endpoints.join(",")
             );
         }

@@ -75,6 +75,7 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
         None => backend.standalone_backups()?,
         Some(_) => Vec::new(),
     };
+
     let mut output_of = Vec::new();
     let backups = backend.backups_of_each(&known).await?;
     for (mut cluster, backups) in known.into_iter().zip(backups) {
@@ -103,6 +104,7 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
             backups,
         });
     }
+
     table::print(&output_of, output, |colors| {
         let mut texts: Vec<String> = Vec::new();
         if !output_of.is_empty() {
@@ -152,7 +154,8 @@ fn phase(status: &EtcdClusterStatus) -> (&str, Paint) {
     (phase, style)
 }
 
-/// One line for each cluster, and the number in each phase. The worst clusters come last, where they stay on the screen.
+/// One line for each cluster, and the number in each phase.
+/// The worst clusters come last, where they stay on the screen.
 fn overview<'a>(clusters: impl Iterator<Item = (&'a str, &'a EtcdClusterStatus)>, colors: bool) -> String {
     let mut clusters: Vec<_> = clusters.collect();
     clusters.sort_by_key(|(_, status)| (phase(status).1 == Paint::Bad, problems(status).next().is_some()));
@@ -203,6 +206,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
     if let Some(why) = &cluster.stale {
         let _ = writeln!(text, "  not updated since then: {}", line(why, output));
     }
+
     let pids = cluster.processes.as_ref().map(|processes| &processes.members);
     let place = |member: &MemberStatus| match pids {
         Some(pids) => pids.get(&member.name).map(i32::to_string),
@@ -232,6 +236,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
             let _ = writeln!(text, "  {}: {}", member.name, brief(why, output));
         }
     }
+
     text.push_str(&backups_text(&cluster.backups, output, colors));
     if cluster.stale.is_none() {
         text.push_str(&next(status, cluster.approve.as_deref(), output));

@@ -1,4 +1,5 @@
-//! `kubectl quorate top`: the key prefixes that use the most space, with their history. [`load`] shows what loads the cluster.
+//! `kubectl quorate top`: the key prefixes that use the most space, with their history.
+//! [`load`] shows what loads the cluster.
 //!
 //! Invariant: for the space, it reads one member's own store at one revision, page by page, and keeps only the counts.
 
@@ -108,7 +109,7 @@ async fn space(members: &MemberConnections, options: &Options, output: Format) -
     table::print(&shown, output, |colors| text(&shown, colors))
 }
 
-/// The named member, else a follower that responds, else the leader.
+/// Selects the named member, else a follower that responds, else the leader.
 pub(super) async fn select_member(members: &MemberConnections, name: Option<&str>) -> anyhow::Result<(String, Member)> {
     if let Some(name) = name {
         let names: Vec<&str> = members
@@ -121,6 +122,7 @@ pub(super) async fn select_member(members: &MemberConnections, name: Option<&str
             .with_context(|| format!("--member {name} is not running; running members: {}", names.join(", ")))?;
         return Ok((endpoint.name.clone(), members.member(endpoint).await?));
     }
+
     let mut responded: Vec<(bool, String, Member)> = Vec::new();
     let (mut errors, mut is_denied) = (Vec::new(), false);
     for endpoint in &members.endpoints {
@@ -136,6 +138,7 @@ pub(super) async fn select_member(members: &MemberConnections, name: Option<&str
             }
         }
     }
+
     responded.sort_by_key(|(is_leader, ..)| *is_leader);
     match responded.into_iter().next() {
         Some((_, name, member)) => Ok((name, member)),
@@ -160,6 +163,7 @@ fn text(shown: &TopOutput, colors: bool) -> String {
             quota => format!(", quota {}", bytes(quota)),
         }
     );
+
     let rows: Vec<_> = usage
         .prefixes
         .iter()
@@ -178,6 +182,7 @@ fn text(shown: &TopOutput, colors: bool) -> String {
         .collect();
     let columns = ["PREFIX", "KEYS", "BYTES", "HISTORY", "SHARE", "AVERAGE", "LARGEST"];
     text.push_str(&table::table(columns, &rows, colors));
+
     let hot = usage.hot_keys.iter().map(|hot| {
         [
             plain(hot.key.escape_debug().to_string()),

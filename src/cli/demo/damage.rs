@@ -23,6 +23,7 @@ pub async fn run_step(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<
         client.put("/padding", [b'.'; 4096], None).await?;
     }
     client.put("/padding", END, None).await?;
+
     let leader = stage.status()?.leader.context("no leader in status")?;
     flip(&layout.of(&leader, "data/member/snap/db")).await?;
     let since = Instant::now();
@@ -33,6 +34,7 @@ pub async fn run_step(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<
         since.elapsed().as_secs_f64(),
         writer.longest_gap().as_secs_f64()
     ));
+
     for endpoint in endpoints(&layout)? {
         let mut client = etcd_client::connect(&[&endpoint], Some(&access)).await?;
         let response = client.get(KEY, None).await?;

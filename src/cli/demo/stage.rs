@@ -76,6 +76,7 @@ impl Stage {
         );
         std::fs::create_dir_all(directory).with_context(|| format!("cannot make {}", directory.display()))?;
         let directory = std::fs::canonicalize(directory)?;
+
         let (stop, _) = watch::channel(false);
         let options = up::Options {
             file: directory.join("demo.yaml"),
@@ -139,9 +140,11 @@ impl Stage {
     /// Writes the manifest. The first call also starts the operator.
     pub fn write_manifest(&mut self) -> anyhow::Result<()> {
         let mut text = format!(
-            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: {CLUSTER}\nspec:\n  replicas: {}\n  recovery:\n    fromBackup: Automatic\n  extraArgs:\n    scrub-interval: 2s\n",
+            "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: {CLUSTER}\nspec:\n  \
+             replicas: {}\n  recovery:\n    fromBackup: Automatic\n  extraArgs:\n    scrub-interval: 2s\n",
             self.replicas
         );
+
         if let Some(store) = &self.store {
             let location = store.location(BUCKET);
             let ca = location.ca_pem.clone().unwrap_or_default().replace('\n', "\n    ");
@@ -156,13 +159,15 @@ impl Stage {
             for (name, fields) in [(BACKUP, "")].into_iter().chain(self.continuous.then_some(policy)) {
                 write!(
                     text,
-                    "---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata:\n  name: {name}\nspec:\n{fields}  \
-                     clusterRef:\n    name: {CLUSTER}\n  destination:\n    s3:\n      endpoint: {}\n      bucket: {BUCKET}\n      \
-                     forcePathStyle: true\n      credentialsSecretRef:\n        name: s3\n      caSecretRef:\n        name: s3\n",
+                    "---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata:\n  name: {name}\nspec:\n\
+                     {fields}  clusterRef:\n    name: {CLUSTER}\n  destination:\n    s3:\n      endpoint: {}\n      \
+                     bucket: {BUCKET}\n      forcePathStyle: true\n      credentialsSecretRef:\n        \
+                     name: s3\n      caSecretRef:\n        name: s3\n",
                     store.endpoint(),
                 )?;
             }
         }
+
         if self.restored {
             write!(
                 text,
@@ -170,9 +175,11 @@ impl Stage {
                  replicas: 3\n  bootstrap:\n    restore:\n      backupRef:\n        name: {BACKUP}\n",
             )?;
         }
+
         let temporary = self.directory.join("demo.yaml.new");
         std::fs::write(&temporary, text)?;
         std::fs::rename(&temporary, &self.options.file)?;
+
         if self.operator.is_none() {
             let (options, stop) = (self.options.clone(), self.stop.subscribe());
             self.operator = Some(tokio::spawn(async move { up::up(&options, stop).await }));
@@ -297,6 +304,7 @@ impl Stage {
                     _ => {}
                 }
             }
+
             ensure!(
                 Instant::now() < end,
                 "timed out after {} s waiting for the backup",

@@ -139,6 +139,7 @@ impl Writer {
             (history.acknowledged.clone(), history.attempted)
         };
         let (found, now) = read_all(restored).await?;
+
         let expected: Vec<u64> = acknowledged
             .iter()
             .filter(|(_, history)| **history <= revision)
@@ -150,6 +151,7 @@ impl Writer {
                 "write {number} was acknowledged before the backup but is missing"
             );
         }
+
         for number in found.keys() {
             ensure!(*number <= attempted, "key {number} was never written");
             ensure!(
@@ -157,6 +159,7 @@ impl Writer {
                 "write {number} is newer than the backup"
             );
         }
+
         ensure!(
             now > revision,
             "the restored cluster starts at revision {now}, not above the backup's {revision}"
@@ -184,6 +187,7 @@ async fn write(layout: Layout, history: Arc<Mutex<History>>, paused: Arc<AtomicB
             continue;
         }
         idle.store(false, Ordering::SeqCst);
+
         // Reconnect when the endpoints change or a write fails.
         if connected
             .as_ref()
@@ -198,6 +202,7 @@ async fn write(layout: Layout, history: Arc<Mutex<History>>, paused: Arc<AtomicB
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
+
         let number = {
             let mut history = history.lock();
             history.attempted += 1;

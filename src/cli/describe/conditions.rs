@@ -74,7 +74,11 @@ mod tests {
     use serde_json::json;
 
     fn listed(conditions: &[[&str; 3]]) -> Vec<String> {
-        let condition = |[kind, status, message]: &[&str; 3]| json!({"type": kind, "status": status, "reason": "R", "message": message, "lastTransitionTime": ""});
+        let condition = |[kind, status, message]: &[&str; 3]| {
+            json!({
+                "type": kind, "status": status, "reason": "R", "message": message, "lastTransitionTime": ""
+            })
+        };
         let conditions: Vec<_> = conditions.iter().map(condition).collect();
         let status: EtcdClusterStatus = serde_json::from_value(json!({ "conditions": conditions })).unwrap();
         problems(&status).map(problem).collect()

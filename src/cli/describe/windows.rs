@@ -29,7 +29,7 @@ pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
     }
 }
 
-/// The lag, then the newest windows and gaps in the order of time.
+/// Describes the lag, and then the newest windows and gaps in the order of time.
 pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
     let archive = policy.archive().cloned().unwrap_or_default();
     let lag = archive.lag_seconds.map(|lag| match lag.unsigned_abs() {
@@ -48,6 +48,7 @@ pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
             .proven_revision
             .map(|revision| format!("proven up to revision {revision}")),
     );
+
     let windows = archive
         .windows
         .iter()
@@ -68,6 +69,7 @@ pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
             format!("gap: {} to {} ({})", gap.from, gap.to, gap.reason),
         )
     });
+
     let mut spans: Vec<_> = windows.chain(gaps).collect();
     spans.sort_by_key(|(from, _)| *from);
     let omitted = spans.len().saturating_sub(LISTED_MAX);
@@ -80,6 +82,7 @@ pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
             )],
         );
     }
+
     [state.join("; ")]
         .into_iter()
         .chain(spans.into_iter().map(|(_, line)| line))

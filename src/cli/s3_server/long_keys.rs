@@ -1,7 +1,7 @@
 //! Stores objects with long keys, such as the segments of a continuous backup.
 //!
-//! `s3s-fs` keeps the attributes of an object in a file whose name contains the key in base64, which fails above about 150 bytes.
-//! It reads, lists and deletes objects without such a file.
+//! `s3s-fs` keeps the attributes of an object in a file whose name contains the key in base64, which fails above about
+//! 150 bytes. It reads, lists and deletes objects without such a file.
 
 use crate::backup::Store;
 use crate::backup::storage::store;

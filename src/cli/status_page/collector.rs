@@ -1,9 +1,11 @@
 //! Gathers the data of the page.
 //!
 //! Invariants:
-//! 1. However many browsers show the page, clusters are read at most once a second, and plans are forecast only while one is open.
+//! 1. However many browsers show the page, clusters are read at most once a second,
+//!    and plans are forecast only while one is open.
 //! 2. Counting keys reads a whole database: it takes at most 1% of the time, and large databases are not counted.
-//! 3. With many clusters, reading them takes at most a tenth of the time, and only those that the page shows are examined.
+//! 3. With many clusters, reading them takes at most a tenth of the time,
+//!    and only those that the page shows are examined.
 
 use super::history::History;
 use super::timeline::TimelineData;
@@ -46,7 +48,8 @@ const COUNTED_BYTES_MAX: i64 = 256 << 20;
 
 pub struct Collector {
     backend: Arc<dyn Backend>,
-    /// Limits the tasks in the background. Waiting counts as their duration, so with many clusters each is examined less often.
+    /// Limits the tasks in the background. Waiting counts as their duration,
+    /// so with many clusters each is examined less often.
     slots: Arc<Semaphore>,
     state: Mutex<State>,
 }
@@ -122,7 +125,8 @@ impl<T: Send + 'static> Background<T> {
         }
     }
 
-    /// Takes the result of a finished task, and starts the next one when it is due. `pause` depends on how long the last one took.
+    /// Takes the result of a finished task, and starts the next one when it is due.
+    /// `pause` depends on how long the last one took.
     fn refresh<F>(&mut self, pause: impl Fn(Duration) -> Duration, work: F)
     where
         F: Future<Output = anyhow::Result<T>> + Send + 'static,
@@ -213,10 +217,12 @@ impl Collector {
         if state.is_expired() {
             self.read(state).await?;
         }
+
         let mut counts = BTreeMap::new();
         for listed in &state.listed {
             *counts.entry(listed.verdict.level).or_default() += 1;
         }
+
         let mut matching = state.listed.iter().filter(|listed| listed.matches(filter));
         let (mut clusters, mut forecasts) = (Vec::new(), 0);
         for listed in matching.by_ref().take(SHOWN_MAX) {
@@ -231,6 +237,7 @@ impl Collector {
             self.measure(&listed.cluster, known);
             clusters.push(self.cluster(listed, known));
         }
+
         let data = PageData {
             place: self.backend.name(),
             now: now().0,
@@ -324,6 +331,7 @@ impl Collector {
             |plan: &&Determined<ClusterPlan>| !listed.is_settled() && clock::since(plan.ended) < PLAN_MAX_AGE;
         let plan = known.plan.latest.as_ref().filter(is_current);
         let plan = plan.and_then(|plan| plan.value.as_ref().ok());
+
         let pids = self
             .backend
             .processes(cluster)
@@ -336,6 +344,7 @@ impl Collector {
         } else {
             None
         };
+
         ClusterData {
             namespace: cluster.namespace.clone(),
             name: cluster.name.clone(),

@@ -1,6 +1,7 @@
 //! Sizes of a database over time, since this process was started.
 //!
-//! Invariant: memory is bounded. When the history is full, every second sample is dropped, and samples are taken half as often.
+//! Invariant: memory is bounded. When the history is full, every second sample is dropped,
+//! and samples are taken half as often.
 
 use crate::planner::Timestamp;
 use serde::Serialize;

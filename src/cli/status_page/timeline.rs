@@ -41,7 +41,7 @@ struct Deletion {
     command: String,
 }
 
-/// One for each continuous policy. `undelete` is the start of the command for this cluster.
+/// Returns a timeline for each continuous policy. `undelete` is the start of the command for this cluster.
 pub fn timelines(backups: &[EtcdBackup], undelete: &str, now: Timestamp) -> Vec<TimelineData> {
     let time = |text: &str| parse_rfc3339(text).unwrap_or_default().0;
     let timeline = |policy: &EtcdBackup| {
@@ -56,6 +56,7 @@ pub fn timelines(backups: &[EtcdBackup], undelete: &str, now: Timestamp) -> Vec<
             .iter()
             .filter_map(convert::run)
             .filter(|run| run.phase == Phase::Completed);
+
         let windows = archive
             .windows
             .iter()
@@ -79,6 +80,7 @@ pub fn timelines(backups: &[EtcdBackup], undelete: &str, now: Timestamp) -> Vec<
             ),
             command: windows::undelete_command(undelete, deletion),
         });
+
         TimelineData {
             policy: policy.name_any(),
             problem: windows::problem(policy, now),
@@ -95,6 +97,7 @@ pub fn timelines(backups: &[EtcdBackup], undelete: &str, now: Timestamp) -> Vec<
             deletions: deletions.collect(),
         }
     };
+
     backups
         .iter()
         .filter(|policy| policy.spec.continuous.is_some())

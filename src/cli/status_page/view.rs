@@ -226,12 +226,14 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
     let is_blocked = status.plan.as_ref().is_some_and(|plan| plan.blocked_by.is_some());
     let is_recovering =
         status.recovery.as_ref().is_some_and(|recovery| recovery.acting) && stalled_restore(status).is_none();
+
     let healthy = format!(
         "{} of {} voting members are healthy",
         status.ready_replicas, status.replicas
     );
     let problems: Vec<String> = problems(status).map(problem).chain(others.iter().cloned()).collect();
     let problems: Vec<String> = problems.iter().map(|problem| sentence(problem)).collect();
+
     let (level, headline, detail) = match status.phase() {
         _ if status.phase.is_none() => (
             Level::Working,
@@ -290,6 +292,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         Some(ClusterPhase::Running) => (Level::Healthy, "Healthy", healthy),
         _ => (Level::Working, "Changing", healthy),
     };
+
     Verdict {
         level,
         headline: headline.to_owned(),
@@ -315,10 +318,12 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
             ..Next::default()
         };
     }
+
     let text = sentence(&current.next_action);
     let because = status
         .condition(ConditionType::Progressing)
         .map(|progressing| sentence(&progressing.message));
+
     // The plan starts with the current step, unless the operator waits.
     let current_steps = usize::from(matches!(current.activity(), Activity::Step(_)));
     let steps = plan.map(|plan| {
@@ -339,6 +344,7 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
         };
         Some(format!("{first}: {reason}"))
     });
+
     Next {
         because: because.filter(|because| !because.is_empty() && *because != text),
         since: current.since.as_deref().and_then(milliseconds),
@@ -413,6 +419,7 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         }),
         (_, None) => {}
     }
+
     const ACTIONABLE: [ConditionType; 12] = [
         ConditionType::VolumesProtected,
         ConditionType::AuthenticationEnabled,
@@ -554,7 +561,8 @@ mod tests {
     #[test]
     fn a_lost_quorum_shows_the_loss_and_the_command() {
         let status = status(
-            "{phase: QuorumLost, replicas: 3, readyReplicas: 1, plan: {nextAction: nothing, blockedBy: quorum is lost}, \
+            "{phase: QuorumLost, replicas: 3, readyReplicas: 1, \
+             plan: {nextAction: nothing, blockedBy: quorum is lost}, \
              recovery: {hash: ab12, plan: recover from a, lossBound: 7 revisions}}",
         );
         assert_eq!(judge(&status, &[]).level, Level::Critical);
@@ -569,7 +577,8 @@ mod tests {
         let with = |reason: &str| {
             status(&format!(
                 "{{phase: Running, replicas: 1, readyReplicas: 1, plan: {{nextAction: Settled}}, conditions: \
-                 [{{type: BackupReady, status: 'False', reason: {reason}, message: daily is overdue, lastTransitionTime: ''}}]}}"
+                 [{{type: BackupReady, status: 'False', reason: {reason}, message: daily is overdue, \
+                 lastTransitionTime: ''}}]}}"
             ))
         };
         assert_eq!(judge(&with("Overdue"), &[]).level, Level::Warning);
@@ -580,8 +589,9 @@ mod tests {
     #[test]
     fn a_step_shows_its_reason_and_its_successors() {
         let status = status(
-            "{phase: Progressing, replicas: 3, readyReplicas: 2, plan: {nextAction: restart db-a with the current spec}, conditions: \
-             [{type: Progressing, status: 'True', reason: Outdated, message: db-a is out of date, lastTransitionTime: ''}]}",
+            "{phase: Progressing, replicas: 3, readyReplicas: 2, plan: {nextAction: restart db-a with the current \
+             spec}, conditions: [{type: Progressing, status: 'True', reason: Outdated, message: db-a is out of date, \
+             lastTransitionTime: ''}]}",
         );
         let step = |text: &str| crate::operator::reconciler::preview::PlannedStep {
             step: "RestartMember",

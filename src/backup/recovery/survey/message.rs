@@ -1,7 +1,7 @@
 //! Fits an inventory into the termination message of a pod.
 //!
-//! Invariant: what is left out does not change which state the resolver chooses from this store. Only a store with dozens of restores
-//! needs that, and its oldest branches go first.
+//! Invariant: what is left out does not change which state the resolver chooses from this store. Only a store with
+//! dozens of restores needs that, and its oldest branches go first.
 
 use crate::planner::ClusterId;
 use crate::planner::resolver::graph::{Graph, Node};
@@ -101,6 +101,7 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
         Subject::New { anchor } => (None, *anchor),
     };
     let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), identity);
+
     let anchor = anchor.and_then(|id| graph.node(id));
     let mut heads = graph.tips(|node| anchor.is_none_or(|anchor| graph.are_related(anchor, node)));
     heads.sort_by_key(|head| std::cmp::Reverse((head.directory() == Some(&question.cluster), head.end_time())));
@@ -109,12 +110,14 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
         heads.extend([anchor, graph.head(anchor)]);
         heads.extend(graph.successors(anchor, |_| true));
     }
+
     let mut roles = BTreeMap::new();
     let mut assign = |id: ClusterId, role: Role| {
         let known = roles.entry(id).or_insert(role);
         *known = role.max(*known);
     };
     let has_route = |node: &Node<'_>| node.entries.iter().any(|(_, branch)| !branch.routes.is_empty());
+
     for head in &heads {
         let lineage = graph.lineage(head);
         let target = lineage
@@ -129,15 +132,17 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
                 assign(joint, if follows_target { Role::Path } else { Role::Joint });
             }
         }
-        // Its writes make a new cluster ask for approval before it goes back.
+
+        // The writes of a restored branch make a new cluster ask for approval before it goes back.
         let has_writes = |node: &&&Node<'_>| node.parent.is_some() && node.last_revision > node.start();
         if let (None, Some(written)) = (identity, lineage.iter().rfind(has_writes)) {
             assign(written.id, Role::Needed);
         }
-        // The last one has the highest revision.
+        // The last branch of the lineage has the highest revision.
         for node in [*head, graph.origin(head)].into_iter().chain(lineage.last().copied()) {
             assign(node.id, Role::Needed);
         }
+
         for ancestor in graph.line(head) {
             assign(ancestor.id, Role::Needed);
             let is_restorable = graph.node(ancestor.id).is_some_and(|node| {
@@ -149,6 +154,7 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
             }
         }
     }
+
     if let Some(orphan) = graph
         .nodes()
         .filter(|node| node.is_orphan())
@@ -156,6 +162,7 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
     {
         assign(orphan.id, Role::Needed);
     }
+
     if question.request != Request::LATEST {
         // Other lineages may have the same time or revision, but the resolver never takes it from them.
         let may_be_chosen = |node: &Node<'_>| {
@@ -165,5 +172,6 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
             assign(node.id, Role::Needed);
         }
     }
+
     roles
 }

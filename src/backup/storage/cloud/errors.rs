@@ -1,4 +1,5 @@
-//! Finds the cause of a failed request to Google or Azure, the field that most likely must be corrected, and the remedy.
+//! Finds the cause of a failed request to Google or Azure, the field that most likely must be corrected,
+//! and the remedy.
 
 use super::{Container, Service};
 use crate::backup::storage::store::{self, Error, ErrorCause, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY};
@@ -23,6 +24,7 @@ impl Container {
         if reason.contains("blob is immutable") {
             return Error::Retained { uri: self.uri(key) };
         }
+
         let ca_field = match self.service {
             Service::Google => "destination.gcs.caSecretRef",
             Service::Azure => "destination.azure.caSecretRef",
@@ -35,6 +37,7 @@ impl Container {
             }
             None => self.refusal(error, &reason),
         };
+
         Error::Remote {
             cause,
             field,
@@ -57,6 +60,7 @@ impl Container {
             _ if reason.contains("invalid_grant") || reason.contains("invalid_client") => Some(401),
             _ => [401, 403, 404].into_iter().find(in_text),
         };
+
         let credentials = self.credentials_origin;
         match (status, self.service) {
             (Some(401), _) => (
@@ -72,7 +76,8 @@ impl Container {
             (Some(403), Service::Azure) if reason.contains("AuthorizationPermissionMismatch") => (
                 ErrorCause::Forbidden,
                 credentials,
-                "the identity is valid but lacks permissions: it needs the role Storage Blob Data Contributor on the container",
+                "the identity is valid but lacks permissions: \
+                 it needs the role Storage Blob Data Contributor on the container",
             ),
             // Azure answers a wrong key or signature with 403 too.
             (Some(403), Service::Azure) => (

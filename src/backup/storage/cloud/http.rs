@@ -1,6 +1,7 @@
 //! Lets `object_store` use the transport.
 //!
-//! Invariant: a response that is not a whole page of a listing never reaches the library, which would take it for the last page.
+//! Invariant: a response that is not a whole page of a listing never reaches the library,
+//! which would take it for the last page.
 
 use async_trait::async_trait;
 use http_body_util::BodyExt;

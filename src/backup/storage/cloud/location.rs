@@ -1,8 +1,8 @@
-//! Opens `destination.gcs` and `destination.azure`: their credentials come from a Secret, from the user's machine, or from the identity
-//! of the pod.
+//! Opens `destination.gcs` and `destination.azure`: their credentials come from a Secret, from the user's machine, or
+//! from the identity of the pod.
 //!
-//! Invariant: no credentials are requested from an address that neither the manifest nor the cloud's environment names, except
-//! for the metadata server of Google Cloud.
+//! Invariant: no credentials are requested from an address that neither the manifest nor the cloud's environment names,
+//! except for the metadata server of Google Cloud.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,6 +85,7 @@ impl CloudContext<'_> {
         if let Some(endpoint) = &written.endpoint {
             builder = builder.with_base_url(endpoint.trim_end_matches('/'));
         }
+
         let is_local = !self.refuse_node_addresses;
         let (builder, origin) = match &written.credentials_secret_ref {
             None if is_local && let Some(found) = user::google(&builder, self.variable)? => found,
@@ -95,8 +96,8 @@ impl CloudContext<'_> {
                     kind.map_err(|error| invalid(format!("Secret {:?} has no JSON key: {error}", secret.name)))?;
                 if kind.get("type").is_some_and(|kind| kind != "service_account") {
                     return Err(invalid(format!(
-                        "Secret {:?} has credentials of type {}: create a service account key, or omit credentialsSecretRef \
-                         to use the pod's identity",
+                        "Secret {:?} has credentials of type {}: create a service account key, or omit \
+                         credentialsSecretRef to use the pod's identity",
                         secret.name, kind["type"]
                     )));
                 }
@@ -111,6 +112,7 @@ impl CloudContext<'_> {
                 (builder, if is_local { "Google credentials" } else { field })
             }
         };
+
         container((builder.build(), origin), Service::Google, &written.bucket)
     }
 
@@ -149,22 +151,27 @@ impl CloudContext<'_> {
                 .with_federated_token_file(variable("AZURE_FEDERATED_TOKEN_FILE")?);
             Some((builder, AZURE_FIELD))
         };
+
         if self.refuse_node_addresses {
             return identity().ok_or_else(|| Error::Invalid {
                 field: AZURE_FIELD,
-                reason: "name a Secret with accountKey, or give the pod's service account a workload identity (AZURE_CLIENT_ID, \
-                         AZURE_TENANT_ID and AZURE_FEDERATED_TOKEN_FILE): it has none"
+                reason: "name a Secret with accountKey, or give the pod's service account a workload identity \
+                    (AZURE_CLIENT_ID, AZURE_TENANT_ID and AZURE_FEDERATED_TOKEN_FILE): it has none"
                     .into(),
             });
         }
+
         let found = user::azure(builder, account, variable).or_else(identity);
-        found.or_else(|| user::azure_cli(builder, variable)).ok_or_else(|| Error::Invalid {
-            field: "Azure credentials",
-            reason: format!(
-                "none were found for account {account}: set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN, \
-                 AZURE_STORAGE_CONNECTION_STRING or AZURE_FEDERATED_TOKEN_FILE, run `az login`, or name a Secret in credentialsSecretRef"
-            ),
-        })
+        found
+            .or_else(|| user::azure_cli(builder, variable))
+            .ok_or_else(|| Error::Invalid {
+                field: "Azure credentials",
+                reason: format!(
+                    "none were found for account {account}: set AZURE_STORAGE_KEY, AZURE_STORAGE_SAS_TOKEN, \
+                     AZURE_STORAGE_CONNECTION_STRING or AZURE_FEDERATED_TOKEN_FILE, run `az login`, \
+                     or name a Secret in credentialsSecretRef"
+                ),
+            })
     }
 
     /// An account key, a shared access signature, or a service principal.

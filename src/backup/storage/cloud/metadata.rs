@@ -1,5 +1,5 @@
-//! The identity of a pod on Google's Kubernetes (Workload Identity Federation for GKE). Its metadata server returns tokens for
-//! the pod's service account.
+//! The identity of a pod on Google's Kubernetes (Workload Identity Federation for GKE). Its metadata server returns
+//! tokens for the pod's service account.
 
 use async_trait::async_trait;
 use http::{Method, Request};
@@ -57,16 +57,18 @@ impl MetadataIdentity {
                 Ok(token) => return Ok(token),
                 Err(error) => error,
             };
+
             let is_absent = self.is_local && attempts == LOCAL_ATTEMPTS_MAX;
             let source = if self.is_local {
                 format!(
-                    "no credentials were found: set GOOGLE_APPLICATION_CREDENTIALS, or run `gcloud auth login`. The metadata server \
-                     has no token either: {error}"
+                    "no credentials were found: set GOOGLE_APPLICATION_CREDENTIALS, or run `gcloud auth login`. The \
+                     metadata server has no token either: {error}"
                 )
             } else {
                 format!("the metadata server has no token for this pod: {error}")
             };
             let source = source.into();
+
             if error.is::<Denied>() || is_absent {
                 return Err(object_store::Error::Unauthenticated {
                     path: self.host.clone(),

@@ -26,7 +26,7 @@ fn find_program(variable: Variable<'_>, name: &str) -> Option<PathBuf> {
     candidates.find(|file| file.is_file())
 }
 
-/// Application Default Credentials, or else the login of gcloud.
+/// Finds the Application Default Credentials, or else the login of gcloud.
 pub(super) fn google(
     builder: &GoogleCloudStorageBuilder,
     variable: Variable<'_>,
@@ -41,6 +41,7 @@ pub(super) fn google(
             token,
         })))
     };
+
     let in_home = || Some(Path::new(&variable("HOME")?).join(".config/gcloud"));
     let directory = variable("CLOUDSDK_CONFIG").map(PathBuf::from).or_else(in_home);
     let default = directory.map(|directory| directory.join("application_default_credentials.json"));
@@ -49,6 +50,7 @@ pub(super) fn google(
         (None, Some(file)) if file.exists() => (file, "gcloud's application default credentials"),
         (None, _) => return Ok(gcloud(&["auth", "print-access-token"]).map(|builder| (builder, "gcloud's login"))),
     };
+
     let invalid = |why: String| Error::Invalid {
         field,
         reason: format!("{}: {why}", file.display()),
@@ -56,6 +58,7 @@ pub(super) fn google(
     let text = std::fs::read_to_string(&file).map_err(|error| invalid(error.to_string()))?;
     let json: serde_json::Value =
         serde_json::from_str(&text).map_err(|error| invalid(format!("it is not JSON: {error}")))?;
+
     let builder = match json["type"].as_str() {
         None | Some("service_account") => builder.with_service_account_key(text),
         Some("authorized_user") => builder.with_application_credentials(file.to_string_lossy()),
@@ -118,7 +121,7 @@ pub fn connection_setting(variable: Variable<'_>, account: &str, name: &str) -> 
     setting(name)
 }
 
-/// The variables of the Azure CLI and the Azure SDKs.
+/// Finds credentials in the environment variables of the Azure CLI and the Azure SDKs.
 pub(super) fn azure(
     builder: &MicrosoftAzureBuilder,
     account: &str,
@@ -138,6 +141,7 @@ pub(super) fn azure(
             None
         }
     };
+
     let key = connection("AccountKey")
         .or_else(|| named("AZURE_STORAGE_KEY"))
         .or_else(|| named("AZURE_STORAGE_ACCOUNT_KEY"));
@@ -147,6 +151,7 @@ pub(super) fn azure(
     if let Some((token, origin)) = connection("SharedAccessSignature").or_else(|| named("AZURE_STORAGE_SAS_TOKEN")) {
         return Some((with_signature(builder.clone(), &token), origin));
     }
+
     let (client, tenant) = (variable("AZURE_CLIENT_ID")?, variable("AZURE_TENANT_ID")?);
     let builder = with_principal(builder.clone(), &client, &variable("AZURE_CLIENT_SECRET")?, &tenant);
     Some((builder, "AZURE_CLIENT_SECRET"))

@@ -11,8 +11,8 @@ use crate::backup::storage::transport;
 
 pub(super) const LISTING: &str = "listing";
 /// With such an endpoint, objects can be written and read, but a listing is taken for the request of an object.
-pub(super) const PATH_REMEDY: &str = "remove the bucket or any other path from the endpoint. Earlier backups are below that path, \
-                                      so put it in front of the prefix to keep them";
+pub(super) const PATH_REMEDY: &str = "remove the bucket or any other path from the endpoint. Earlier backups \
+    are below that path, so put it in front of the prefix to keep them";
 
 type Diagnosis = (ErrorCause, &'static str, &'static str);
 
@@ -25,6 +25,7 @@ impl Bucket {
         if let Some(error) = Error::of_object(code, self.uri(key)) {
             return error;
         }
+
         let status = error.raw_response().map(|response| response.status().as_u16());
         let credentials = causes(&error).find_map(|cause| cause.downcast_ref::<CredentialsError>());
         let (cause, field, remedy) = match (credentials, transport::cause_of(&error), status) {
@@ -42,6 +43,7 @@ impl Bucket {
                 "check the endpoint, the region, the bucket and the credentials for typing errors",
             ),
         };
+
         let reason = match (credentials, error.message(), status) {
             (Some(error), ..) => tls::describe(std::error::Error::source(error).unwrap_or(error)),
             (_, Some(message), _) if !code.is_empty() => format!("{code}: {message}"),
@@ -50,6 +52,7 @@ impl Bucket {
             (_, _, Some(status @ 300..)) => format!("status {status}"),
             _ => root_cause(&error).to_string(),
         };
+
         Error::Remote {
             cause,
             field,
@@ -98,8 +101,9 @@ impl Bucket {
                 match doing {
                     LISTING => "the key is valid but lacks a permission: it needs ListBucket, at least for the prefix",
                     _ => {
-                        "the key is valid but lacks permissions: it needs GetObject, PutObject, DeleteObject, AbortMultipartUpload \
-                         and ListBucket (and GenerateDataKey and Decrypt of the key with aws:kms)"
+                        "the key is valid but lacks permissions: it needs GetObject, PutObject, DeleteObject, \
+                         AbortMultipartUpload and ListBucket (and GenerateDataKey and Decrypt of the key with \
+                         aws:kms)"
                     }
                 },
             ),

@@ -1,4 +1,5 @@
-//! Opens `destination.s3`. Its credentials come from a Secret, from where the AWS CLI finds them, or from the identity of the pod.
+//! Opens `destination.s3`. Its credentials come from a Secret, from where the AWS CLI finds them,
+//! or from the identity of the pod.
 //!
 //! Invariants:
 //! - A pod uses neither keys in its environment nor a profile.
@@ -17,7 +18,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// `is_local`: it is opened on a user's machine, and not in a pod.
+/// Opens a destination. `is_local` is set on a user's machine, and not in a pod.
 pub fn open(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Location, Error> {
     let entry = |field, secret: &str, names: &[&str]| text_entry(secrets, field, secret, names);
     let profile = (is_local && s3.credentials_secret_ref.is_none()).then(Profile::load);
@@ -27,6 +28,7 @@ pub fn open(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Loc
             .as_ref()
             .and_then(|profile| variable(name).or(profile.get(property)))
     };
+
     let ca_pem = match (&s3.ca_secret_ref, user_setting("AWS_CA_BUNDLE", "ca_bundle")) {
         (Some(ca), _) => Some(entry(CA_FIELD, &ca.name, &["ca.crt"])?),
         (None, Some(file)) => Some(std::fs::read_to_string(&file).map_err(|error| Error::Invalid {
@@ -35,8 +37,10 @@ pub fn open(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Loc
         })?),
         (None, None) => None,
     };
+
     let of_user = variable("AWS_REGION").or_else(|| user_setting("AWS_DEFAULT_REGION", "region"));
     let region = region(s3.region.clone(), of_user);
+
     let (credentials, credentials_origin) = match (&s3.credentials_secret_ref, &profile) {
         (Some(secret), _) => {
             // Secrets that were made for other tools have the names of their environment variables.
@@ -50,13 +54,12 @@ pub fn open(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Loc
         }
         (None, Some(profile)) => user_credentials(profile, &region, ca_pem.as_deref())?,
         (None, None) => {
-            let missing = || {
-                Error::Invalid {
+            let missing = || Error::Invalid {
                 field: CREDENTIALS_FIELD,
-                reason: "name a Secret with accessKeyID and secretAccessKey, or give the pod's service account a cloud identity \
-                         (AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE, or AWS_CONTAINER_CREDENTIALS_FULL_URI): it has none"
+                reason: "name a Secret with accessKeyID and secretAccessKey, or give the pod's service account \
+                    a cloud identity (AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE, or \
+                    AWS_CONTAINER_CREDENTIALS_FULL_URI): it has none"
                     .into(),
-            }
             };
             (
                 identity(&region, ca_pem.as_deref()).ok_or_else(missing)?,
@@ -64,6 +67,7 @@ pub fn open(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Loc
             )
         }
     };
+
     Ok(Location {
         endpoint: s3.endpoint.clone(),
         bucket: s3.bucket.clone(),
@@ -96,13 +100,11 @@ fn user_credentials(
     if let Some(credentials) = profile.credentials(region, ca_pem)? {
         return Ok((credentials, profile::ORIGIN));
     }
-    let missing = || {
-        Error::Invalid {
+    let missing = || Error::Invalid {
         field: "S3 credentials",
-        reason: "none were found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, run `aws configure`, set AWS_PROFILE, or name a \
-                 Secret in credentialsSecretRef"
+        reason: "none were found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, run `aws configure`, set \
+            AWS_PROFILE, or name a Secret in credentialsSecretRef"
             .into(),
-    }
     };
     Ok((
         identity(region, ca_pem).ok_or_else(missing)?,

@@ -1,5 +1,5 @@
-//! The user's AWS profile: `AWS_PROFILE` or the default one, in `~/.aws/credentials` and `~/.aws/config`. It may have keys, or get
-//! them from a process, a role or a single sign-on.
+//! The user's AWS profile: `AWS_PROFILE` or the default one, in `~/.aws/credentials` and `~/.aws/config`. It may have
+//! keys, or get them from a process, a role or a single sign-on.
 
 use crate::backup::storage::store::Error;
 use crate::backup::storage::transport::Transport;

@@ -1,4 +1,5 @@
-//! Deletes the versions of an object. In a bucket with versioning, a plain delete only hides the object behind a marker.
+//! Deletes the versions of an object. In a bucket with versioning,
+//! a plain delete only hides the object behind a marker.
 //!
 //! Invariants:
 //! - Markers are deleted last, so that a deleted object never reappears.
@@ -39,8 +40,8 @@ impl Bucket {
                 until,
             }),
             Err(Obstacle::Forbidden(error)) => {
-                tracing::warn!(%error, "the deleted object stays in the bucket as an old version: allow ListBucketVersions and \
-                                        DeleteObjectVersion, or let a lifecycle rule delete old versions");
+                tracing::warn!(%error, "the deleted object stays in the bucket as an old version: allow \
+                    ListBucketVersions and DeleteObjectVersion, or let a lifecycle rule delete old versions");
                 Ok(())
             }
             Err(Obstacle::Failed(error)) => Err(error),
@@ -67,7 +68,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// Ids of the versions of an object, and of the markers that hide them.
+    /// Returns the ids of an object's versions, and of the markers that hide them.
     async fn versions(&self, key: &str) -> Result<(Vec<String>, Vec<String>), Obstacle> {
         let (mut versions, mut markers) = (Vec::new(), Vec::new());
         let (mut next_key, mut next_version) = (None, None);
@@ -88,6 +89,7 @@ impl Bucket {
                     Obstacle::Failed(error)
                 }
             })?;
+
             // Other keys may begin with this one.
             let of_key = |found: Option<&str>, id: Option<&str>| {
                 if found == Some(key) {
@@ -102,6 +104,7 @@ impl Bucket {
                     .iter()
                     .filter_map(|m| of_key(m.key(), m.version_id())),
             );
+
             if page.is_truncated() != Some(true) || page.next_key_marker().is_none_or(|next| next != key) {
                 return Ok((versions, markers));
             }
@@ -156,8 +159,8 @@ impl Bucket {
     }
 }
 
-/// Reading a version's retention needs a permission of its own, so the refusal may be the only evidence. S3 and MinIO have no separate
-/// code for it.
+/// Reading a version's retention needs a permission of its own, so the refusal may be the only evidence. S3 and MinIO
+/// have no separate code for it.
 fn reports_object_lock(code: Option<&str>, message: Option<&str>) -> bool {
     let message = message.unwrap_or_default().to_lowercase();
     match code {

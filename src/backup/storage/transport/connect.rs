@@ -1,7 +1,7 @@
 //! Opens the connections of the transport, directly or through a proxy.
 //!
-//! Invariant: if node addresses are refused, the check applies to the address that is actually connected to. Only a proxy may be
-//! on loopback, where sidecars listen.
+//! Invariant: if node addresses are refused, the check applies to the address that is actually connected to. Only a
+//! proxy may be on loopback, where sidecars listen.
 
 use super::trust::Trust;
 use crate::backup::storage::progress::Watched;
@@ -28,7 +28,8 @@ use tokio_rustls::TlsConnector;
 use tower::{BoxError, Service, ServiceExt, service_fn};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the name lookup, the connection, a tunnel and the TLS handshakes together. Three attempts take less than two minutes.
+/// For the name lookup, the connection, a tunnel and the TLS handshakes together.
+/// Three attempts take less than two minutes.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(25);
 /// Linux would buffer megabytes of an upload. On a slow link, the time in which they leave would look like a stall.
 #[cfg(target_os = "linux")]

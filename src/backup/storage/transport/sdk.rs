@@ -30,14 +30,17 @@ impl HttpConnector for Transport {
             let request = request.map_err(|error| ConnectorError::user(error.into()))?;
             let mut parameters = request.uri().query().unwrap_or_default().split('&');
             let is_listing = parameters.any(|parameter| matches!(parameter, "list-type=2" | "versions"));
+
             let response = transport.send(request.map(BodyExt::boxed)).await;
             let response = response.map_err(|failure| match failure.cause {
                 // The SDK retries errors of this kind.
                 ErrorCause::Unreachable => ConnectorError::io(failure.into()),
                 _ => ConnectorError::other(failure.into(), None),
             })?;
+
             let (head, body) = response.into_parts();
             let mut body = SdkBody::from_body_1_x(body);
+            // The SDK would take a truncated listing for a whole page.
             if is_listing && head.status.is_success() {
                 let page = body
                     .collect()
@@ -49,6 +52,7 @@ impl HttpConnector for Transport {
                 }
                 body = page.into();
             }
+
             HttpResponse::try_from(http::Response::from_parts(head, body))
                 .map_err(|error| ConnectorError::other(error.into(), None))
         })

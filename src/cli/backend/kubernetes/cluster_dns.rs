@@ -36,7 +36,8 @@ fn parse(name: &str) -> Option<ServiceName<'_>> {
     })
 }
 
-/// The pod that serves a port of `host`. `None` for a host that may be outside of the cluster. Addresses are looked up in `pods`.
+/// The pod that serves a port of `host`. `None` for a host that may be outside of the cluster.
+/// Addresses are looked up in `pods`.
 pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<Option<Backend>> {
     let host = host.trim_matches(['[', ']']);
     if host.parse::<IpAddr>().is_ok() {
@@ -48,6 +49,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
             port,
         }));
     }
+
     let Some(name) = parse(host) else { return Ok(None) };
     let client = pods.clone().into_client();
     let service = Api::<Service>::namespaced(client.clone(), name.namespace)
@@ -57,6 +59,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
         .with_context(|| format!("reading the Service for {host}"))?
         .spec
         .unwrap_or_default();
+
     let labels = spec
         .selector
         .iter()
@@ -71,6 +74,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
     let pod = (selected.iter())
         .find(|pod| name.host.is_none() || hostname(pod).as_deref() == name.host)
         .with_context(|| format!("no running pod has the name {host}"))?;
+
     // A headless Service does not translate ports.
     let is_headless = spec.cluster_ip.as_deref() == Some("None");
     let ports = if is_headless { &None } else { &spec.ports };
@@ -86,6 +90,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
                     Some(ports.find(|port| port.name.as_ref() == Some(name))?.container_port)
                 }
             });
+
     Ok(Some(Backend {
         pod: pod.name_any(),
         port: target.and_then(|target| u16::try_from(target).ok()).unwrap_or(port),

@@ -28,12 +28,14 @@ pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> 
     if let Some(external) = &object.spec.external {
         return connect_external(client, namespace, known, external).await;
     }
+
     let names = names(namespace, known)?;
     let access = if object.spec.tls.insecure {
         None
     } else {
         Some(secret_access(client, namespace, &names.operator_secret()).await?)
     };
+
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     forward::check_permission(&pods).await?;
     let selector = format!("{CLUSTER}={},{ROLE}=member", known.name);
@@ -41,6 +43,7 @@ pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> 
         .list(&ListParams::default().labels(&selector))
         .await
         .context("listing the members' pods")?;
+
     let scheme = if access.is_some() { "https" } else { "http" };
     let (mut endpoints, mut forwards) = (Vec::new(), Vec::new());
     for pod in list {
@@ -63,6 +66,7 @@ pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> 
     if endpoints.is_empty() {
         bail!("{} has no running member", known.name);
     }
+
     let mut login = None;
     if object.spec.auth.is_some() {
         let entries = secret_entries(client, namespace, &names.login_secret())
@@ -107,6 +111,7 @@ async fn connect_external(
         let password = passwords::password_in(entries, &reference.into(), "spec.external.passwordSecretRef");
         login = Some(Login::new(external.user.as_deref().unwrap_or(ROOT), password?));
     }
+
     let written = external.endpoints.iter().map(|url| MemberEndpoint {
         name: url.clone(),
         url: url.clone(),
@@ -116,6 +121,7 @@ async fn connect_external(
     if endpoints.is_empty() {
         endpoints = written.collect();
     }
+
     let pods: Api<Pod> = Api::namespaced(client.clone(), "kube-system");
     let static_pods = pods.list(&ListParams::default().labels("component=etcd")).await;
     let static_pods = static_pods.map(|list| list.items).unwrap_or_default();
@@ -133,5 +139,6 @@ async fn connect_external(
             forwards.push(forward);
         }
     }
+
     Ok(MemberConnections::new(endpoints, access, login, forwards))
 }

@@ -64,7 +64,8 @@ async fn forward(pods: &Api<Pod>, pod: &str, port: u16, mut local: TcpStream) ->
     Ok(())
 }
 
-/// A forbidden port-forward would look like a member that is down. The API server authorizes a request before it looks for the pod.
+/// A forbidden port-forward would look like a member that is down.
+/// The API server authorizes a request before it looks for the pod.
 pub async fn check_permission(pods: &Api<Pod>) -> anyhow::Result<()> {
     match pods.portforward("quorate-permission-check", &[1]).await {
         Err(kube::Error::Api(status)) if status.code == 403 => {

@@ -1,4 +1,5 @@
-//! Plans for a manifest on Kubernetes. The API server merges, defaults and validates it in a dry run, as it would for `kubectl apply`.
+//! Plans for a manifest on Kubernetes. The API server merges, defaults and validates it in a dry run,
+//! as it would for `kubectl apply`.
 //!
 //! Invariant: all writes are dry runs.
 
@@ -38,8 +39,9 @@ pub async fn plan(
     for (_, text) in &texts {
         written.extend(manifest::written_objects(text));
     }
-    // Reports invalid manifests with line and field.
+    // Parsing reports an invalid manifest with its line and field.
     let manifests = Manifests::from_texts(file, texts)?;
+
     let mut plans = Vec::new();
     let mut backup_plans = Vec::new();
     for written in &manifests.backups {
@@ -55,6 +57,7 @@ pub async fn plan(
             SystemEnvironment.timestamp(),
         ));
     }
+
     for mut object in written {
         if object.get("kind").and_then(Value::as_str) != Some("EtcdCluster") {
             continue;
@@ -69,12 +72,14 @@ pub async fn plan(
         applied.metadata.namespace.get_or_insert_with(|| namespace.clone());
         let name = applied.name_any();
         let live = live.unwrap_or_else(|| applied.clone());
+
         let backups = backups(client, &namespace, &manifests.backups).await?;
         let pods = Api::namespaced(client.clone(), &namespace);
         let status = live.status.clone().unwrap_or_default();
         if status.members.iter().any(|member| member.client_url.is_none()) {
             super::forward::check_permission(&pods).await?;
         }
+
         let environment = Arc::new(ForwardingEnvironment::new(pods));
         let mut observer = open(client, &live, applied, backups, environment).await?;
         let mut plan = preview(&mut observer)
@@ -86,6 +91,7 @@ pub async fn plan(
             ..plan
         });
     }
+
     Ok(ManifestPlan {
         clusters: plans,
         backups: backup_plans,
@@ -155,7 +161,7 @@ async fn backups(client: &Client, namespace: &str, manifests: &[EtcdBackup]) -> 
     Ok(backups.into_iter().map(Arc::new).collect())
 }
 
-/// The object that exists, and the one that `kubectl apply` would leave.
+/// Returns the object that exists, and the one that `kubectl apply` would leave.
 async fn apply_dry(
     client: &Client,
     namespace: &str,
@@ -175,6 +181,7 @@ async fn apply_dry(
         ),
         other => anyhow!(other).context("calling the API server"),
     };
+
     let Some(Decoded(live)) = api.get_opt(&name).await.map_err(refused)? else {
         let dry = PostParams {
             dry_run: true,
@@ -188,12 +195,14 @@ async fn apply_dry(
             }
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 bail!(
-                    "the EtcdCluster CRD is not installed: install the operator first, or `quorate crds | kubectl apply --server-side -f -`"
+                    "the EtcdCluster CRD is not installed: install the operator first, or \
+                     `quorate crds | kubectl apply --server-side -f -`"
                 )
             }
             Err(error) => Err(refused(error)),
         };
     };
+
     let applied = match server_side_manager(&live) {
         Some(manager) => {
             let params = PatchParams {

@@ -1,5 +1,5 @@
-//! A pod that reads a store for the plugin. It has the credentials, the identity and the network of a backup pod, which the
-//! user's machine may lack.
+//! A pod that reads a store for the plugin. It has the credentials, the identity and the network of a backup pod, which
+//! the user's machine may lack.
 //!
 //! Invariant: results travel through `exec`, so no value reaches a container log.
 
@@ -90,7 +90,7 @@ fn variable(container: &Container, name: &str) -> Option<String> {
         .clone()
 }
 
-/// The image and the proxy variables of the policy's recorder, or else those of the operator.
+/// Returns the image and the proxy variables of the policy's recorder, or else those of the operator.
 async fn settings(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyhow::Result<Settings> {
     let of_container = |container: &Container, image: Option<String>| {
         Some(Settings {
@@ -99,6 +99,7 @@ async fn settings(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyh
             ..Settings::default()
         })
     };
+
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let recorder = pods.get_opt(&pod::name(&policy.name_any(), Purpose::Record)).await?;
     let recorder = recorder
@@ -107,6 +108,7 @@ async fn settings(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyh
     if let Some(settings) = recorder.and_then(|container| of_container(container, container.image.clone())) {
         return Ok(settings);
     }
+
     for (namespace, lease) in releases(client, namespace).await? {
         let lease = Api::<Lease>::namespaced(client.clone(), &namespace).get(&lease).await?;
         let holder = lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default();
@@ -124,6 +126,7 @@ async fn settings(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyh
             return Ok(settings);
         }
     }
+
     bail!("no operator is running")
 }
 
@@ -209,6 +212,7 @@ impl Reader {
             .context("running a command in the pod")?;
         let streams = process.stdout().zip(process.stderr()).zip(process.take_status());
         let ((stdout, stderr), status) = streams.context("the API server did not open a stream")?;
+
         let mut file = tokio::fs::File::from_std(out.try_clone()?);
         let log = async {
             let (mut lines, mut error) = (BufReader::new(stderr).lines(), None);
@@ -229,6 +233,7 @@ impl Reader {
         let (response, error) = tokio::join!(copy, log);
         let response = response?;
         file.flush().await?;
+
         match status.await {
             Some(status) if status.status.as_deref() == Some("Success") => serde_json::from_str(&response)
                 .context("the response of the pod cannot be read: use a plugin with the operator's version"),

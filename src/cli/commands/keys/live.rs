@@ -123,17 +123,20 @@ impl Live {
                     response.compact_revision
                 );
             }
+
             let mut reached = match response.header {
                 Some(header) if !response.created => header.revision,
                 _ => 0,
             };
             for event in response.events {
                 let change = Change::new(event.kv.unwrap_or_default(), event.r#type == EventType::Delete as i32);
+                // A fragment may end in the middle of a revision.
                 reached = change.revision - i64::from(response.fragment);
                 if change.revision <= last {
                     writer.add(change)?;
                 }
             }
+
             if reached >= last {
                 return Ok(());
             }

@@ -30,8 +30,8 @@ pub struct SourceOptions {
     /// The earlier form of --source for a path
     #[arg(long, hide = true, conflicts_with = "source")]
     file: Option<PathBuf>,
-    /// Read this location from this machine: a path, a URL such as s3://BUCKET/PREFIX, or the JSON of an EtcdBackup's spec.destination. No
-    /// cluster is needed
+    /// Read this location from this machine: a path, a URL such as s3://BUCKET/PREFIX, or the JSON of an EtcdBackup's
+    /// spec.destination. No cluster is needed
     #[arg(long, value_name = "LOCATION")]
     source: Option<String>,
     /// Directory with the Secrets that --source names, as DIR/SECRET/ENTRY
@@ -99,6 +99,7 @@ impl Sources {
             .map(|source| pod::open_source(&source, &options.secrets, Path::new(pod::VOLUME)))
             .transpose()?;
         let chosen = pod::chosen_cluster(options.cluster_id.as_deref())?;
+
         let mut sources = Sources {
             filter,
             live: Err("no cluster was named".to_owned()),
@@ -111,6 +112,7 @@ impl Sources {
         if !sources.stored.is_empty() && cluster.is_none() && selection.is_default() {
             return Ok(sources);
         }
+
         let members = match selection.endpoints()? {
             Some(endpoints) => Ok(endpoints.connect().await),
             None => {
@@ -197,7 +199,7 @@ impl Sources {
         State::new(Excerpt::open(file)?, 0, None)
     }
 
-    /// The changes up to now, from further and further back until they are enough.
+    /// Returns the changes up to now, from further and further back until they are enough.
     pub async fn changes(
         &mut self,
         discarded: Discarded,
@@ -218,6 +220,7 @@ impl Sources {
                 }
             };
         }
+
         for since in [SystemEnvironment.timestamp().0.saturating_sub(LOOK_BACK), 0] {
             let file = match self.stored(Span::Since(Timestamp(since), discarded)).await {
                 Ok(file) => file,
@@ -227,6 +230,7 @@ impl Sources {
                     break;
                 }
             };
+
             let stored = Excerpt::open(file.try_clone()?)?;
             // The members have what was not uploaded yet.
             if let Ok(live) = &self.live {
@@ -239,6 +243,7 @@ impl Sources {
                     self.append_live(&file, Some(end), None).await?;
                 }
             }
+
             let excerpt = Excerpt::open(file)?;
             if is_enough(&excerpt)? {
                 return Ok(excerpt);

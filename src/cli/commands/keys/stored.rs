@@ -137,6 +137,7 @@ impl Stored {
         if self.stores.is_empty() {
             bail!("there is no EtcdBackup; --source can name backups");
         }
+
         'resolve: loop {
             out.set_len(0)?;
             let History { reads, caveats, unread } = self.resolve(span, &Request::State(target), out).await?;
@@ -162,6 +163,7 @@ impl Stored {
                 }
                 continue 'resolve;
             }
+
             caveats.iter().for_each(|caveat| eprintln!("warning: {caveat}"));
             unread.iter().for_each(|store| eprintln!("warning: {store}"));
             return Ok(());

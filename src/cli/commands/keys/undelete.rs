@@ -1,7 +1,10 @@
 //! `kubectl quorate undelete`: writes old values back, as a client.
 //!
 //! ```text
-//! choice   which old values     comparison   which of them are missing     plan   what the user sees     execution   the writes
+//! choice       which old values
+//! comparison   which of them are missing
+//! plan         what the user sees
+//! execution    the writes
 //! ```
 //! Invariants:
 //! - Each write is guarded by the revision that the plan has seen, so no concurrent write is overwritten.

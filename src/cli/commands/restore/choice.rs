@@ -1,7 +1,7 @@
 //! Asks the resolver what a restore would use, and lets the operator check that snapshot.
 //!
-//! It starts from the status of the cluster's `EtcdBackup`s, which needs no access to the stores. Only if that leads nowhere are the
-//! stores read. The operator resolves the request again before it restores anything.
+//! It starts from the status of the cluster's `EtcdBackup`s, which needs no access to the stores. Only if that leads
+//! nowhere are the stores read. The operator resolves the request again before it restores anything.
 
 use super::Options;
 use super::snapshot::{check, unusable};
@@ -60,7 +60,8 @@ impl Chooser<'_> {
             Some(name) => self.stores().stores.request(name, None),
             None => Request::State(self.options.at.unwrap_or(Target::Latest)),
         };
-        // By the id of the store.
+
+        // This maps the id of each unreachable store to the cause.
         let mut unreachable: BTreeMap<String, String> = BTreeMap::new();
         let (mut skipped, mut warnings, mut fallback) = (Vec::new(), Vec::new(), None);
         loop {
@@ -74,6 +75,7 @@ impl Chooser<'_> {
             let Choice::Backup(plan) = resolution.choice else {
                 bail!("there is no usable backup");
             };
+
             let store = all.stores.known.iter().find(|store| store.id == plan.store);
             let policies = store
                 .into_iter()
@@ -93,6 +95,7 @@ impl Chooser<'_> {
                     .extend(resolution.caveats.iter().map(ToString::to_string));
             }
             chosen.warnings.extend(unreachable.values().cloned());
+
             let snapshot = &chosen.plan.route.snapshot;
             let is_its_object = |object: &&mut EtcdBackup| {
                 object.name_any() == snapshot.backup && object.artifact_key() == Some(&snapshot.key)
@@ -102,6 +105,7 @@ impl Chooser<'_> {
             };
             (*object, chosen.unchecked) = check(self.backend, self.cluster, object, self.options).await;
             chosen.snapshot = Some(object.clone());
+
             match &chosen.unchecked {
                 _ if object.phase() != BackupPhase::Completed && !skipped.contains(&object.name_any()) => {
                     skipped.push(object.name_any());
@@ -165,7 +169,8 @@ impl Chooser<'_> {
         store
     }
 
-    /// Reads the stores, which may hold more than the status knows: an earlier destination, or backups whose objects are lost.
+    /// Reads the stores, which may hold more than the status knows: an earlier destination,
+    /// or backups whose objects are lost.
     async fn by_stores(
         &self,
         all: &ClusterStores,
@@ -176,6 +181,7 @@ impl Chooser<'_> {
         if self.options.change.dry_run || all.stores.known.is_empty() {
             return Err(by_status.into());
         }
+
         let survey = async |store: &KnownStore| {
             let object = all
                 .access(&store.id)?
@@ -193,6 +199,7 @@ impl Chooser<'_> {
             }
         };
         let read = futures_util::future::join_all(all.stores.known.iter().map(survey)).await;
+
         let outcome =
             |read: anyhow::Result<_>| read.map_or_else(|error| Outcome::Failed(describe::error(error)), Outcome::Read);
         let outcomes: Vec<Outcome> = read.into_iter().map(outcome).collect();

@@ -51,7 +51,8 @@ pub(super) async fn run(
         }
         _ if is_migrating(known) => {
             bail!(
-                "{name} is being adopted or handed over: finish or undo that, or restore into a new cluster with --manifest"
+                "{name} is being adopted or handed over: finish or undo that, \
+                 or restore into a new cluster with --manifest"
             )
         }
         Some(
@@ -89,6 +90,7 @@ pub(super) async fn run(
         ),
         _ => {}
     }
+
     let skip = if options.no_backup {
         RestoreRequest::NO_BACKUP
     } else {
@@ -109,6 +111,7 @@ pub(super) async fn run(
         until.exact()
     );
     let request = request.trim_end();
+
     annotate(backend, known, RESTORE_ANNOTATION, request).await?;
     let offer = match confirm(backend, known, options, plan, request).await {
         Ok(confirmed) => confirmed,
@@ -118,6 +121,7 @@ pub(super) async fn run(
         }
     };
     annotate(backend, known, RECOVER_ANNOTATION, &offer.hash).await?;
+
     let mut outcome = Outcome {
         cluster: name.clone(),
         backup: plan.source().to_owned(),
@@ -153,6 +157,7 @@ pub(super) async fn run(
         outcome.warning = wait_until_recorded(backend, now.clone()).await;
         (outcome.done, outcome.revision) = (true, now.status.revision);
     }
+
     table::print(&outcome, output, |_| {
         if outcome.done {
             let replayed = plan.target.map(|target| format!(", replayed up to {target}"));
@@ -175,7 +180,8 @@ pub(super) async fn run(
     })
 }
 
-/// Waits until every store knows of the restore, or until that has failed. Returns the message of the condition if one does not.
+/// Waits until every store knows of the restore, or until that has failed.
+/// Returns the message of the condition if one does not.
 async fn wait_until_recorded(backend: &dyn Backend, mut now: KnownCluster) -> Option<String> {
     let end = tokio::time::Instant::now() + RECORDING_TIMEOUT;
     loop {
@@ -232,7 +238,8 @@ async fn confirm(
         let offer = now.status.recovery.clone()?;
         let is_ours = match &offer.request {
             Some(answered) => answered == request,
-            // Operators of earlier releases do not report the request. The plan of a cluster without quorum is not for it.
+            // Operators of earlier releases do not report the request.
+            // The plan of a cluster without quorum is not for it.
             None => {
                 now.status.phase() != Some(ClusterPhase::QuorumLost)
                     && Some(&offer.hash) != earlier.as_ref()
@@ -242,6 +249,7 @@ async fn confirm(
         is_ours.then_some(offer)
     };
     let is_refused = |now: &KnownCluster| refusal(now, None).is_some() && refusal(now, None) != refusal(known, None);
+
     let wait = ChangeOptions {
         no_wait: false,
         dry_run: false,
@@ -256,6 +264,7 @@ async fn confirm(
     )
     .await?;
     let offer = offer(&now).with_context(|| refusal(&now, None).unwrap_or_default().to_owned())?;
+
     eprintln!(
         "{}\nplan {}: {}\nall clients lose their connection until the restored member serves",
         summary(plan).join("\n"),

@@ -34,6 +34,7 @@ pub(super) fn add(
             known.name
         ));
     }
+
     let mut spec = match spec.filter(|spec| spec.external.is_none()) {
         Some(mut spec) => {
             // These concern the state of the old cluster.
@@ -42,7 +43,11 @@ pub(super) fn add(
             spec.recovery.target = None;
             spec.paused = false;
             if !spec.clients.is_empty() || !spec.service.client.external_addresses.is_empty() {
-                plan.warnings.push("two clusters cannot share the Secrets of spec.clients, or external addresses: change them, or delete the old cluster first".to_owned());
+                plan.warnings.push(
+                    "two clusters cannot share the Secrets of spec.clients, or external addresses: \
+                     change them, or delete the old cluster first"
+                        .to_owned(),
+                );
             }
             serde_json::to_value(spec)?
         }
@@ -54,6 +59,7 @@ pub(super) fn add(
             json!({ "replicas": known.status.replicas | 1 })
         }
     };
+
     spec["bootstrap"] = json!({ "restore": { "backupRef": { "name": plan.source() } } });
     if let Some(id) = plan.cluster_id {
         spec["bootstrap"]["restore"]["clusterID"] = id.to_string().into();
@@ -63,6 +69,7 @@ pub(super) fn add(
         Some(Target::Revision(revision)) => spec["bootstrap"]["restore"]["target"] = json!({ "revision": revision }),
         Some(Target::Latest) | None => {}
     }
+
     let object = |kind: &str, name: &str, spec: Value| {
         let mut metadata = json!({ "name": name });
         if let Some(namespace) = known.object.as_ref().and_then(ResourceExt::namespace) {
@@ -71,6 +78,7 @@ pub(super) fn add(
         json!({ "apiVersion": "quorate.dev/v1alpha1", "kind": kind, "metadata": metadata, "spec": spec })
     };
     plan.manifest = object("EtcdCluster", into, spec);
+
     for policy in objects.iter().filter(|object| object.spec.schedule.is_some()) {
         let mut spec = serde_json::to_value(&policy.spec)?;
         spec["clusterRef"]["name"] = into.into();

@@ -15,7 +15,8 @@ use std::time::Duration;
 /// Time for the operator to check a backup.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Lets the operator check that the backup can still be restored. Returns the object afterwards, and a warning if that is unknown.
+/// Lets the operator check that the backup can still be restored.
+/// Returns the object afterwards, and a warning if that is unknown.
 pub(super) async fn check(
     backend: &dyn Backend,
     cluster: &KnownCluster,
@@ -26,6 +27,7 @@ pub(super) async fn check(
     if options.change.dry_run {
         return (backup.clone(), Some("a dry run does not check the store".to_owned()));
     }
+
     // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
     let limit = Duration::from_secs(if options.in_place { options.change.timeout } else { 0 }).max(CHECK_TIMEOUT);
     let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
@@ -34,6 +36,7 @@ pub(super) async fn check(
         backup.artifact().context("the backup has not completed")?;
         backend.annotate_backup(cluster, &name, CHECK, &request).await?;
         eprintln!("{name}: checking the stored backup");
+
         let start = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(Duration::from_millis(300)).await;
@@ -50,6 +53,7 @@ pub(super) async fn check(
             }
         }
     };
+
     match tokio::time::timeout(limit, checked)
         .await
         .unwrap_or_else(|_| bail!("the operator did not respond"))

@@ -52,6 +52,7 @@ fn text(shown: &LoadOutput, colors: bool) -> String {
     let share = |row: &Row| plain(format!("{:.1}%", row.share * 100.0));
     let busy = |row: &Row| plain(format!("{:.2}", row.busy));
     let notable = |count: u64| (count.to_string(), if count > 0 { Paint::Warning } else { Paint::Plain });
+
     fn render<const N: usize>(
         rows: &[Row],
         colors: bool,
@@ -60,6 +61,7 @@ fn text(shown: &LoadOutput, colors: bool) -> String {
     ) -> String {
         table::table(columns, &rows.iter().map(cells).collect::<Vec<_>>(), colors)
     }
+
     let table = match shown.by {
         "client" => render(
             &shown.rows,
@@ -135,6 +137,7 @@ fn text(shown: &LoadOutput, colors: bool) -> String {
             },
         ),
     };
+
     let sampled = shown
         .sampled
         .then(|| format!("these are the writes of {SAMPLE_TIME:?}, from a watch"));

@@ -66,7 +66,8 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         revision: options.deletion,
         ..Criteria::default()
     };
-    // The shape of the selected run, if the excerpt has all of it.
+
+    // Returns the shape of the selected run, if the excerpt has all of it.
     let complete = |excerpt: &Excerpt| {
         let found = deletions::find(excerpt, &filter, &criteria)?;
         let start = found.selected.map(|index| found.runs[index].start);
@@ -82,17 +83,20 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
             Ok(complete(excerpt)?.is_some())
         })
         .await?;
+
     let Deletions { runs, selected, .. } = search(sources, &excerpt, criteria.clone()).await?;
     let searched = source_names(&excerpt).join(", and in ");
     // If all runs are undone, the plan shows that for the newest.
     let selected = match (selected, options.deletion) {
         (Some(selected), _) => selected,
         (None, Some(revision)) => bail!(
-            "--deletion: no deletion in {filter} at revision {revision} was found in {searched}; --dry-run without it lists the candidates"
+            "--deletion: no deletion in {filter} at revision {revision} was found in {searched}; \
+             --dry-run without it lists the candidates"
         ),
         (None, None) if runs.is_empty() => bail!("no deletion in {filter} was found in {searched}"),
         (None, None) => runs.len() - 1,
     };
+
     for (index, run) in runs.iter().enumerate().rev() {
         let pending: Vec<_> = run.pending().collect();
         if index > selected && !pending.is_empty() {
@@ -103,6 +107,7 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
     }
     let others = plan.deleted_later.iter().chain(&plan.candidates);
     plan.other_deletions = others.map(|other| other.description.clone()).collect();
+
     let (run, start) = (&runs[selected], runs[selected].start);
     (plan.deletion, plan.revision) = (Some(describe(run)), start.revision - 1);
     plan.source = format!(
@@ -117,6 +122,7 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         plan.warnings
             .push("the deletion may have started before the history does, so keys may be missing".to_owned());
     }
+
     let candidate = |key: &DeletedKey| Candidate {
         key: key.key.clone(),
         offset: key.offset,
@@ -136,6 +142,7 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
         state.source
     );
     (plan.revision, plan.source) = (state.revision, state.source.clone());
+
     let (revision, mut detached) = (state.revision, HashSet::new());
     let reaches = move |excerpt: &Excerpt| anyhow::Ok(excerpt.parts.iter().any(|part| part.first <= revision));
     match sources.changes(Discarded::Omit, &reaches, &reaches).await {
@@ -160,6 +167,7 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
             describe::error(error)
         )),
     }
+
     plan.restores_deleted_later = true;
     let candidate = |(key, offset): (Bytes, Offset)| Candidate {
         is_detached: detached.contains(&key),

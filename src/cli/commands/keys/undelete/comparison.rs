@@ -30,6 +30,7 @@ pub(super) async fn compare(
             if old.lease != 0 && !leases.contains_key(&old.lease) {
                 leases.insert(old.lease, retry(|| live.keys.lease_ttl(old.lease)).await?.is_some());
             }
+
             let current = present
                 .as_ref()
                 .and_then(|present| kubernetes::metadata(&present.value));
@@ -51,6 +52,7 @@ pub(super) async fn compare(
                 writes.push(write);
                 continue;
             };
+
             *plan.skipped.entry(skip.describe()).or_default() += 1;
             if !is_same_object {
                 gone.extend(metadata.map(|metadata| metadata.uid));
@@ -58,7 +60,8 @@ pub(super) async fn compare(
             if let Some(current) = current.filter(|current| skip == Skip::Exists && current.is_terminating) {
                 ensure!(
                     current.builtin_kind() != Some("Namespace"),
-                    "the namespace is still being deleted, and its controller would delete the restored objects: wait until it is gone, or use --overwrite"
+                    "the namespace is still being deleted, and its controller would delete the restored objects: \
+                     wait until it is gone, or use --overwrite"
                 );
                 let (key, reason) = (
                     display::key(&old.key),
@@ -75,12 +78,15 @@ pub(super) async fn compare(
             choice.keys.len()
         ));
     }
+
+    // The garbage collector would delete a restored object again if its owners stay missing.
     let objects = writes.iter().map(|write| (write.uid.as_str(), write.owners.as_slice()));
     let abandoned = undelete::abandoned(gone.iter().map(String::as_str), objects);
     if !abandoned.is_empty() {
         writes.retain(|write| !abandoned.contains(&write.uid));
         *plan.skipped.entry(Skip::OwnerGone.describe()).or_default() += abandoned.len();
     }
+
     for write in &writes {
         let object = Object::new(&choice.excerpt.change(write.offset)?);
         if let Some(kind) = &object.kind {
@@ -112,7 +118,8 @@ async fn lost_volume(live: &Live, old: &Change, metadata: Option<&Metadata>) -> 
     };
     if metadata.is_none() {
         let unknown = format!(
-            "claim {claim} is encrypted, so it is unknown whether its volume exists. The contents of a deleted volume cannot be restored"
+            "claim {claim} is encrypted, so it is unknown whether its volume exists. The contents of a deleted \
+             volume cannot be restored"
         );
         return Ok(kubernetes::is_encrypted(&old.value).then_some(unknown));
     }
@@ -124,7 +131,8 @@ async fn lost_volume(live: &Live, old: &Change, metadata: Option<&Metadata>) -> 
     let found = retry(|| live.keys.get(&keys, 0)).await?.pop().flatten();
     let volume = display::key(volume.as_bytes());
     let lost = format!(
-        "volume {volume} of claim {claim} was deleted, and undelete cannot recover its contents: restore them from a volume snapshot"
+        "volume {volume} of claim {claim} was deleted, and undelete cannot recover its contents: \
+         restore them from a volume snapshot"
     );
     Ok(found
         .is_none_or(|found| terminating_kind(&found).is_some())

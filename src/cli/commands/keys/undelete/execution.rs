@@ -57,6 +57,7 @@ pub(super) async fn run(
         missing: HashSet::new(),
     };
     let result = execution.write_and_check(settle).await;
+
     for (write, outcome) in writes.iter().zip(execution.outcomes) {
         let reason = match outcome {
             Outcome::Restored => {
@@ -169,6 +170,7 @@ impl Execution<'_> {
                 expected: write.expected,
             });
         }
+
         let results = retry(|| self.keys.put_guarded(puts.clone())).await?;
         for ((&index, put), succeeded) in batch.iter().zip(&puts).zip(results) {
             // The guard also fails if an earlier attempt took effect without a response.
@@ -188,6 +190,7 @@ impl Execution<'_> {
         let write = &self.writes[index];
         self.ensure_owner(write)?;
         let old = self.excerpt.change(write.offset)?.value;
+
         for _ in 0..ATTACH_ATTEMPTS {
             let present = self.get(&write.key).await?;
             let present = present.filter(|present| has_uid(present, &write.uid)).context(LOST)?;
@@ -208,6 +211,7 @@ impl Execution<'_> {
                 };
                 is_attached = retry(|| self.keys.put_guarded(vec![put.clone()])).await? == [true];
             }
+
             if is_attached {
                 self.outcomes[index] = Outcome::Written;
                 return Ok(());

@@ -152,6 +152,7 @@ impl Plan {
             (keys, 0) => format!("{keys} keys to restore:"),
             (keys, overwrites) => format!("{keys} keys to restore, of which {overwrites} replace current values:"),
         });
+
         let later = self.deleted_later.iter().flat_map(|group| &group.objects);
         let later: HashSet<&String> = later.map(|object| &object.key).collect();
         lines.extend(names(
@@ -165,6 +166,7 @@ impl Plan {
             "deleted later, and not restored:"
         };
         lines.extend(groups(title, &self.deleted_later, limit));
+
         lines.extend(
             self.skipped
                 .iter()
