@@ -1,7 +1,7 @@
 //! Keeps clusters and backups as their specs describe them.
 //!
-//! The [`reconciler`] observes one cluster, calls the planner and executes its step. A [`runtime`] is where members run: in pods, or
-//! as processes on this machine. The [`controller`] runs a reconciler for every Kubernetes object.
+//! The [`reconciler`] observes one cluster, calls the planner and executes its step. A [`runtime`] is where members
+//! run: in pods, or as processes on this machine. The [`controller`] runs a reconciler for every Kubernetes object.
 
 pub mod controller;
 pub mod reconciler;

@@ -10,8 +10,8 @@
 //! ```
 //! Invariants:
 //! 1. Nothing is written without the lease (see [`guard`]).
-//! 2. Losing the lease aborts all work and ends the process. A shutdown lets every worker finish its step, and then releases the
-//!    lease.
+//! 2. Losing the lease aborts all work and ends the process. A shutdown lets every worker finish its step, and then
+//!    releases the lease.
 //! 3. Renewals of the lease and answers to probes never wait behind other work (see [`leadership`]).
 //! 4. No state that matters is in this process alone: its successor resumes from what it observes.
 
@@ -60,8 +60,8 @@ use workers::Workers;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(20);
 /// Missing workers are started this often.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// Concurrent requests of one client, including the start of watches: the first observation of hundreds of clusters must not
-/// overload the API server.
+/// Concurrent requests of one client, including the start of watches: the first observation of hundreds of clusters
+/// must not overload the API server.
 const REQUESTS_MAX: usize = 24;
 /// The sweep is stuck if it has not run for this long.
 const SWEEP_STUCK: Duration = Duration::from_secs(60);
@@ -71,7 +71,8 @@ pub struct Options {
     /// Namespaces to manage, separated by commas. Default: all.
     #[arg(long, env = "QUORATE_NAMESPACES", value_delimiter = ',')]
     pub namespace: Vec<String>,
-    /// Other namespaces in which Secrets of `spec.clients` may be published, separated by commas; `*` for all. Default: none.
+    /// Other namespaces in which Secrets of `spec.clients` may be published, separated by commas; `*` for all. Default:
+    /// none.
     #[arg(long, env = "QUORATE_CLIENT_NAMESPACES", value_delimiter = ',')]
     pub client_namespaces: Vec<String>,
     /// Operator image, for backups and for jobs on the volumes of stopped members.
@@ -87,7 +88,12 @@ pub struct Options {
     #[arg(long, env = "QUORATE_CLUSTER_DOMAIN")]
     pub cluster_domain: Option<String>,
     /// Resync interval for healthy clusters, in seconds. Changes are reconciled at once.
-    #[arg(long, env = "QUORATE_RESYNC_SECONDS", default_value_t = 15, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(
+        long,
+        env = "QUORATE_RESYNC_SECONDS",
+        default_value_t = 15,
+        value_parser = clap::value_parser!(u64).range(1..=3600)
+    )]
     pub resync_seconds: u64,
     /// Scheduled backups wait while this many backups are being taken. 0: no limit.
     #[arg(long, env = "QUORATE_MAX_CONCURRENT_BACKUPS", default_value_t = 20)]
@@ -112,8 +118,8 @@ pub struct Options {
     pub identity: Option<String>,
 }
 
-/// Each client has its own limit on concurrent requests, so that one kind of work does not queue behind another. All reject writes
-/// without the lease.
+/// Each client has its own limit on concurrent requests, so that one kind of work does not queue behind another. All
+/// reject writes without the lease.
 pub struct Clients {
     /// For repairs, watches and events.
     pub urgent: Client,
@@ -145,7 +151,8 @@ pub async fn run(options: Options, stop: watch::Receiver<bool>) -> anyhow::Resul
     }
     if Proxies::from_env().has_credentials() {
         tracing::warn!(
-            "job pods inherit the proxy URL without its credentials: set them in podTemplate.spec.env of each EtcdBackup"
+            "job pods inherit the proxy URL without its credentials: set them in podTemplate.spec.env of each \
+             EtcdBackup"
         );
     }
     let namespace = config.default_namespace.clone();
@@ -191,6 +198,7 @@ pub async fn run_in(
     // An empty environment variable is parsed as one empty name.
     options.namespace.retain(|namespace| !namespace.is_empty());
     options.client_namespaces.retain(|namespace| !namespace.is_empty());
+
     let metrics = Arc::new(Metrics::default());
     let namespace = options.operator_namespace.clone().unwrap_or(namespace);
     let identity = identity(&options, environment.as_ref());
@@ -272,6 +280,7 @@ pub async fn run_in(
     } else {
         Leadership::without_election()
     };
+
     tokio::select! {
         biased;
         () = leadership.acquired() => {}
@@ -279,6 +288,7 @@ pub async fn run_in(
     }
     tracing::info!(lease = options.lease_name, namespace, "became leader");
     metrics.set_leader(true);
+
     let ended = tokio::select! {
         biased;
         lost = leadership.lost() => Err(lost),
@@ -363,6 +373,7 @@ async fn serve(
     if options.metrics_address.is_empty() {
         return Ok(None);
     }
+
     let address: SocketAddr = options.metrics_address.parse().with_context(|| {
         format!(
             "--metrics-address: {:?} is not an address and port; use one such as [::]:8080",
@@ -373,6 +384,7 @@ async fn serve(
         .spawn_task(crate::system::http_server::listen(address))
         .await?
         .with_context(|| format!("--metrics-address: cannot listen on {address}"))?;
+
     let objects = Objects {
         clusters: context.clusters.clone(),
         backups: context.backups.clone(),
@@ -385,6 +397,7 @@ async fn serve(
         },
         not_ready: Box::new(watch_problems),
     };
+
     let task = runtime.spawn_task(http::serve(listener, Arc::new(endpoints)));
     Ok(Some(AbortOnDrop(task.abort_handle())))
 }

@@ -2,8 +2,9 @@
 //!
 //! Invariants:
 //! 1. The journal is persisted before the step that it records is executed.
-//! 2. One failure never hides another: due work starts and the status is published even if a step or a certificate fails.
-//!    Reconciliation continues if the status update fails, except for a recovery: its data-loss bound must be published first.
+//! 2. One failure never hides another: due work starts and the status is published even if a step or a certificate
+//!    fails. Reconciliation continues if the status update fails, except for a recovery: its data-loss bound must be
+//!    published first.
 //! 3. Decisions are made by the planner, not here.
 
 pub mod access;
@@ -89,8 +90,8 @@ impl Outcome {
     }
 }
 
-/// What the reconciler keeps between two reconciliations of a cluster: its background work, and the events already emitted, so that a
-/// long wait produces one event, not thousands.
+/// What the reconciler keeps between two reconciliations of a cluster: its background work, and the events already
+/// emitted, so that a long wait produces one event, not thousands.
 #[derive(Debug, Default)]
 pub struct Memory {
     blocked: Option<String>,
@@ -292,11 +293,13 @@ async fn take_step<R: MemberRuntime>(
     if *why == Reason::Bootstrap && matches!(step, Step::Record { .. }) {
         warn_of(runtime, plan, ConditionType::VolumesLeft, EventReason::VolumesLeft).await;
     }
+
     runtime.use_spec(Arc::new(plan.settings.apply_to(&plan.effective)));
     let result = steps::execute(runtime, step).await;
     if let Err(Error::InProgress(_)) = &result {
         return Ok(Outcome::idle(false, REQUEUE_IN_PROGRESS));
     }
+
     let mut journal = plan.journal.clone();
     let now = runtime.observer().now();
     let result = match result {
@@ -320,11 +323,13 @@ async fn take_step<R: MemberRuntime>(
         (Err(Error::QuotaExceeded(error)), _) => journal.note_exceeded_quota(step, error, now),
         (Err(error), _) => journal.note_failed(step, &error.to_string(), now),
     }
+
     memory.step(runtime, step, why, &result).await;
     let released = matches!(step, Step::Release { .. }) && result.is_ok();
     if !released {
         runtime.persist(&journal).await?;
     }
+
     Ok(Outcome {
         step: Some(ExecutedStep {
             kind: step.kind().name(),
@@ -375,7 +380,8 @@ impl Memory {
         self.blocked = identity;
     }
 
-    /// Reports what fills the database while its quota is exceeded. The remedy erases the history, so it waits briefly for the result.
+    /// Reports what fills the database while its quota is exceeded. The remedy erases the history, so it waits briefly
+    /// for the result.
     async fn space<R: Runtime>(&mut self, runtime: &mut R, next: &Next) {
         let mut patience = Duration::ZERO;
         if !out_of_space(next) {

@@ -144,10 +144,12 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             Queued::Exempt => {}
             Queued::Shutdown => return,
         }
+
         let Some(cached) = context.backups.get(&key) else {
             return;
         };
         let result = Box::pin(runtime.reconcile(&cached, &mut permit)).await;
+
         // After an error, a job that was running is assumed to continue.
         let activity = runtime.activity.get().copied();
         let is_active = |purpose, was_active: bool| {
@@ -161,6 +163,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             permit = None;
         }
         slot = is_taking.then(|| slot.unwrap_or_else(|| context.backup_workers.queue.occupy()));
+
         let pause = match result {
             Ok(Some(pause)) => {
                 failures = 0;
@@ -182,6 +185,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
                 pause
             }
         };
+
         let min_pause = if activity == Some(Activity::Rejected) || failures >= REPORTED_FAILURES {
             REJECTED_PAUSE
         } else {
@@ -272,12 +276,15 @@ impl<'a> KubernetesBackups<'a> {
     /// Whether the next action is to start the pod that takes a backup.
     fn is_due(&self, cached: &EtcdBackup) -> bool {
         cached.spec.schedule.is_none()
-            && matches!(lifecycle::decide(cached, None, "", self.now()), Next::Start(attempt) if attempt.purpose == Purpose::Take)
+            && matches!(
+                lifecycle::decide(cached, None, "", self.now()),
+                Next::Start(attempt) if attempt.purpose == Purpose::Take
+            )
             && !has_pod(self.context, &Key::of(cached), Purpose::Take)
     }
 
-    /// Whether a backup is ready to start, and was created for a tick of its policy. Others do not wait: a user, a deletion or a
-    /// restore is waiting for them.
+    /// Whether a backup is ready to start, and was created for a tick of its policy. Others do not wait: a user, a
+    /// deletion or a restore is waiting for them.
     fn must_queue(&self, cached: &EtcdBackup) -> bool {
         let is_scheduled = || {
             let policy = self
@@ -334,6 +341,7 @@ impl<'a> KubernetesBackups<'a> {
             return Ok(Some(RESYNC));
         }
         self.delete_abandoned_readers(cached).await;
+
         if cached.spec.schedule.is_none() {
             let next = lifecycle::decide(cached, None, &self.key_version(cached).await?, self.now());
             let is_check = matches!(&next, Next::Start(attempt) if attempt.purpose == Purpose::Check);
@@ -348,6 +356,7 @@ impl<'a> KubernetesBackups<'a> {
                 Next::Wait(pause) if !may_have_pod(cached, self.now()) => return Ok(Some(pause)),
                 _ => {}
             }
+
             // Read from the API server, not from the cache: the decision creates and deletes objects.
             return match self.api.get_opt(self.name).await? {
                 Some(Decoded(live)) if self.skips_undecodable(&live).await => Ok(Some(RESYNC)),
@@ -355,6 +364,7 @@ impl<'a> KubernetesBackups<'a> {
                 None => Ok(None),
             };
         }
+
         let Some(finalizers) = last::change(cached, self.must_stay(cached).await?) else {
             return backups::reconcile(self, cached).await;
         };
@@ -400,7 +410,8 @@ impl<'a> KubernetesBackups<'a> {
         })
     }
 
-    /// Deletes the pods that an interrupted `kubectl quorate history` has left. They exit when they get no more queries.
+    /// Deletes the pods that an interrupted `kubectl quorate history` has left. They exit when they get no more
+    /// queries.
     async fn delete_abandoned_readers(&self, object: &EtcdBackup) {
         let is_reader = |pod: &Pod| owns(object, pod) && pod.labels().contains_key(pod::READER_LABEL);
         for pod in self
@@ -462,6 +473,7 @@ impl<'a> KubernetesBackups<'a> {
                     .iter()
                     .map(|named| ("spec.passwordSecretRef".to_owned(), named.name.clone())),
             );
+
         for (field, name) in named {
             if self.secrets().get_metadata_opt(&name).await?.is_none() {
                 let why = if is_object_name(&name) {
@@ -479,8 +491,9 @@ impl<'a> KubernetesBackups<'a> {
         Ok(None)
     }
 
-    /// Reports the fields that cannot be decoded. Returns whether the object must be left as it is: without those fields, a stored backup
-    /// might be deleted or taken again. Policies and new backups report an invalid spec in their status instead.
+    /// Reports the fields that cannot be decoded. Returns whether the object must be left as it is: without those
+    /// fields, a stored backup might be deleted or taken again. Policies and new backups report an invalid spec in
+    /// their status instead.
     async fn skips_undecodable(&self, object: &EtcdBackup) -> bool {
         let Some(why) = decode::describe_errors(object) else {
             return false;

@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! 1. A shutdown never interrupts a reconciliation; only the loss of the lease does.
-//! 2. A cluster is reconciled when one of its objects changes, and otherwise after a pause that its [`Pace`] determines.
+//! 2. A cluster is reconciled when one of its objects changes, and otherwise after a pause that its [`Pace`]
+//!    determines.
 //! 3. A failed reconciliation is retried after a pause that doubles. Other clusters are not affected.
-//! 4. A cluster that has lost its quorum or a member is reconciled at once, through a client of its own. All others take turns.
+//! 4. A cluster that has lost its quorum or a member is reconciled at once, through a client of its own. All others
+//!    take turns.
 
 use super::Context;
 use super::watches::Change;
@@ -66,12 +68,14 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
     let mut last_activity = clock::now();
     let is_routine =
         || (context.clusters.get(&key)).is_some_and(|object| !context.runtime.watched.needs_repair(&object));
+
     loop {
         let (turn, client) = match requeue.queue(context.turns.next(), is_routine).await {
             Queued::Admitted(turn) => (Some(turn), &context.clients.routine),
             Queued::Exempt => (None, &context.clients.urgent),
             Queued::Shutdown => return,
         };
+
         // The object is read each time: it may have been deleted, or created again under the same name.
         let Some(object) = context.clusters.get(&key) else {
             return;
@@ -82,6 +86,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
             _ => Box::new(ClusterWorker::new(&context, &object)),
         };
         current.runtime.use_client(client.clone());
+
         let started = clock::now();
         let handle = context.watchdog.watch(format!("reconcile of {key}"), RECONCILE_STUCK);
         // Boxed, so that a worker at rest does not hold the memory of this future.
@@ -95,6 +100,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         };
         let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out after {RECONCILE_TIMEOUT:?}")));
         drop(handle);
+
         let is_elsewhere = context.runtime.managed_elsewhere.contains(&key.namespace, &key.name);
         match &result {
             Ok(Reconciled::Done(_)) => {}
@@ -103,6 +109,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         }
         drop(object);
         context.metrics.reconcile(label(&result), clock::since(started));
+
         let (pause, min_pause) = match &result {
             // The object disappears in a moment, and its worker with it.
             Ok(Reconciled::Done(outcome)) if outcome.released => (Duration::from_secs(5), Duration::ZERO),
@@ -137,6 +144,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
                 (pause, RETRY_BACKOFF.min)
             }
         };
+
         match requeue.wait(pause, min_pause).await {
             WakeReason::Timer => {}
             WakeReason::Event => last_activity = clock::now(),

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - `/healthz` fails only for conditions that a restart of the operator fixes, never for an unhealthy cluster.
-//! - `/readyz` reports whether all watches are synchronized and working, not whether this process is the leader: a rollout of the operator must
-//!   not wait for a second leader.
+//! - `/readyz` reports whether all watches are synchronized and working, not whether this process is the leader: a
+//!   rollout of the operator must not wait for a second leader.
 
 use crate::system::http_server::{self, TextResponse, text};
 use http::header::{CONTENT_TYPE, HeaderValue};

@@ -1,8 +1,8 @@
 //! Leader election on a thread of its own.
 //!
 //! Invariants:
-//! 1. The election, its client and that client's connections have a dedicated thread. Hundreds of concurrent reconciliations fill
-//!    the queues of all other threads, and a renewal must not wait behind them.
+//! 1. The election, its client and that client's connections have a dedicated thread. Hundreds of concurrent
+//!    reconciliations fill the queues of all other threads, and a renewal must not wait behind them.
 //! 2. Dropping a [`Leadership`] leaves the lease to expire; only [`Leadership::release`] releases it.
 
 use super::lease::Election;

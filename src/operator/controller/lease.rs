@@ -1,10 +1,10 @@
 //! Leader election: one operator at a time, by a `Lease` of `coordination.k8s.io/v1`.
 //!
 //! Invariants:
-//! 1. A lease counts as expired only after it was unchanged for longer than its duration, measured by this process's own monotonic
-//!    clock. Clocks of different machines need not agree.
-//! 2. The holder stops writing before that: [`Gate::open`] is false once the last renewal is older than the renew deadline, which
-//!    is shorter than the duration. A process that was suspended finds the gate closed.
+//! 1. A lease counts as expired only after it was unchanged for longer than its duration, measured by this process's
+//!    own monotonic clock. Clocks of different machines need not agree.
+//! 2. The holder stops writing before that: [`Gate::open`] is false once the last renewal is older than the renew
+//!    deadline, which is shorter than the duration. A process that was suspended finds the gate closed.
 //! 3. Every write carries the resource version that was read: of two candidates, one gets a conflict.
 
 use crate::system::clock::{self, Instant};
@@ -224,6 +224,9 @@ impl Election {
         let started = clock::now();
         let found = self.api.get_opt(&self.config.name).await?;
         let record = found.as_ref().map(Record::of);
+
+        // Expiry is measured on this process's own clock, from the last change that it saw, so the machines' clocks
+        // need not agree.
         match (&record, &self.seen) {
             (Some(record), Some((seen, _))) if record == seen => {}
             (Some(record), _) => self.seen = Some((record.clone(), clock::now())),
@@ -233,6 +236,7 @@ impl Election {
             .seen
             .as_ref()
             .map_or(Duration::ZERO, |(_, since)| clock::since(*since));
+
         let now = MicroTime(self.now());
         let action = decide(&self.config.identity, record.as_ref(), unchanged);
         let held = match (&action, record) {
@@ -251,6 +255,7 @@ impl Election {
                 version: record.and_then(|record| record.version),
             },
         };
+
         let exists = found.is_some();
         let lease = self.lease(found, &held);
         let written = if exists {

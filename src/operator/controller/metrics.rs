@@ -251,6 +251,7 @@ impl Objects {
             help: "When the data of a member was last verified; 0 if it never was",
             samples: Vec::new(),
         };
+
         for cluster in all {
             // The owner of an external cluster decides how many members it has.
             let voters = cluster.status.as_ref().map_or(0, |status| status.replicas);
@@ -260,6 +261,7 @@ impl Objects {
             };
             desired.samples.push((labels(cluster.as_ref()), f64::from(replicas)));
             let Some(status) = &cluster.status else { continue };
+
             let named = |kind: &'static str, value: &str| {
                 let [namespace, name] = labels(cluster.as_ref());
                 [namespace, name, (kind, value.to_owned())]
@@ -275,6 +277,7 @@ impl Objects {
                     .samples
                     .push((named("type", &condition.kind), truth(condition)));
             }
+
             for member in &status.members {
                 let at = seconds(member.verified_at.as_deref()).unwrap_or(0.0);
                 verified.samples.push((named("member", &member.name), at));
@@ -289,6 +292,7 @@ impl Objects {
                 let labels = [namespace, name, client, ("limit", usage.limit.clone())];
                 limits.samples.push((labels, f64::from(usage.percent) / 100.0));
             }
+
             let plan = status.plan.as_ref();
             if plan.is_some_and(|plan| plan.blocked_by.is_some()) {
                 let why = status
@@ -311,6 +315,7 @@ impl Objects {
                 ends.samples.push((labels(cluster.as_ref()), first));
             }
         }
+
         limits.encode(encoder)?;
         for gauge in [&conditions, &blocked, &clients, &copies, &verified] {
             gauge.encode(encoder)?;
@@ -348,6 +353,7 @@ impl Objects {
                 *newest = (*newest).max(run.scheduled);
             }
         }
+
         let simple = |name, help| Samples::<2> {
             name,
             help,
@@ -370,6 +376,7 @@ impl Objects {
             "backup_verified_timestamp_seconds",
             "When the newest backup of such a policy was verified; 0 if there is none",
         );
+
         for backup in all {
             let [namespace, name] = labels(backup.as_ref());
             let status = backup.status.clone().unwrap_or_default();
@@ -386,6 +393,7 @@ impl Objects {
                     .samples
                     .push(([namespace.clone(), name.clone(), ("phase", phase)], 1.0));
             }
+
             if let Some(at) = seconds(status.next_schedule_time.as_deref()) {
                 next.samples.push((labels(backup.as_ref()), at));
             }
@@ -400,6 +408,7 @@ impl Objects {
                     .push(([namespace, name], found.copied().unwrap_or(0.0)));
             }
         }
+
         let mut verified = simple(
             "cluster_backup_verified_timestamp_seconds",
             "When the newest backup of a cluster was verified",
@@ -408,6 +417,7 @@ impl Objects {
         verified.samples = samples
             .map(|((namespace, cluster), at)| ([("namespace", namespace), ("name", cluster)], at))
             .collect();
+
         phases.encode(encoder)?;
         for gauge in [&next, &last, &newest_verified, &verified] {
             gauge.encode(encoder)?;
@@ -449,10 +459,10 @@ mod tests {
 
     #[test]
     fn cluster_metrics_disappear_with_the_cluster() {
-        let yaml = "metadata: {name: db, namespace: prod}\nspec: {}\nstatus: {readyReplicas: 2, replicas: 3, quotaPercent: 81,\
-            plan: {nextAction: wait, blockedBy: why}, conditions: [{type: Progressing, status: 'False', reason: QuorumLost, \
-            lastTransitionTime: '2026-01-01T00:00:00Z'}], members: [{name: a, role: Voter, health: Healthy, \
-            healthSince: x, observedAt: x, certNotAfter: '2026-01-01T00:00:00Z'}]}";
+        let yaml = "metadata: {name: db, namespace: prod}\nspec: {}\nstatus: {readyReplicas: 2, replicas: 3, \
+            quotaPercent: 81,plan: {nextAction: wait, blockedBy: why}, conditions: [{type: Progressing, status: \
+            'False', reason: QuorumLost, lastTransitionTime: '2026-01-01T00:00:00Z'}], members: [{name: a, role: \
+            Voter, health: Healthy, healthSince: x, observedAt: x, certNotAfter: '2026-01-01T00:00:00Z'}]}";
         let cluster: EtcdCluster =
             serde_yaml::from_str(&format!("apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\n{yaml}")).unwrap();
         let objects = Objects {
@@ -493,8 +503,8 @@ mod tests {
         let put = |name: &str, more: &str, status: &str| {
             let yaml = format!(
                 "{{apiVersion: quorate.dev/v1alpha1, kind: EtcdBackup, metadata: {{name: {name}, namespace: n, labels: \
-                 {{quorate.dev/scheduled-by: p}}, annotations: {{quorate.dev/scheduled-at: '{}'}}}}, spec: {{endpoints: \
-                 ['https://a:2379'], destination: {{s3: {{bucket: abc}}}}{more}}}, status: {{{status}}}}}",
+                 {{quorate.dev/scheduled-by: p}}, annotations: {{quorate.dev/scheduled-at: '{}'}}}}, spec: \
+                 {{endpoints: ['https://a:2379'], destination: {{s3: {{bucket: abc}}}}{more}}}, status: {{{status}}}}}",
                 name.len()
             );
             let backup: EtcdBackup = serde_yaml::from_str(&yaml).unwrap();

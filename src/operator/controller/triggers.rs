@@ -25,7 +25,8 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
             fleet.forget(deleted);
         }
         let needs_reconcile = clusters::needs_reconcile(&change);
-        // A policy is kept for the last backup of its cluster, and may have been created first. A backup waits for a healthy member.
+        // A policy is kept for the last backup of its cluster, and may have been created first. A backup waits for a
+        // healthy member.
         if needs_reconcile || clusters::starts_serving(&change) {
             for backup in known_backups.of_cluster(change.key) {
                 backup_workers.wake(&Key::of(backup.as_ref()));
@@ -55,7 +56,8 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     });
 
     let (cluster_workers, _) = workers();
-    // As in a live list: claims outlive their cluster, and the tools that restore or relabel them may change other labels.
+    // As in a live list: claims outlive their cluster, and the tools that restore or relabel them may change other
+    // labels.
     watches.selected(CLUSTER, &watched.claims, trim, move |change| {
         let claim = change.now.or(change.before);
         wake(

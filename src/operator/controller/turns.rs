@@ -1,9 +1,12 @@
-//! Lets routine reconciliations take turns, so that they leave CPU time and API capacity to repairs, which never wait here.
+//! Lets routine reconciliations take turns, so that they leave CPU time and API capacity to repairs, which never wait
+//! here.
 //!
 //! Invariants:
 //! 1. Turns are given in the order in which they were requested.
-//! 2. A turn ends after [`TURN_MAX`] even if its reconciliation continues. A long step or a silent member delays no other cluster.
-//! 3. No turn ends early while requests are backed up: if the API server is slow, more reconciliations would only use more memory.
+//! 2. A turn ends after [`TURN_MAX`] even if its reconciliation continues. A long step or a silent member delays no
+//!    other cluster.
+//! 3. No turn ends early while requests are backed up: if the API server is slow, more reconciliations would only use
+//!    more memory.
 
 use super::guard::InFlight;
 use crate::system::clock;

@@ -1,9 +1,10 @@
 //! Liveness watchdogs: `/healthz` fails when one of them was not pinged in time.
 //!
 //! Invariants:
-//! 1. Only conditions that a restart of the process fixes count, such as a task that hangs. An unreachable API server does not:
-//!    a failed attempt is a ping.
-//! 2. Dropping a [`WatchdogHandle`] ends the watchdog, except in a panic: then it fails until the task is started again.
+//! 1. Only conditions that a restart of the process fixes count, such as a task that hangs. An unreachable API server
+//!    does not: a failed attempt is a ping.
+//! 2. Dropping a [`WatchdogHandle`] ends the watchdog, except in a panic: then it fails until the task is started
+//!    again.
 
 use crate::system::clock::{self, Instant};
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. A [`Cache`] reflects the last event of the API server. Nothing destructive is done without a live read.
-//! 2. A silent watch is not trusted: the server ends it after [`WATCH_SECONDS`], the client drops a connection on which not even
-//!    that arrives, and everything is listed again after [`RELIST_INTERVAL`].
+//! 2. A silent watch is not trusted: the server ends it after [`WATCH_SECONDS`], the client drops a connection on which
+//!    not even that arrives, and everything is listed again after [`RELIST_INTERVAL`].
 //! 3. A relist reports only the objects that have changed.
 //! 4. No object fails a list or a watch (see [`crate::api::decode`]).
 
@@ -39,8 +39,8 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(600);
 const RELIST_JITTER: Duration = Duration::from_secs(60);
 /// Longer than the longest pause before a failed watch is retried.
 const RETRY_MAX: Duration = Duration::from_secs(180);
-/// A watch that resumes may have no event to deliver, so it counts as recovered after this long without an error. The client's timeout
-/// for connecting is shorter.
+/// A watch that resumes may have no event to deliver, so it counts as recovered after this long without an error. The
+/// client's timeout for connecting is shorter.
 const RECOVERED_AFTER: Duration = Duration::from_secs(35);
 /// The first pause after a failure, and the longest.
 const RETRY_BACKOFF: Backoff = Backoff {
@@ -212,18 +212,22 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
         let task = format!("watch of {}", self.name);
         // A relist comes in any case, and either succeeds or fails.
         let handle = self.watchdog.watch(task, RELIST_INTERVAL + RELIST_JITTER + RETRY_MAX);
+
         loop {
             let mut events = pin!(watcher(api.clone(), config.clone()));
             let mut seen = BTreeSet::new();
             let spread = u64::from_str_radix(&short_hash(&self.name), 16).unwrap_or_default();
             let spread = Duration::from_millis(spread % 60_000).min(RELIST_JITTER);
             let mut relist = pin!(clock::sleep(RELIST_INTERVAL + spread));
+
             loop {
                 let event = tokio::select! {
                     biased;
                     () = &mut relist => break,
                     event = events.next() => event,
-                    () = clock::sleep(RECOVERED_AFTER), if failure.as_ref().is_some_and(|failure| !failure.needs_list) => {
+                    () = clock::sleep(RECOVERED_AFTER),
+                        if failure.as_ref().is_some_and(|failure| !failure.needs_list) =>
+                    {
                         failure = None;
                         self.health.recovered();
                         continue;

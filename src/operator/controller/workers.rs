@@ -179,7 +179,11 @@ impl Workers {
         let end = clock::now() + grace;
         for (key, mut worker) in workers {
             if clock::timeout_at(end, &mut worker.task).await.is_err() {
-                tracing::warn!(kind = self.kind, %key, "aborted at shutdown; the next operator resumes from the observed state");
+                tracing::warn!(
+                    kind = self.kind,
+                    %key,
+                    "aborted at shutdown; the next operator resumes from the observed state"
+                );
                 worker.task.abort();
             }
         }

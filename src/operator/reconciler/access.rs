@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Authentication is enabled only if the operator has root's password or certificate: it would lock itself out.
-//! 2. Reads of users write log entries too, so that nothing is read again before [`RESYNC_INTERVAL`] while nothing changes.
+//! 2. Reads of users write log entries too, so that nothing is read again before [`RESYNC_INTERVAL`] while nothing
+//!    changes.
 
 use super::etcd;
 use super::runtime::Error;
@@ -67,20 +68,24 @@ impl AccessSync {
         endpoints: impl Iterator<Item = &'a String>,
         users: Users,
     ) -> Result<(), Error> {
+        // Even reading users writes log entries, so an unchanged spec is checked only periodically.
         if let Some((known, at)) = &self.done
             && *known == users
             && clock::since(*at) < RESYNC_INTERVAL
         {
             return Ok(());
         }
+
         self.done = None;
         let (member, _) = etcd::leader(connections, endpoints).await?;
         if !users.enabled {
             apply(&member, AccessChange::Disable, &users).await?;
         } else {
+            // With neither root's password nor its certificate, the operator would lock itself out.
             if !users.passwords.contains_key(ROOT) {
                 check_identity(connections)?;
             }
+
             let mut state = converge(&member, &users).await?;
             // Passwords can be checked only now that authentication is enabled.
             if state
@@ -90,13 +95,15 @@ impl AccessSync {
             {
                 state = converge(&member, &users).await?;
             }
+
             if state.passwords.get(ROOT) == Some(&PasswordState::Impossible) {
                 return Err(Error::refused(
-                    "auth: the user root was created without a password, and etcd cannot add one: set auth.enabled to false, run \
-                     `etcdctl user delete root`, and set auth.enabled to true again",
+                    "auth: the user root was created without a password, and etcd cannot add one: set auth.enabled to \
+                     false, run `etcdctl user delete root`, and set auth.enabled to true again",
                 ));
             }
         }
+
         self.done = Some((users, clock::now()));
         Ok(())
     }
@@ -136,8 +143,8 @@ fn check_identity(connections: &Connections) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::refused(format!(
-        "auth.enabled: the issuer gave the operator a certificate for {user:?} instead of {ROOT:?}, so authentication would lock it \
-         out: use an issuer that keeps the common name"
+        "auth.enabled: the issuer gave the operator a certificate for {user:?} instead of {ROOT:?}, so authentication \
+         would lock it out: use an issuer that keeps the common name"
     )))
 }
 
@@ -160,6 +167,7 @@ async fn read(member: &Member, desired: &Users) -> Result<AccessState, etcd_clie
         }
         users.insert(name.clone(), roles);
     }
+
     let names = member
         .auth("role list", |mut auth| async move { auth.role_list().await })
         .await?;
@@ -175,10 +183,12 @@ async fn read(member: &Member, desired: &Users) -> Result<AccessState, etcd_clie
         }
         roles.insert(name.clone(), permissions);
     }
+
     let mut passwords = BTreeMap::new();
     for (user, password) in desired.passwords.iter().filter(|(user, _)| users.contains_key(*user)) {
         passwords.insert(user.clone(), check_password(member, user, password).await?);
     }
+
     Ok(AccessState {
         users,
         roles,
@@ -210,6 +220,7 @@ async fn apply(member: &Member, change: AccessChange, users: &Users) -> Result<(
             .expose()
             .to_owned()
     };
+
     match change {
         AccessChange::AddRole(role) => {
             member

@@ -198,7 +198,8 @@ pub trait BackupRuntime: Send + Sync {
 
     fn job(&self, object: &EtcdBackup) -> impl Future<Output = Result<Option<Job>, Error>> + Send;
 
-    /// The job of a policy with [`Purpose::Probe`]. It is called for every reconciliation, so it must be cheap if there is none.
+    /// The job of a policy with [`Purpose::Probe`]. It is called for every reconciliation, so it must be cheap if there
+    /// is none.
     fn probe_job(&self, policy: &EtcdBackup) -> impl Future<Output = Result<Option<Job>, Error>> + Send;
 
     /// Whether a probe may start now, which then counts against the runtime's limit. Many policies can be due at once.
@@ -232,12 +233,14 @@ pub trait BackupRuntime: Send + Sync {
     fn report(&self, policy: &EtcdBackup, known: Known) -> impl Future<Output = Result<Report, NoReport>> + Send;
 }
 
-/// Takes one action for a backup or a policy. Returns when to call it again at the latest, or `None` if nothing is left to do.
+/// Takes one action for a backup or a policy. Returns when to call it again at the latest, or `None` if nothing is left
+/// to do.
 pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Result<Option<Duration>, Error> {
     if object.spec.schedule.is_some() {
         return policy::reconcile(runtime, object).await.map(Some);
     }
     let (job, now) = (runtime.job(object).await?, runtime.now());
+
     let mut status = object.status.clone().unwrap_or_default();
     match lifecycle::decide(object, job.as_ref(), &runtime.key_version(object).await?, now) {
         Next::Done => return Ok(None),
@@ -279,6 +282,7 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
         runtime.policy(object)
     };
     let current = convert::effective_backup(object, policy.as_deref());
+
     match (obstacle(runtime, &current, attempt.purpose).await?, attempt.purpose) {
         (None, purpose) => {
             if let Admission::Rejected(why) = runtime.start_job(&purpose.view(&current), attempt).await? {
@@ -372,8 +376,8 @@ pub async fn report_queued(runtime: &impl BackupRuntime, object: &EtcdBackup, wh
     publish(runtime, object, status, None).await
 }
 
-/// Publishes an error that keeps recurring, such as a ResourceQuota that rejects the backups of a policy. A backup that has started
-/// gets only an event, because its condition describes its result.
+/// Publishes an error that keeps recurring, such as a ResourceQuota that rejects the backups of a policy. A backup that
+/// has started gets only an event, because its condition describes its result.
 pub async fn report_failure(runtime: &impl BackupRuntime, object: &EtcdBackup, error: &Error) -> Result<(), Error> {
     let why = format!("the operator cannot proceed, and keeps retrying: {error}");
     let event = Event::warning(EventReason::ReconcileFailed, &why);
@@ -382,6 +386,7 @@ pub async fn report_failure(runtime: &impl BackupRuntime, object: &EtcdBackup, e
         runtime.emit(object, &event).await;
         return Ok(());
     }
+
     let mut status = object.status.clone().unwrap_or_default();
     lifecycle::set_condition(
         &mut status,
@@ -407,6 +412,7 @@ async fn report_blocked(
         Purpose::Check | Purpose::Probe => (ConditionType::Restorable, ConditionStatus::Unknown),
         Purpose::Take | Purpose::Remove | Purpose::Record => (ConditionType::Ready, ConditionStatus::False),
     };
+
     status
         .conditions
         .retain(|known| known.kind == kind || known.reason != ConditionReason::PodBlocked);
@@ -419,6 +425,7 @@ async fn report_blocked(
         runtime.now(),
     );
     (status.phase, status.message) = (Some(object.phase()), Some(why.to_owned()));
+
     let event = object
         .pod_problem()
         .is_none()

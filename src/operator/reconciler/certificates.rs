@@ -27,7 +27,8 @@ pub const PEER: Side = Side {
     bundle: "peer-ca.crt",
 };
 
-/// File name of the certificate that a member of an adopted cluster presents when it connects to a peer, without its extension.
+/// File name of the certificate that a member of an adopted cluster presents when it connects to a peer, without its
+/// extension.
 pub const PEER_CLIENT: &str = "peer-client";
 
 /// The field that names the Secret with the adopted CA of a side.

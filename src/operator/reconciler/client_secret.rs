@@ -77,6 +77,7 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
         external_endpoints,
         ..
     } = credentials;
+
     let (own_name, certificate, key) = identity_keys(format, name);
     let mut data = BTreeMap::from([
         (certificate.to_owned(), identity.certificate.clone()),
@@ -89,6 +90,7 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
     if !external_endpoints.is_empty() {
         urls.push(("external-endpoints", external_endpoints.join(",")));
     }
+
     let (mut labels, mut kind) = (BTreeMap::new(), TLS);
     let mut others = Vec::new();
     match format {
@@ -97,7 +99,7 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
             add(&urls);
         }
         SecretFormat::KubeApiServer => {
-            // As kubeadm calls them, below /etc/kubernetes/pki.
+            // These are the file names that kubeadm uses below /etc/kubernetes/pki.
             add(&[
                 ("ca.crt", ca_bundle.clone()),
                 ("etcd-ca.crt", ca_bundle.clone()),
@@ -132,6 +134,7 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
             add(&urls.iter().map(hosts).collect::<Vec<_>>());
         }
     }
+
     others.push(SecretContent {
         name: own_name,
         kind,
@@ -141,8 +144,8 @@ pub fn secrets(format: SecretFormat, name: &str, credentials: &Credentials) -> V
     others
 }
 
-/// The Secrets of a client in the spec. One with a password gets only the TLS material that exists: `credentials` may lack the certificate,
-/// or the CA too.
+/// The Secrets of a client in the spec. One with a password gets only the TLS material that exists: `credentials` may
+/// lack the certificate, or the CA too.
 pub fn of_client(client: &Client, credentials: &Credentials, password: Option<Entries>) -> Vec<SecretContent> {
     let mut secrets = secrets(client.secret.format, &client.secret.name, credentials);
     if let (Some(password), Some(secret)) = (password, secrets.last_mut()) {
@@ -190,7 +193,8 @@ mod tests {
         assert_eq!(
             text(SecretFormat::KubeApiServer),
             format!(
-                "prod kubernetes.io/tls apiserver-etcd-client.crt=CERT apiserver-etcd-client.key=KEY ca.crt=CA {} etcd-ca.crt=CA {} tls.crt=CERT tls.key=KEY",
+                "prod kubernetes.io/tls apiserver-etcd-client.crt=CERT apiserver-etcd-client.key=KEY ca.crt=CA {} \
+                 etcd-ca.crt=CA {} tls.crt=CERT tls.key=KEY",
                 "endpoints=https://db.etcd.svc:2379", "external-endpoints=https://etcd.example.org:443"
             )
         );
@@ -207,7 +211,8 @@ mod tests {
         );
         assert_eq!(
             text(SecretFormat::Kamaji),
-            "prod kubernetes.io/tls ca.crt=CA ca.key=CAKEY endpoints=db.etcd.svc:2379 external-endpoints=etcd.example.org:443 tls.crt=CERT tls.key=KEY"
+            "prod kubernetes.io/tls ca.crt=CA ca.key=CAKEY endpoints=db.etcd.svc:2379 \
+             external-endpoints=etcd.example.org:443 tls.crt=CERT tls.key=KEY"
         );
     }
 

@@ -1,7 +1,8 @@
 //! Checks that a cluster commits. Reads do not show it, because they need no disk.
 //!
-//! The check lists the alarms, as `etcdctl endpoint health` does. In both engines, that passes through the Raft log, changes
-//! no key and no revision, and works during an alarm. It also makes a member of an idle cluster notice that its disk hangs.
+//! The check lists the alarms, as `etcdctl endpoint health` does. In both engines, that passes through the Raft log,
+//! changes no key and no revision, and works during an alarm. It also makes a member of an idle cluster notice that its
+//! disk hangs.
 
 use crate::etcd_client::Connections;
 use crate::planner::state::{Member, MemberReport};

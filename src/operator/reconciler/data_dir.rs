@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! ROOT/data            the member's data directory
-//!      data.after      the new data directory while it is being made; data.after.mark names its recovery once it is complete
+//!      data.after      the new data directory while it is being made; data.after.mark names its recovery once it is
+//!                      complete
 //!      data.before     the previous data directory while it is being replaced
 //!      snapshot.db     the file that becomes the database in data.after
 //!      recovered-HASH.json  the revisions of a recovery, once the database has the whole log
@@ -13,8 +14,8 @@
 //! Invariants:
 //! 1. Every operation can be interrupted and repeated: a directory is complete before it is renamed into place.
 //! 2. Only a recovery changes existing data. No operation keeps two databases on a volume.
-//! 3. Revisions never go back. A recovered or restored key space starts above every revision that was ever seen, with its
-//!    history marked as compacted, so that watchers get a compaction error instead of stale events.
+//! 3. Revisions never go back. A recovered or restored key space starts above every revision that was ever seen, with
+//!    its history marked as compacted, so that watchers get a compaction error instead of stale events.
 
 mod copies;
 mod recovery;
@@ -206,7 +207,8 @@ impl DataDir {
         Ok(json::<Replayed>(&self.programs.inspector, &arguments).await?.uncertain)
     }
 
-    /// Writes what can be read from the damaged data of `member` into a snapshot file. Other data than was planned is a defect.
+    /// Writes what can be read from the damaged data of `member` into a snapshot file. Other data than was planned is a
+    /// defect.
     pub async fn fetch_salvaged(
         &self,
         member: &str,
@@ -259,6 +261,8 @@ impl DataDir {
             format!("--initial-advertise-peer-urls={}", member.peer_url),
             format!("--initial-cluster-token={}", member.token),
         ];
+
+        // Revisions must never go back, and watchers must get a compaction error instead of stale events.
         if bump > 0 {
             arguments.push(format!("--bump-revision={bump}"));
             arguments.push("--mark-compacted=true".to_owned());
@@ -266,10 +270,12 @@ impl DataDir {
         if skip_hash_check {
             arguments.push("--skip-hash-check=true".to_owned());
         }
+
         // Upstream's tool cannot take over a file, so it makes a copy.
         if self.programs.etcdutl == self.programs.inspector {
             arguments.push("--move-verified".to_owned());
         }
+
         run(&self.programs.etcdutl, &arguments).await.map(drop)
     }
 }

@@ -1,6 +1,7 @@
 //! Calls to running members: one observation for the planner, and the leader.
 //!
-//! Invariant: a member that does not respond now has no report. Only a successful commit counts for longer; see [`commits`].
+//! Invariant: a member that does not respond now has no report. Only a successful commit counts for longer; see
+//! [`commits`].
 
 use super::runtime::Error;
 use super::{commits, exit_log};
@@ -20,8 +21,8 @@ fn reports(status: &Status, problem: &str) -> bool {
     status.errors.iter().any(|error| error.starts_with(problem))
 }
 
-/// Observes a member at `at`: its report, and its health with the reason. Notes in `seen` whether its disk is full, and whether it denies
-/// access.
+/// Observes a member at `at`: its report, and its health with the reason. Notes in `seen` whether its disk is full, and
+/// whether it denies access.
 async fn observe(
     connections: &Connections,
     endpoint: &str,
@@ -42,6 +43,7 @@ async fn observe(
             return (None, HealthStatus::Unknown, error.to_string());
         }
     };
+
     seen.disk_full = reports(&status, DISK_FULL);
     let stall = [DISK_STALLED, QUORUM_STALLED]
         .into_iter()
@@ -70,6 +72,7 @@ async fn observe(
             .map(|stall| format!("{}: {stall}", seen.name)),
         members: Vec::new(),
     };
+
     if status.leader == 0 {
         return (Some(report), HealthStatus::Unhealthy, "it has no leader".to_owned());
     }
@@ -81,6 +84,7 @@ async fn observe(
     if status.is_learner {
         return (Some(report), HealthStatus::Healthy, String::new());
     }
+
     // This member has applied everything up to the confirmed read, so its member list is at least as new.
     let confirmed = member.linearizable().await;
     // Older versions report their status to everybody.
@@ -88,6 +92,7 @@ async fn observe(
         seen.access_denied = error.rejected();
         return (Some(report), HealthStatus::Unknown, error.to_string());
     }
+
     match member.members().await {
         Ok(members) => report.members = members.into_iter().map(listed).collect(),
         Err(error) => return (Some(report), HealthStatus::Unhealthy, error.to_string()),
@@ -99,6 +104,7 @@ async fn observe(
             Err(error) => return (Some(report), HealthStatus::Unhealthy, error.to_string()),
         }
     }
+
     match confirmed {
         Ok(()) => {
             report.linearizable = true;
@@ -114,7 +120,8 @@ async fn observe(
     }
 }
 
-/// Queries all members concurrently, each at its endpoint if it runs: this takes as long as the slowest, not as their sum.
+/// Queries all members concurrently, each at its endpoint if it runs: this takes as long as the slowest, not as their
+/// sum.
 pub async fn observe_all(
     connections: &Arc<Connections>,
     members: Vec<(planner::state::Member, Option<String>)>,

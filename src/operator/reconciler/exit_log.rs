@@ -93,7 +93,8 @@ pub const LINES_READ: usize = 80;
 /// How many of the last lines explain an exit.
 const LINES_KEPT: usize = 3;
 
-/// The lines that explain an exit: the last ones, the error that a binary prints before its usage, or the first line of a Go panic.
+/// The lines that explain an exit: the last ones, the error that a binary prints before its usage, or the first line of
+/// a Go panic.
 pub fn relevant<T: AsRef<str>>(lines: &[T]) -> &[T] {
     let numbered = lines.iter().map(AsRef::as_ref).enumerate().rev();
     // Anything before a JSON log line belongs to an earlier start.
@@ -169,9 +170,11 @@ mod tests {
         let etcd = ["{\"msg\":\"starting\"}", "fatal: walpb: crc mismatch"];
         assert!(matches!(refusal(etcd), Some(Refusal::Corrupt(why)) if why.contains("crc")));
         for ours in [
-            "write-ahead log: x.wal at byte 56: unknown record type 0; replace this member, or restore it from a backup",
+            "write-ahead log: x.wal at byte 56: unknown record type 0; replace this member, or restore it from a \
+             backup",
             "write-ahead log: member/wal: a log file is missing before 0000000000000002-0000000000000009.wal",
-            "database member/snap/db: member/snap/db is not a readable bbolt file: no valid meta page; restore it from a snapshot",
+            "database member/snap/db: member/snap/db is not a readable bbolt file: no valid meta page; restore it from \
+             a snapshot",
         ] {
             assert!(matches!(refusal([ours]), Some(Refusal::Corrupt(_))), "{ours}");
         }

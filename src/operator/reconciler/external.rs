@@ -1,8 +1,8 @@
 //! Observes external members.
 //!
 //! Invariants:
-//! 1. A member is called only at a URL where it has identified itself. Behind an address that several members share, such as that of
-//!    a load balancer, each call may reach another one.
+//! 1. A member is called only at a URL where it has identified itself. Behind an address that several members share,
+//!    such as that of a load balancer, each call may reach another one.
 //! 2. Names are unique. etcd's are not: the default name of every member is `default`.
 
 use crate::etcd_client::token::AUTH_DISABLED;
@@ -43,8 +43,8 @@ pub struct ExternalCluster<'a> {
 #[derive(Debug)]
 pub struct PeerProbe {
     pub access: Access,
-    /// etcd compares the names in a peer's certificate with its address. The certificate has names, and the operator does not connect
-    /// from the address of a member.
+    /// etcd compares the names in a peer's certificate with its address. The certificate has names, and the operator
+    /// does not connect from the address of a member.
     pub is_bound_to_members: bool,
 }
 
@@ -116,6 +116,7 @@ impl ExternalMembers {
         {
             source.trust(connections, url);
         }
+
         let mut members = self.query(connections, source, at).await;
         if !self.is_current(&members, source) {
             let before = self.known.clone();
@@ -129,15 +130,18 @@ impl ExternalMembers {
                 members = self.query(connections, source, at).await;
             }
         }
+
         for member in &mut members {
             if let Some(before) = self.health.get(&member.name) {
                 member.health.continue_from(before);
             }
         }
+
         if let Some(member) = members.iter_mut().find(|m| source.checks_tokens && m.healthy()) {
             member.tokens = tokens(connections, member).await;
         }
         self.quotas.complete(connections, &mut members, at).await;
+
         self.health = members.iter().map(|m| (m.name.clone(), m.health.clone())).collect();
         members
     }
@@ -178,6 +182,7 @@ impl ExternalMembers {
             (member, known.url.clone())
         });
         let mut members = etcd::observe_all(connections, queries.collect(), at).await;
+
         for member in &mut members {
             member.peer_problem = match &source.peer {
                 None => None,
@@ -185,7 +190,9 @@ impl ExternalMembers {
                 Some(Err(problem)) => Some(problem.clone()),
             };
         }
+
         for member in &mut members {
+            // Behind a shared address, such as a load balancer, the response may come from another member.
             let responded = member.report.as_ref().map(|report| report.member_id);
             if responded.is_some() && responded != member.volume.member_id {
                 member.report = None;
@@ -200,6 +207,7 @@ impl ExternalMembers {
                 member.in_service = member.healthy();
             }
         }
+
         members
     }
 
@@ -224,15 +232,19 @@ impl ExternalMembers {
     async fn discover(&mut self, connections: &Arc<Connections>, source: &ExternalCluster<'_>) -> Responses {
         let urls = source.endpoints.iter().chain(self.urls()).chain(&source.own_endpoints);
         let mut responses = query_all(connections, urls.cloned().collect()).await;
+        // The members at the spec's endpoints may all have left. Without the recorded URLs, a restarted operator would
+        // report a lost quorum forever.
         if newest_list(&responses).is_none() {
             let urls = source.known_endpoints.iter().filter(|url| (source.permits)(url));
             responses.extend(query_all(connections, urls.cloned().collect()).await);
         }
+
         let Some((cluster, mut list)) = newest_list(&responses) else {
             responses.retain(|url, _| source.endpoints.contains(url));
             return responses;
         };
         list.retain(|listed| !source.is_own(MemberId(listed.id), &listed.peer_urls));
+
         let advertised = list.iter().flat_map(|listed| &listed.client_urls);
         let more = advertised.filter(|url| !responses.contains_key(*url) && (source.permits)(url));
         let more: BTreeSet<String> = more.cloned().collect();
@@ -240,6 +252,7 @@ impl ExternalMembers {
             source.trust(connections, url);
         }
         responses.extend(query_all(connections, more).await);
+
         let responds_as =
             |url: &String, id: u64| matches!(responses.get(url), Some(Ok((status, _))) if status.member_id == id);
         let names: Vec<String> = unique_names(&list, source.own);
@@ -260,6 +273,7 @@ impl ExternalMembers {
                 }
             })
             .collect();
+
         responses
     }
 }
@@ -283,7 +297,9 @@ async fn peer_problem(connections: &Connections, url: &str, peer: &PeerProbe, at
     // etcd checks the address after the handshake, and closes the connection without an alert.
     Some(if error.is_closed() && peer.is_bound_to_members {
         PeerProblem::Unchecked(
-            "the old members accept the certificate only from addresses that match its names, so this is checked when the first learner joins".into(),
+            "the old members accept the certificate only from addresses that match its names, so this is checked when \
+             the first learner joins"
+                .into(),
         )
     } else {
         PeerProblem::Rejected(error.to_string())

@@ -1,7 +1,8 @@
 //! Gives the limits of clients to the members, and learns how much of them is used.
 //!
 //! Invariants:
-//! 1. Limits are not replicated. While the spec has any, every member that responds gets them with every reconciliation.
+//! 1. Limits are not replicated. While the spec has any, every member that responds gets them with every
+//!    reconciliation.
 //! 2. Without limits, each member gets an empty list once, because it may have stored earlier ones.
 //! 3. A member that does not enforce the limits is reported as a problem.
 
@@ -38,6 +39,7 @@ impl LimitSync {
         if spec.paused || spec.is_external() {
             return Vec::new();
         }
+
         let message = |(name, limits): (&String, &Limits)| pb::ClientLimits {
             name: name.clone(),
             storage_bytes: limits.storage_bytes.unwrap_or(0),
@@ -49,6 +51,7 @@ impl LimitSync {
             clients: limits_of(&spec).map(message).collect(),
         };
         let has_limits = !limits.clients.is_empty();
+
         self.cleared
             .retain(|name| !has_limits && state.members.iter().any(|member| member.name == *name));
         let (connections, endpoints) = (&observer.connections(), observer.endpoints());
@@ -61,19 +64,25 @@ impl LimitSync {
             let result = async { connections.member(&endpoint).await?.set_limits(limits.clone()).await };
             (name, result.await)
         });
+
         let mut reports = Vec::new();
         for (name, result) in join_all(calls).await {
             match result {
                 Ok(usage) if has_limits => reports.extend(usage),
                 Err(error) if has_limits => state.problems.push(if is_unsupported(&error) {
-format!("{name} does not enforce the limits of clients: it runs etcd, or an earlier release of the server")
-} else {
-format!("{name} may not have the current limits of clients: {error}")
-}),
+                    format!(
+                        "{name} does not enforce the limits of clients: it runs etcd, or an earlier release of the \
+                         server"
+                    )
+                } else {
+                    format!("{name} may not have the current limits of clients: {error}")
+                }),
+                // The empty list did not arrive, so the next reconciliation sends it again.
                 Err(error) if !is_unsupported(&error) => {}
                 Ok(_) | Err(_) => drop(self.cleared.insert(name)),
             }
         }
+
         state.limits = usage(&spec, &reports);
         let events = self.events(&state.limits);
         // This limit follows the free space, so a small use would change the status with every write.
@@ -131,6 +140,7 @@ fn usage(spec: &ClusterSpec, reports: &[pb::ClientUsage]) -> Vec<LimitUsage> {
                 most(|report| report.history_bytes),
             ),
         ];
+
         all.extend(kinds.into_iter().filter_map(|(limit, allowed, used)| {
             Some(LimitUsage {
                 client: client.clone(),

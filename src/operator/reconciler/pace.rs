@@ -15,7 +15,8 @@ pub enum Pace {
     Waiting,
     /// The cluster is healthy, and at most waits for the turn or the window of an update.
     Routine,
-    /// The cluster is paused or hibernated, or none of its members has started yet. Without an event, nothing is due for this long.
+    /// The cluster is paused or hibernated, or none of its members has started yet. Without an event, nothing is due
+    /// for this long.
     Dormant(Duration),
 }
 
@@ -46,8 +47,8 @@ impl Pace {
         }
     }
 
-    /// The pause before the next reconciliation. It grows from `requeue` with the time since the last step or event (`quiet`), and
-    /// `resync` is the pause of a healthy cluster.
+    /// The pause before the next reconciliation. It grows from `requeue` with the time since the last step or event
+    /// (`quiet`), and `resync` is the pause of a healthy cluster.
     pub fn pause(self, requeue: Duration, quiet: Duration, resync: Duration) -> Duration {
         match self {
             Pace::Active => requeue,

@@ -1,8 +1,9 @@
 //! Reads and generates the passwords and the token key of a cluster, for every runtime.
 //!
 //! Invariants:
-//! 1. A root password is stored before it is set in etcd, and the previous ones are kept until then: the operator can always log in.
-//!    With simple tokens they are kept for longer, because a restored backup accepts only the password that it contains.
+//! 1. A root password is stored before it is set in etcd, and the previous ones are kept until then: the operator can
+//!    always log in. With simple tokens they are kept for longer, because a restored backup accepts only the password
+//!    that it contains.
 //! 2. Users' Secrets are read, never changed.
 //! 3. An error names the Secret and its key, never the content.
 //! 4. A client's generated password counts only if its Secret names the last revocation. So a Secret that cannot be

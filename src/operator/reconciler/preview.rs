@@ -67,6 +67,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
     let (spec, now) = (observer.desired(), observer.now());
     let current = plan(&spec, &state, now);
     let forecast = forecast(&spec, &state, now);
+
     let mut restarts = Vec::new();
     let mut losses: Vec<String> = Vec::new();
     for ExpectedStep { step, reason, .. } in &forecast.steps {
@@ -89,18 +90,21 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
             losses.push(loss);
         }
     }
+
     let (end, waiting_for) = match &forecast.end {
         End::Settled => (Ending::Settled, None),
         End::Blocked(reason) => (Ending::Blocked, Some(reason.to_string())),
         End::Waiting(reason) => (Ending::Waiting, Some(reason.to_string())),
         End::Open => (Ending::Open, None),
     };
+
     let later = &forecast.once_replacing;
     let mut notes = match &current.status.migration {
         Some(_) => estimate::migration_notes(&spec, &state, !later.is_empty()),
         None => Vec::new(),
     };
     notes.extend(estimate::effects(forecast.steps.iter().chain(later)));
+
     let mut background: Vec<String> = current.background.iter().filter_map(describe).collect();
     if spec.deleting.is_none() {
         for policy in &spec.backups {
@@ -112,6 +116,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
             background.extend(due.prune.iter().map(|name| format!("delete expired backup {name}")));
         }
     }
+
     let conditions = current.status.conditions.iter();
     let warnings = conditions.filter(|condition| {
         matches!(
@@ -122,6 +127,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
     state
         .problems
         .extend(warnings.map(|condition| condition.message.clone()));
+
     Ok(ClusterPlan {
         namespace: None,
         name: spec.name.clone(),

@@ -1,15 +1,16 @@
 //! What the reconciler needs from the place where members run.
 //!
-//! An [`Observer`] only reads, so a preview needs nothing else. A [`Runtime`] stores and publishes, which every cluster needs. A
-//! [`MemberRuntime`] also works on processes and volumes, which the steps of an external cluster have no access to.
+//! An [`Observer`] only reads, so a preview needs nothing else. A [`Runtime`] stores and publishes, which every cluster
+//! needs. A [`MemberRuntime`] also works on processes and volumes, which the steps of an external cluster have no
+//! access to.
 //!
 //! Invariants of every runtime:
-//! 1. [`Observer::observe`] returns facts of this moment, or cached ones that [`Runtime::confirm`] checks before a plan changes
-//!    anything. What could not be learned is absent.
-//! 2. [`Runtime::persist`] and [`MemberRuntime::save_volume`] return once the data is durable: a step starts only after the
-//!    decision for it can be read back.
-//! 3. An operation checks the live state before it acts, and returns [`Error::Refused`] when that differs from what the plan
-//!    was based on.
+//! 1. [`Observer::observe`] returns facts of this moment, or cached ones that [`Runtime::confirm`] checks before a plan
+//!    changes anything. What could not be learned is absent.
+//! 2. [`Runtime::persist`] and [`MemberRuntime::save_volume`] return once the data is durable: a step starts only after
+//!    the decision for it can be read back.
+//! 3. An operation checks the live state before it acts, and returns [`Error::Refused`] when that differs from what the
+//!    plan was based on.
 
 use super::data_dir::Recovered;
 use super::volume::{LogRecord, SalvageRecord, VolumeState};
@@ -127,8 +128,8 @@ pub trait Runtime: Send + Sync {
     /// Stores what the last observation has learned, and adds the facts to it that only a writer can find out.
     fn record_observation(&mut self, state: &mut ClusterState) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Whether a plan may be carried out. False if it would change something, and is based on a cache that turns out to be stale.
-    /// Also false if the turn of its update has changed.
+    /// Whether a plan may be carried out. False if it would change something, and is based on a cache that turns out to
+    /// be stale. Also false if the turn of its update has changed.
     fn confirm(&mut self, _plan: &Plan) -> impl Future<Output = Result<bool, Error>> + Send {
         std::future::ready(Ok(true))
     }
@@ -200,8 +201,8 @@ pub trait MemberRuntime: Runtime {
     /// Stops a member's process and returns when it is gone.
     fn stop_member(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Gives a running member its new resources. False: it must be restarted, and may be. Fails unless there is evidence that
-    /// the member could start again.
+    /// Gives a running member its new resources. False: it must be restarted, and may be. Fails unless there is
+    /// evidence that the member could start again.
     fn resize_in_place(&mut self, member: &str) -> impl Future<Output = Result<bool, Error>> + Send;
 
     /// Gives clients time to leave a member that is about to be removed.
@@ -224,8 +225,8 @@ pub trait MemberRuntime: Runtime {
     /// Deletes the copies of a member's data that earlier releases made for a recovery. The member may be running.
     fn remove_copies(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery. The result is `None` if an earlier
-    /// release has done the work.
+    /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery. The result is `None` if an
+    /// earlier release has done the work.
     fn recover_data(
         &mut self,
         member: &str,

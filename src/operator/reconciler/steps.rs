@@ -27,6 +27,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
     if runtime.observer().desired().is_external() {
         return execute_on_any_cluster(runtime, step).await;
     }
+
     match step {
         Step::CreateMember { name, create } => {
             if runtime.observer().volume(name).is_some() {
@@ -48,11 +49,13 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
                 return Err(Error::refused("the spec changed after planning"));
             }
             runtime.check_program().await?;
+
             if *is_forced {
                 runtime.check_restart(&member.name).await?;
             } else if runtime.resize_in_place(&member.name).await? {
                 return Ok(());
             }
+
             runtime.stop_member(&member.name).await?;
             start_member(runtime, member, &StartMode::Resume).await
         }
@@ -277,8 +280,8 @@ async fn add_learner<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, peer
     runtime.save_volume(&member.name, state).await
 }
 
-/// etcd refuses new members until all voters have been connected for five seconds (`HealthInterval` of its server). This is so after each
-/// member that joined, and no failure.
+/// etcd refuses new members until all voters have been connected for five seconds (`HealthInterval` of its server).
+/// This is so after each member that joined, and no failure.
 async fn add_when_connected(leader: &Member, url: &str) -> Result<Listed, etcd_client::Error> {
     let mut attempts = 0;
     loop {
@@ -302,11 +305,14 @@ async fn remove_member<R: MemberRuntime>(
     learner: bool,
 ) -> Result<(), Error> {
     let (leader, _) = leader(runtime).await?;
+    // After this read, the leader's member list is current.
     leader.linearizable().await?;
     let members = leader.members().await?;
     if !members.iter().any(|listed| listed.id == id.0) {
         return Ok(());
     }
+
+    // Without a responding majority among the remaining voters, the removal would cost the quorum.
     if !learner {
         let remaining: Vec<u64> = members
             .iter()
@@ -326,6 +332,7 @@ async fn remove_member<R: MemberRuntime>(
             )));
         }
     }
+
     runtime.drain_clients(name).await;
     match leader.remove(id.0).await {
         Err(error) if error_contains(&error, "member not found") => Ok(()),

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! 1. `started` is stored before the first process can write to the volume.
-//! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`, `stopped`) are cleared before the content can change.
+//! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`, `stopped`) are cleared before the content
+//!    can change.
 //! 3. The JSON form is released: fields are added with a default and never renamed.
 
 use crate::planner::backup::{Fingerprint, Provenance};

@@ -1,12 +1,13 @@
 //! One `EtcdCluster` on Kubernetes: members are bare Pods, each with a PersistentVolumeClaim of its own.
 //!
-//! A reconciliation uses the modules in this order: `observation` reads, `coordination` grants turns, `publish` stores the
-//! plan's results, `access` applies Secrets, and `members` or `jobs` execute a step after the checks of `preflight`.
-//! All of them build objects with `manifests`, and reach the API server through `api_client`.
+//! A reconciliation uses the modules in this order: `observation` reads, `coordination` grants turns, `publish` stores
+//! the plan's results, `access` applies Secrets, and `members` or `jobs` execute a step after the checks of
+//! `preflight`. All of them build objects with `manifests`, and reach the API server through `api_client`.
 //!
 //! Invariants:
-//! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no deletion
-//!    may cascade to data) and belong to the cluster whose record contains their uid. Foreign objects with our names are refused.
+//! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no
+//!    deletion may cascade to data) and belong to the cluster whose record contains their uid. Foreign objects with our
+//!    names are refused.
 //! 2. Deletes carry the uid and the resource version that were read in the same step.
 //! 3. The journal is written with the resource version that it was read at: of two operators, one gets a conflict.
 //! 4. The spec of an `EtcdCluster` is never written.
@@ -118,7 +119,8 @@ pub struct Shared {
     pub fleet: coordination::fleet::Fleet,
     /// See [`Operator::soak`].
     pub update_soak: Duration,
-    /// Namespace and name of the Lease by which others recognize this release of the operator; `None` without leader election.
+    /// Namespace and name of the Lease by which others recognize this release of the operator; `None` without leader
+    /// election.
     pub release: Option<String>,
     pub managed_elsewhere: ManagedElsewhere,
 }
@@ -189,7 +191,8 @@ impl KubernetesRuntime {
         self.observer.update(object, backups)
     }
 
-    /// Call it after [`KubernetesRuntime::update`] has rejected an object. Returns whether the last accepted spec is used instead.
+    /// Call it after [`KubernetesRuntime::update`] has rejected an object. Returns whether the last accepted spec is
+    /// used instead.
     pub async fn keep_accepted(
         &mut self,
         object: &EtcdCluster,
@@ -236,8 +239,8 @@ impl KubernetesRuntime {
         self.applied.absent(&api, name, &self.observer.render.desired.uid).await
     }
 
-    /// Adds or removes the finalizer, which keeps the object until its deletion policy was carried out. Not by server-side apply,
-    /// which would keep a finalizer that came with an exported manifest.
+    /// Adds or removes the finalizer, which keeps the object until its deletion policy was carried out. Not by
+    /// server-side apply, which would keep a finalizer that came with an exported manifest.
     async fn set_finalizer(&self, keep: bool) -> Result<(), Failure> {
         let (api, desired) = (self.api::<Decoded<EtcdCluster>>(), &self.observer.render.desired);
         let live = api.get_metadata_opt(&desired.name).await?;
@@ -262,7 +265,8 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Whether the published endpoint is known not to lead to the members: its Service is missing, or selects other pods.
+    /// Whether the published endpoint is known not to lead to the members: its Service is missing, or selects other
+    /// pods.
     async fn lacks_client_service(&self, state: &ClusterState) -> bool {
         let render = &self.observer.render;
         let name = render.names.client_service();
@@ -338,11 +342,14 @@ impl Runtime for KubernetesRuntime {
         self.must_be_managed_here().await?;
         state.problems.extend(self.do_chores().await?);
         state.problems.extend(self.ensure_errors.values().cloned());
+
+        // Without this, a cluster whose client Service is missing would stay available, and nobody would be paged.
         if self.lacks_client_service(state).await {
             for member in &mut state.members {
                 member.in_service = false;
             }
         }
+
         let render = &self.observer.render;
         let overdue = self
             .clients
@@ -350,6 +357,7 @@ impl Runtime for KubernetesRuntime {
         for certificate in self.observer.secrets.provided.values().chain(&overdue) {
             state.note_client_certificate(certificate);
         }
+
         let working = state.journal.updates.as_ref().map(|updates| &updates.working.pod);
         state.operator = Some(Operator {
             release: render.settings.release(),

@@ -11,8 +11,8 @@
 //! arguments, ports, journal, lock, unreadable
 //! ```
 //! Invariants:
-//! 1. Members outlive the operator. An operator that was killed at any moment resumes from what it observes: nothing that
-//!    matters is in memory only.
+//! 1. Members outlive the operator. An operator that was killed at any moment resumes from what it observes: nothing
+//!    that matters is in memory only.
 //! 2. A process is started on an empty data directory only if nothing was ever written there.
 //! 3. Data is deleted only when a retired volume is purged, or by a deletion that the owner asked for.
 
@@ -84,8 +84,8 @@ pub struct LocalRuntime {
 }
 
 impl LocalRuntime {
-    /// Opens the cluster `name` under `directory`, and creates its record if there is none. `wake` is notified when a member's
-    /// process exits. Without `verbose`, events are written to events.log only.
+    /// Opens the cluster `name` under `directory`, and creates its record if there is none. `wake` is notified when a
+    /// member's process exits. Without `verbose`, events are written to events.log only.
     pub fn open(
         directory: &Path,
         name: &str,
@@ -277,6 +277,7 @@ impl MemberRuntime for LocalRuntime {
                     .filter(|name| self.observer.layout.member(name).is_dir())
                     .cloned()
                     .collect();
+
                 let rotated =
                     secure::ensure(&self.observer.layout, &desired, tls, &members, &running).map_err(Error::runtime)?;
                 self.observer
@@ -421,6 +422,7 @@ impl LocalRuntime {
             },
             Next::Settled | Next::Wait { .. } | Next::Blocked { .. } => None,
         };
+
         let own = self
             .observer
             .record
@@ -444,6 +446,7 @@ impl LocalRuntime {
         if endpoints.is_empty() {
             return Ok(());
         }
+
         let mut text = format!("export ETCDCTL_ENDPOINTS={}\n", endpoints.join(","));
         let external = if self.observer.desired.is_external() {
             self.observer.desired.external_source()
@@ -458,6 +461,7 @@ impl LocalRuntime {
                 text.push_str(&format!("export ETCDCTL_{variable}={}\n", quoted(&tls.join(file))));
             }
         }
+
         if self.observer.desired.passwords.is_some() || external.is_some_and(|external| external.login.is_some()) {
             let directory = self.observer.layout.file(passwords::LOGIN);
             for (variable, file) in [("USER", login::USERNAME), ("PASSWORD", login::PASSWORD)] {
@@ -467,6 +471,7 @@ impl LocalRuntime {
                 ));
             }
         }
+
         files::write(&self.observer.layout.file("client.env"), text.as_bytes()).map(drop)
     }
 
@@ -551,7 +556,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let programs = Programs::bundled(Path::new("unused"));
         let mut runtime = LocalRuntime::open(directory.path(), "db", programs, Arc::default(), false).unwrap();
-        let text = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {tls: {insecure: true}}}";
+        let text = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {tls: {insecure: \
+            true}}}";
         runtime
             .observer
             .update(&serde_yaml::from_str(text).unwrap(), Arc::default())

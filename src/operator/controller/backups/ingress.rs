@@ -35,6 +35,7 @@ impl KubernetesBackups<'_> {
         if responds && exists == is_desired {
             return Ok(());
         }
+
         let desired = NetworkPolicy {
             metadata: ObjectMeta {
                 name: recorder.metadata.name.clone(),
@@ -48,6 +49,7 @@ impl KubernetesBackups<'_> {
                 runtime.settings.operator_namespace.as_deref(),
             )),
         };
+
         let api = Api::<NetworkPolicy>::namespaced(self.context.clients.backups.clone(), self.namespace);
         match api.get_opt(&recorder.name_any()).await? {
             // Users of earlier releases had to write this policy, and may have given it the same name.

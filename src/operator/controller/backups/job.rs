@@ -15,6 +15,7 @@ pub fn job(pod: &Pod, purpose: Purpose, progress: Progress, is_outdated: impl Fn
         number: number.unwrap_or(0),
         input_hash: pod.annotations().get(BASIS).cloned().unwrap_or_default(),
     };
+
     let failed = |why: &str| JobState::Ended(Box::new(Outcome::failure(why, true)));
     let exited = |code: i32, message: &str| match Outcome::parse(message) {
         Some(outcome) => JobState::Ended(Box::new(outcome)),
@@ -33,6 +34,7 @@ pub fn job(pod: &Pod, purpose: Purpose, progress: Progress, is_outdated: impl Fn
         Progress::Failed(JobFailure::TimedOut) => failed("the attempt timed out: raise spec.timeout"),
         Progress::Failed(failure) => failed(&format!("its pod {failure}")),
     };
+
     Job {
         attempt,
         state,

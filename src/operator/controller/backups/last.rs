@@ -1,5 +1,5 @@
-//! Keeps the policy that takes the last backup of a cluster. A tool that deletes all objects of an application at once would delete it
-//! before that backup is taken. Pure.
+//! Keeps the policy that takes the last backup of a cluster. A tool that deletes all objects of an application at once
+//! would delete it before that backup is taken. Pure.
 //!
 //! Invariant: a policy is held no longer than its cluster exists.
 

@@ -59,6 +59,7 @@ impl LoginSource {
                 ..SecretVolumeSource::default()
             },
         };
+
         let volume = Volume {
             name: VOLUME.into(),
             secret: Some(SecretVolumeSource {

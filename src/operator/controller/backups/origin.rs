@@ -22,7 +22,8 @@ pub(super) fn inputs(cluster: &EtcdCluster) -> JobInputs {
 }
 
 impl KubernetesBackups<'_> {
-    /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their Service.
+    /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their
+    /// Service.
     pub(super) fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
         if let Some(endpoints) = &object.spec.endpoints {
             for endpoint in endpoints {
@@ -46,6 +47,7 @@ impl KubernetesBackups<'_> {
                 pull_secrets: self.pull_secrets(object),
             });
         }
+
         let name = object
             .spec
             .cluster_ref
@@ -61,6 +63,7 @@ impl KubernetesBackups<'_> {
                 "spec.clusterRef: EtcdCluster {name:?} does not exist in this namespace"
             ))
         })?;
+
         // Only fields that cannot change are used, so that a rejected spec does not stop backups.
         let mut desired = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
         self.namespace.clone_into(&mut desired.namespace);
@@ -75,6 +78,7 @@ impl KubernetesBackups<'_> {
             .as_ref()
             .map(|external| &external.client_tls_secret_ref)
             .or(adopted);
+
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let is_recorder = object.spec.continuous.is_some();
@@ -102,6 +106,7 @@ impl KubernetesBackups<'_> {
                 "waiting for a healthy member of EtcdCluster {name}"
             )));
         }
+
         let login = LoginSource::of_cluster(spec, &Names::new(&desired, ""));
         if let (true, Some(source)) = (own.is_empty() && !external.is_empty(), source) {
             return Ok(Origin {
@@ -117,6 +122,7 @@ impl KubernetesBackups<'_> {
                 tls_secret: source.as_ref().map(|secret| secret.name.clone()),
             });
         }
+
         let names = Names::new(
             &desired,
             cluster
@@ -142,7 +148,7 @@ impl KubernetesBackups<'_> {
             cluster_uid,
             undecided,
             login,
-            // The certificate of root: with etcd's auth enabled, only root may read all keys.
+            // The job uses root's certificate: with authentication enabled, only root may read all keys.
             tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
         })
     }

@@ -1,4 +1,5 @@
-//! Describes the job pods of an EtcdBackup: they take, check or delete a backup, record for a policy, or read its history. Pure.
+//! Describes the job pods of an EtcdBackup: they take, check or delete a backup, record for a policy, or read its
+//! history. Pure.
 //!
 //! Invariant: the name of an attempt's pod is a function of the backup's name, so two operators cannot create two pods.
 
@@ -80,6 +81,7 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
     if !attempt.input_hash.is_empty() {
         annotations.insert(BASIS.into(), attempt.input_hash.clone());
     }
+
     if let Some(secret) = &origin.tls_secret {
         let mount = VolumeMount {
             name: "tls".into(),
@@ -90,6 +92,7 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
         job.mounts.push((mounts::secret("tls", secret), mount));
     }
     job.mounts.extend(origin.login.as_ref().map(LoginSource::volume));
+
     if attempt.purpose == Purpose::Record {
         // Beside its spooled segments, a recorder keeps the snapshot from which it verifies the archive.
         job.scratch_bytes = Some(jobs::scratch_bytes(origin.db_bytes.unwrap_or(0)).saturating_add(backlog::BYTES_MAX));
@@ -99,6 +102,7 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
         }
         return job;
     }
+
     if object.spec.verify == Verify::Restore {
         job.scratch_bytes = job.scratch_bytes.map(|bytes| bytes.saturating_add(TRIAL_LOG_BYTES));
     }
@@ -136,6 +140,7 @@ fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
     if let Some(cluster) = super::cluster_name(object).filter(|name| name.len() <= 63 && is_object_name(name)) {
         labels.insert(crate::api::keys::JOB_OF.into(), cluster.clone());
     }
+
     JobPod {
         metadata: ObjectMeta {
             name: Some(name),
@@ -170,6 +175,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     if matches!(purpose, Purpose::Check | Purpose::Remove) {
         passed.status.clone_from(&object.status);
     }
+
     let mut arguments = vec![
         "backup".to_owned(),
         format!("--object={}", serde_json::to_string(&passed).unwrap_or_default()),

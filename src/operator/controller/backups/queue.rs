@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Backups leave the queue in the order in which they entered it, at least [`START_INTERVAL`] apart.
-//! 2. Every backup that is being taken counts against the limit, also if it did not wait or if the previous operator started it.
+//! 2. Every backup that is being taken counts against the limit, also if it did not wait or if the previous operator
+//!    started it.
 
 use crate::system::clock::{self, Instant};
 use std::time::Duration;

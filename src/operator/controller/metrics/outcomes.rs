@@ -22,6 +22,7 @@ pub(super) fn encode(objects: &Objects, encoder: &mut DescriptorEncoder) -> Resu
         help: "1 while a cluster has not served since it was created or woken",
         samples: Vec::new(),
     };
+
     for cluster in objects.clusters.all() {
         let status = cluster.status.as_ref();
         for (rank, problem) in (1..).zip(status.into_iter().flat_map(|status| status.problems())) {
@@ -29,6 +30,7 @@ pub(super) fn encode(objects: &Objects, encoder: &mut DescriptorEncoder) -> Resu
                 .samples
                 .push((with_condition(cluster.as_ref(), problem), f64::from(rank)));
         }
+
         let is_starting = match status.and_then(|status| status.condition(ConditionType::Started)) {
             Some(started) => started.reason == ConditionReason::Starting,
             None => status.is_none_or(|status| status.cluster_id.is_none()),
@@ -37,6 +39,7 @@ pub(super) fn encode(objects: &Objects, encoder: &mut DescriptorEncoder) -> Resu
             .samples
             .push((labels(cluster.as_ref()), f64::from(is_starting)));
     }
+
     problems.encode(encoder)?;
     starting.encode(encoder)?;
     let backups = objects.backups.all();
@@ -80,6 +83,7 @@ fn due_times(backups: &[Arc<EtcdBackup>]) -> Samples<2> {
         let name = backup.spec.cluster_ref.as_ref()?.name.clone();
         Some([("namespace", backup.namespace().unwrap_or_default()), ("name", name)])
     };
+
     let mut newest: BTreeMap<_, Timestamp> = BTreeMap::new();
     for backup in backups.iter().filter(|backup| backup.phase() != BackupPhase::Unusable) {
         let verified = backup
@@ -93,6 +97,7 @@ fn due_times(backups: &[Arc<EtcdBackup>]) -> Samples<2> {
                 .or_insert(at);
         }
     }
+
     let next_tick = |policy: &EtcdBackup| {
         let schedule = Schedule::parse(policy.spec.schedule.as_deref()?, policy.spec.time_zone.as_deref()).ok()?;
         let cluster = cluster(policy)?;
@@ -108,6 +113,7 @@ fn due_times(backups: &[Arc<EtcdBackup>]) -> Samples<2> {
             .and_modify(|known| *known = at.min(*known))
             .or_insert(at);
     }
+
     Samples {
         name: "cluster_backup_due_timestamp_seconds",
         help: "The first scheduled time after the newest verified backup of a cluster",

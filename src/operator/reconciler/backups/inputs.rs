@@ -1,4 +1,5 @@
-//! What a backup job is told about its cluster. Both runtimes derive it from the published status, with this one function.
+//! What a backup job is told about its cluster. Both runtimes derive it from the published status, with this one
+//! function.
 
 use crate::api::status::EtcdClusterStatus;
 use crate::planner::backup::Provenance;

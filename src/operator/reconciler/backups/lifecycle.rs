@@ -1,8 +1,8 @@
 //! Decides the next action for one backup from its object and its job. Pure.
 //!
 //! Invariants:
-//! 1. No second job starts while the first may be running: two writers of one key could store an artifact that does not match its
-//!    manifest.
+//! 1. No second job starts while the first may be running: two writers of one key could store an artifact that does not
+//!    match its manifest.
 //! 2. An attempt counts once: its job is deleted only after its result is in the status.
 //! 3. A backup that has completed or failed is never taken again.
 
@@ -62,6 +62,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
     let status = object.status.clone().unwrap_or_default();
     let is_deleted = object.metadata.deletion_timestamp.is_some();
     let deletes = object.spec.deletion_policy == DeletionPolicy::Delete;
+
     let purpose = match object.phase() {
         _ if object.annotation(PRUNE).is_some() || (is_deleted && deletes) => Some(Purpose::Remove),
         // The job is deleted with its owner.
@@ -77,6 +78,9 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
         number: status.failures + 1,
         input_hash,
     });
+
+    // No job starts beside an existing one: two writers of one key could store an artifact that does not match its
+    // manifest.
     if let Some(job) = job {
         // Only a check is outdated by another input hash.
         let is_current = |attempt: &Attempt| {
@@ -89,9 +93,11 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
             Next::DeleteJob(job.clone())
         };
     }
+
     let Some(attempt) = attempt else {
         return until_check.map_or(Next::Done, Next::Wait);
     };
+
     let is_protected = object
         .metadata
         .finalizers
@@ -100,6 +106,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
         .any(|name| name == STORED_OBJECT_FINALIZER);
     match attempt.purpose {
         Purpose::Take if deletes && !is_protected => Next::Protect,
+        // The phase shows that a job has started, but that job is gone.
         Purpose::Take if object.phase() != BackupPhase::Pending => Next::Record(
             attempt,
             Box::new(Outcome::failure(
@@ -170,6 +177,7 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
     for found in &outcome.status.conditions {
         set_condition(status, &found.kind, found.status(), &found.reason, &found.message, now);
     }
+
     if value != ConditionStatus::Unknown {
         status.phase = Some(if value == ConditionStatus::True {
             BackupPhase::Completed
@@ -178,11 +186,13 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
         });
         set_condition(status, ConditionType::Ready, value, reason, &message, now);
     }
+
     status.message = if value == ConditionStatus::True {
         None
     } else {
         Some(message)
     };
+
     if status.message == before {
         return None;
     }
@@ -255,11 +265,13 @@ pub fn record(
                 .insert(CHECKED_FOR.to_owned(), attempt.input_hash.clone());
         }
     };
+
     if attempt.purpose == Purpose::Check {
         note_check(&mut status);
         let event = record_check(&mut status, outcome, now);
         return (status, event);
     }
+
     let Some(why) = outcome.error() else {
         let (uri, revision) =
             (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
@@ -285,6 +297,7 @@ pub fn record(
             }
             None => Event::normal(EventReason::BackupCompleted, stored),
         };
+
         let started_at = outcome.status.started_at.clone().or(status.started_at);
         status = EtcdBackupStatus {
             started_at,
@@ -293,6 +306,7 @@ pub fn record(
         note_check(&mut status);
         return (status, Some(event));
     };
+
     status.failures = attempt.number;
     // The time of the condition is that of this failure.
     status.conditions.retain(|known| known.kind != ConditionType::Ready);
@@ -326,6 +340,7 @@ pub fn record(
             Event::warning(EventReason::BackupFailed, why)
         }
     };
+
     status.message = Some(event.message.clone());
     if status.phase == Some(BackupPhase::Failed) {
         set_condition(
@@ -358,8 +373,8 @@ pub fn record(
     (status, Some(event))
 }
 
-/// Sets a condition. Its time stays unless its status or its reason changes. Text is accepted for the types and reasons that a job has
-/// reported, because it may run another release.
+/// Sets a condition. Its time stays unless its status or its reason changes. Text is accepted for the types and reasons
+/// that a job has reported, because it may run another release.
 pub(super) fn set_condition(
     status: &mut EtcdBackupStatus,
     kind: impl AsRef<str>,
@@ -395,7 +410,8 @@ mod tests {
     }
 
     const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
-    const STORED: &str = "{phase: Completed, completedAt: '2027-01-15T08:00:00Z', artifact: {uri: u, sizeBytes: 1, checksum: c, revision: 1, store: {key: k}}}";
+    const STORED: &str = "{phase: Completed, completedAt: '2027-01-15T08:00:00Z', artifact: {uri: u, sizeBytes: 1, \
+        checksum: c, revision: 1, store: {key: k}}}";
 
     fn backup(more: &str, status: &str) -> EtcdBackup {
         let spec = format!("{{clusterRef: {{name: db}}, destination: {{s3: {{bucket: abc}}}}{more}}}");

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. The name of a backup is a function of policy and tick, so repeating a tick never creates a second backup.
-//! 2. A backup that waits with outdated settings is replaced. Its successor is created first, so that its tick is not lost.
+//! 2. A backup that waits with outdated settings is replaced. Its successor is created first, so that its tick is not
+//!    lost.
 //! 3. A policy is not `Ready` from a failed backup until the next one has completed, nor while a backup cannot run.
 //! 4. A policy does not wait for its schedule after a restore, or after a change of its destination.
 //! 5. Until a backup with the current settings exists, its job is tried without being started.
@@ -136,7 +137,15 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
             "the backup of {} was skipped: startingDeadlineSeconds has passed",
             rfc3339(*tick)
         )),
-        ScheduleState::Due(_) | ScheduleState::Waiting(_) | ScheduleState::Suspended => (due.inherited > 0).then(|| format!("{} backups of an earlier cluster are exempt from retention: delete them when they are no longer needed", due.inherited)),
+        ScheduleState::Due(_) | ScheduleState::Waiting(_) | ScheduleState::Suspended => {
+            (due.inherited > 0).then(|| {
+                format!(
+                    "{} backups of an earlier cluster are exempt from retention: delete them when they are no \
+                 longer needed",
+                    due.inherited
+                )
+            })
+        }
     };
     let recorder = status
         .conditions
@@ -215,7 +224,8 @@ fn lacks_current_backup(policy: &EtcdBackup, children: &[Arc<EtcdBackup>], input
     !has_current && (has_discarded_data || !stored.is_empty())
 }
 
-/// The replacement of a backup that is waiting with other settings than its policy has now. The spec of a backup is immutable.
+/// The replacement of a backup that is waiting with other settings than its policy has now. The spec of a backup is
+/// immutable.
 fn successor(policy: &EtcdBackup, child: &EtcdBackup) -> Option<EtcdBackup> {
     let is_waiting = child.phase() == BackupPhase::Pending && child.condition(ConditionType::Ready).is_some();
     // A phase that is unknown or cannot be decoded also appears as `Pending`.

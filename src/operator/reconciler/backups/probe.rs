@@ -1,4 +1,5 @@
-//! Runs the job that proves that a policy's store can be restored from, and publishes its result as the condition `Restorable`.
+//! Runs the job that proves that a policy's store can be restored from, and publishes its result as the condition
+//! `Restorable`.
 //!
 //! Invariants:
 //! 1. The result never stops or delays a backup: credentials that may only write keep working.
@@ -21,7 +22,8 @@ use crate::planner::backup::Policy;
 use crate::planner::resources::short_hash;
 use std::time::Duration;
 
-/// After an upgrade of the operator, each policy starts its first probe in a window of this length, so that not all start at once.
+/// After an upgrade of the operator, each policy starts its first probe in a window of this length, so that not all
+/// start at once.
 const FIRST_WINDOW: Duration = Duration::from_secs(60);
 
 /// Updates `status`. Returns when to call it again, and the event of a change.
@@ -38,12 +40,14 @@ pub(super) async fn reconcile(
     } else {
         time_until_due(object, &settings, policy.created, now)
     };
+
     let last = status.probe.as_ref().map_or("", |last| &last.time);
     let attempt = Attempt {
         purpose: Purpose::Probe,
         number: 1,
         input_hash: short_hash(&format!("{settings} {last}")),
     };
+
     let mut set_unknown = |reason: ConditionReason, why: &str| {
         set_condition(
             status,
@@ -62,6 +66,7 @@ pub(super) async fn reconcile(
     } else if is_outdated && wait.is_zero() {
         set_unknown(ConditionReason::Checking, "the store is being tested");
     }
+
     let outcome = match runtime.probe_job(object).await? {
         Some(job)
             if job.attempt != attempt || !wait.is_zero() || job.terminating || job.state == JobState::Outdated =>
@@ -91,6 +96,7 @@ pub(super) async fn reconcile(
             return Ok((pause, None));
         }
     };
+
     Ok((REQUEUE_WAITING, record(object, status, &outcome, settings, now)))
 }
 
@@ -142,12 +148,14 @@ fn record(
             .iter()
             .map(|protection| format!("; {protection}")),
     );
+
     let (value, reason, message) = match (outcome.error(), outcome.defect.as_deref()) {
         (None, _) => (ConditionStatus::True, ConditionReason::Proven.name(), success.as_str()),
         (Some(why), Some(reason)) => (ConditionStatus::False, reason, why),
         (Some(why), None) if !outcome.retryable => (ConditionStatus::False, ConditionReason::Invalid.name(), why),
         (Some(why), None) => (ConditionStatus::Unknown, ConditionReason::StoreUnreachable.name(), why),
     };
+
     // Without the field, the condition's time is that of the last probe.
     if status.probe.is_none() {
         status
@@ -159,6 +167,7 @@ fn record(
         time: rfc3339(now),
         settings,
     });
+
     let is_news = object
         .condition(ConditionType::Restorable)
         .is_none_or(|known| known.reason != reason);

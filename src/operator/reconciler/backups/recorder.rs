@@ -1,4 +1,5 @@
-//! Keeps the recorder of a continuous policy running, copies its report into the status, and creates the snapshots that it needs.
+//! Keeps the recorder of a continuous policy running, copies its report into the status, and creates the snapshots that
+//! it needs.
 //!
 //! Invariants:
 //! - The condition exists before a recorder is started, so a policy without it has no recorder to stop.
@@ -48,6 +49,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
 ) -> Result<(Option<Duration>, Option<Event>), Error> {
     let (before, now) = (object.condition(ConditionType::Archiving), runtime.now());
     let is_desired = policy.continuous.is_some() && !policy.suspended;
+
     if !is_desired {
         if before.is_some_and(|before| before.reason != ConditionReason::Suspended)
             && let Some(job) = runtime.job(object).await?
@@ -55,6 +57,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
             runtime.delete_job(object, &job).await?;
             return Ok((Some(R::REPORT_INTERVAL), None));
         }
+
         match policy.continuous {
             Some(_) => set_condition(
                 status,
@@ -71,6 +74,9 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         }
         return Ok((None, None));
     }
+
+    // The condition is published before a recorder starts, because only a policy that has it is checked for a recorder
+    // to stop.
     let Some(before) = before.filter(|before| before.reason != ConditionReason::Suspended) else {
         set_condition(
             status,
@@ -82,6 +88,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         );
         return Ok((Some(R::REPORT_INTERVAL / URGENCY), None));
     };
+
     // Each new status wakes the worker, so the time of the last query limits the rate.
     let is_new = parse_rfc3339(&before.last_transition_time).is_some_and(|since| now.since(since) < URGENT_FOR);
     let interval = R::REPORT_INTERVAL / if !before.is_true() && is_new { URGENCY } else { 1 };
@@ -95,6 +102,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     if let Some(age) = age.filter(|age| *age < interval && is_current) {
         return Ok((Some(interval - age), None));
     }
+
     let (value, (reason, message)) = match query(runtime, object, runs).await? {
         Response::Blocked(why) => (ConditionStatus::Unknown, (ConditionReason::PodBlocked.to_string(), why)),
         Response::Missing(why) => (ConditionStatus::Unknown, (ConditionReason::NoReport.to_string(), why)),
@@ -108,6 +116,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
             {
                 runtime.create(object, &request).await?;
             }
+
             status.archive = report.archive.or(status.archive.take());
             let difference = report.time.and_then(|time| clock_difference(time, now, runtime.now()));
             let reason = if difference.is_some() {
@@ -128,10 +137,12 @@ pub(super) async fn reconcile<R: BackupRuntime>(
             }
         }
     };
+
     let archive = status.archive.get_or_insert_default();
     archive.observed_at = Some(now.exact());
     let recorded = archive.time.as_deref().and_then(parse_rfc3339);
     archive.lag_seconds = recorded.and_then(|recorded| i64::try_from(now.since(recorded).as_secs()).ok());
+
     let is_expected = archive.revision.is_none()
         || matches!(
             reason.parse(),
@@ -152,8 +163,8 @@ fn clock_difference(time: Timestamp, before: Timestamp, after: Timestamp) -> Opt
     let (difference, side) = (time.since(after), "ahead of").max((before.since(time), "behind"));
     (difference > Duration::from_millis(archive::recorder::TOLERANCE)).then(|| {
         format!(
-            "the recorder's clock is {} s {side} the operator's, so a restore to a time may be off by as much: synchronize the \
-             clocks of the nodes",
+            "the recorder's clock is {} s {side} the operator's, so a restore to a time may be off by as much: \
+             synchronize the clocks of the nodes",
             difference.as_secs()
         )
     })
@@ -211,8 +222,11 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         object.annotation(CHECK),
         runtime.recorder_settings(object),
     );
+    // The hash has two parts, because only a change to the first may be needed to reach the store.
     let input_hash = format!("{}-{}", short_hash(&store), short_hash(&settings));
+
     let job = runtime.job(object).await?;
+    // A restore cannot mount the store's volume while the recorder holds it.
     if let Some(claimant) = runtime.volume_claimant(object) {
         if let Some(job) = job {
             runtime.delete_job(object, &job).await?;
@@ -221,6 +235,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
             "the recorder is stopped until pod {claimant} has read its volume"
         )));
     }
+
     let Some(job) = job else {
         if let Some(obstacle) = runtime.obstacle(object, Purpose::Record).await? {
             return Ok(Response::Missing(obstacle.describe().1.to_owned()));
@@ -235,6 +250,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
             Admission::Rejected(why) => Response::Blocked(why),
         });
     };
+
     let is_current = !job.terminating && job.attempt.input_hash == input_hash;
     let why = match &job.state {
         JobState::Ended(outcome) => format!(
@@ -248,6 +264,9 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
                     .map(Box::new)
                     .map_or_else(|why| Response::Missing(why.to_string()), Response::Report));
             }
+
+            // A backlog that would be lost with the recorder postpones its restart, unless the edit may be needed to
+            // reach the store.
             let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.input_hash) == access(&input_hash);
             let had_backlog = object
                 .condition(ConditionType::Archiving)
@@ -258,8 +277,8 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
                 Err(why) if can_wait && had_backlog => return Ok(Response::Missing(why.to_string())),
                 Ok(report) if !R::KEEPS_BACKLOG && report.backlog > 0 => {
                     let message = format!(
-                        "the recorder is replaced while {} segments wait for the store; the next one reads those writes from the \
-                         cluster again, unless they were compacted",
+                        "the recorder is replaced while {} segments wait for the store; the next one reads those \
+                         writes from the cluster again, unless they were compacted",
                         report.backlog
                     );
                     runtime
@@ -274,6 +293,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         JobState::Blocked(why) if is_current => return Ok(Response::Blocked(why.clone())),
         _ => RESTARTING.to_owned(),
     };
+
     runtime.delete_job(object, &job).await?;
     Ok(Response::Missing(why))
 }

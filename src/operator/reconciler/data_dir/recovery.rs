@@ -141,8 +141,8 @@ impl DataDir {
     }
 
     /// Runs the member alone until it has committed its log, then stops it.
-    /// Returns the revision that the member then reports, or 0 if it requires a login for that. A compaction may have removed the last
-    /// record, so the database alone can show a lower one.
+    /// Returns the revision that the member then reports, or 0 if it requires a login for that. A compaction may have
+    /// removed the last record, so the database alone can show a lower one.
     async fn commit_log(&self, member: &NewMember, ports: PrivatePorts) -> Result<i64, Error> {
         let client = format!("http://127.0.0.1:{}", ports.client);
         let arguments = [

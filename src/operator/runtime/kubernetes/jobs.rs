@@ -1,4 +1,5 @@
-//! Every pod other than a member: backup, check, removal, recorder, history, search, restore, salvage and quorum recovery.
+//! Every pod other than a member: backup, check, removal, recorder, history, search, restore, salvage and quorum
+//! recovery.
 //!
 //! ```text
 //! manifest   builds the pod of a job (pure)        progress   the state of that pod, and its deadline (pure)
@@ -54,7 +55,8 @@ async fn submit(client: &Client, params: &PostParams, pod: &Pod) -> kube::Result
     pod_security::create(client, params, pod).await
 }
 
-/// Deletes this version of a job's pod. Call it until the pod is gone, because the kubelet of a failed node never confirms that.
+/// Deletes this version of a job's pod. Call it until the pod is gone, because the kubelet of a failed node never
+/// confirms that.
 pub async fn delete(api: &Api<Pod>, pod: &Pod, now: Timestamp) -> Result<(), Failure> {
     match (needs_no_confirmation(pod, now), &pod.metadata.deletion_timestamp) {
         (true, _) => apply::delete(api, pod, Some(0)).await,
@@ -83,8 +85,8 @@ mod tests {
     fn a_pod_is_force_deleted_only_after_its_deadline_and_never_from_a_members_volume() {
         let is_forced = |labels: &str, deadline: &str, seconds| {
             let pod = format!(
-                "{{metadata: {{labels: {{{labels}}}, creationTimestamp: '1970-01-01T00:00:00Z', deletionTimestamp: '1970-01-01T00:00:30Z'}}, \
-                 spec: {{containers: [], nodeName: a, activeDeadlineSeconds: {deadline}}}}}"
+                "{{metadata: {{labels: {{{labels}}}, creationTimestamp: '1970-01-01T00:00:00Z', deletionTimestamp: \
+                 '1970-01-01T00:00:30Z'}}, spec: {{containers: [], nodeName: a, activeDeadlineSeconds: {deadline}}}}}"
             );
             needs_no_confirmation(&serde_yaml::from_str(&pod).unwrap(), Timestamp::from_seconds(seconds))
         };

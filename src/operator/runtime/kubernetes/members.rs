@@ -71,6 +71,7 @@ impl KubernetesRuntime {
             }
             Err(error) => return Err(creation_error(error)),
         };
+
         let mut volume = VolumeRecord {
             uid: created.uid().unwrap_or_default(),
             created: pods::creation_time(&created).0,
@@ -81,6 +82,7 @@ impl KubernetesRuntime {
             (volume.state.started, volume.state.wrote) = (true, true);
             self.write_state(member, &volume.uid, volume.state.clone()).await?;
         }
+
         if let Some(record) = &mut self.observer.record {
             record.volumes.insert(member.to_owned(), volume);
         }
@@ -95,16 +97,20 @@ impl KubernetesRuntime {
             // The job of an abandoned recovery is deleted; a member's pod is in use.
             if !ended && !pods::is_data_job(&pod) {
                 return Err(Error::refused(format!(
-                    "pod {} has not ended, and two processes must not share a volume; the member starts when that pod is gone",
+                    "pod {} has not ended, and two processes must not share a volume; the member starts when that pod \
+                     is gone",
                     pod.name_any()
                 )));
             }
             apply::delete(&pods, &pod, ended.then_some(0)).await?;
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
         }
+
         self.save_volume(member, state).await?;
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
+
         let mut pod = self.observer.render.pod(member, start);
+        // A moving member that tolerates every taint could otherwise be scheduled on the node that is being drained.
         if matches!(start, StartMode::Join { placement, .. } if !placement.apart_from.is_empty())
             && let Some(spec) = &mut pod.spec
             && spec.tolerations.iter().flatten().any(scheduling::tolerates_drains)
@@ -112,6 +118,7 @@ impl KubernetesRuntime {
         {
             placement::avoid_drained_nodes(spec, nodes.iter().map(AsRef::as_ref));
         }
+
         match pod_security::create(&self.client, &apply::post(), &pod).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 409 => {
@@ -175,6 +182,7 @@ impl KubernetesRuntime {
             let Some(pod) = live else {
                 return Ok(first);
             };
+
             let same = first.as_ref().is_none_or(|first| first.uid() == pod.uid());
             if !same || pod.metadata.deletion_timestamp.is_some() {
                 return Ok(first.or(Some(pod)));
@@ -185,6 +193,7 @@ impl KubernetesRuntime {
                     "pod {member} has just started, so it is not deleted"
                 )));
             }
+
             let deleted = apply::delete(&pods, &pod, None).await;
             first = Some(pod);
             match deleted {
@@ -237,14 +246,15 @@ impl KubernetesRuntime {
         Ok(())
     }
 
-    /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports that.
-    /// Otherwise checks that it can be replaced.
+    /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports
+    /// that. Otherwise checks that it can be replaced.
     pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Error> {
         let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(false);
         };
         let next = self.observer.render.pod(member, &StartMode::Resume);
         let admitted = self.admit_successor(&live, &next).await?;
+
         let desired = &admitted.resources;
         if pods::address(&live).is_none() || live.metadata.deletion_timestamp.is_some() {
             return Ok(false);
@@ -260,6 +270,7 @@ impl KubernetesRuntime {
             // It serves nobody, so it has nothing to lose.
             return Ok(false);
         }
+
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
         // An earlier attempt may have changed the spec of the pod, and not its container.
         let is_unchanged = resources::equal(&current, desired) && !pods::is_resizing(&live);
@@ -268,6 +279,7 @@ impl KubernetesRuntime {
             self.check_nodes(member, &live, &admitted).await?;
             return Ok(false);
         }
+
         let mut annotations = json!({ TEMPLATE: template(&self.observer.render.desired) });
         if !is_unchanged {
             annotations[RESIZED] = json!(self.observer.now().0.to_string());
@@ -276,8 +288,9 @@ impl KubernetesRuntime {
         Ok(true)
     }
 
-    /// False if the API server or the kubelet does not change the resources of a running pod. It then has its `current` ones. Fails if
-    /// the only node that the member can use has no room. After a wait, the restart is planned again, because it may no longer be safe.
+    /// False if the API server or the kubelet does not change the resources of a running pod. It then has its `current`
+    /// ones. Fails if the only node that the member can use has no room. After a wait, the restart is planned again,
+    /// because it may no longer be safe.
     async fn resize_pod(
         &mut self,
         member: &str,
@@ -288,6 +301,7 @@ impl KubernetesRuntime {
         if self.abandoned_resize.as_ref() == Some(&attempt) {
             return Ok(false);
         }
+
         let pods: Api<Pod> = self.api();
         let request = async |resources: &ResourceRequirements| {
             let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
@@ -299,6 +313,7 @@ impl KubernetesRuntime {
             tracing::info!(pod = member, %error, "cannot resize in place, restarting");
             return Ok(false);
         }
+
         let end = clock::now() + RESIZE_TIMEOUT;
         let rejection = loop {
             let pod = pods.get(member).await?;
@@ -310,17 +325,21 @@ impl KubernetesRuntime {
             }
             clock::sleep(Duration::from_millis(500)).await;
         };
+
         if let Err(error) = request(current).await {
             tracing::info!(pod = member, %error, "cannot withdraw a resize");
         }
         match (rejection, self.only_node(member).await?) {
             (Some(why), Some(node)) => Err(successor::keeps_running(format!(
-                "no room for spec.resources on node {node} ({why}), and its volume is bound there: correct that, or run kubectl \
-                 quorate replace"
-            )).into()),
+                "no room for spec.resources on node {node} ({why}), and its volume is bound there: correct that, or \
+                 run kubectl quorate replace"
+            ))
+            .into()),
             _ => {
                 self.abandoned_resize = Some(attempt);
-                Err(Error::InProgress("the pod was not resized, so it is restarted".to_owned()))
+                Err(Error::InProgress(
+                    "the pod was not resized, so it is restarted".to_owned(),
+                ))
             }
         }
     }
@@ -329,12 +348,14 @@ impl KubernetesRuntime {
         let Some(volume) = self.observer.recorded_volume(member).cloned() else {
             return Ok(());
         };
+
         let pods: Api<Pod> = self.api();
         for pod in pods.list(&pods::of_member(member)).await? {
             if self.observer.is_ours(&pod) && pods::is_data_job(&pod) {
                 apply::delete(&pods, &pod, None).await?;
             }
         }
+
         if let Some(pod) = self.observer.find::<Pod>(member).await? {
             if pods::outlives_its_deletion(&pod, self.observer.now())
                 || self.observer.is_silent(&pods::node_name(&pod)).await
@@ -345,6 +366,7 @@ impl KubernetesRuntime {
                 self.stop(member).await?;
             }
         }
+
         if let Some(secret) = self.observer.find::<Secret>(&Names::member_secret(member)).await? {
             apply::delete(&self.api::<Secret>(), &secret, None).await?;
         }
@@ -352,6 +374,7 @@ impl KubernetesRuntime {
         if let Err(error) = self.delete_certificates(member).await {
             tracing::warn!(member, %error, "cannot delete its cert-manager Certificates");
         }
+
         if self.live_claim(member, &volume.uid).await?.is_some() {
             let mut state = volume.state;
             state.retired = Some(self.observer.now());

@@ -59,6 +59,7 @@ impl Settings {
         let Some(container) = newest.and_then(|pod| containers::spec(pod, containers::MEMBER)) else {
             return settings;
         };
+
         if let Some(image) = container.image.as_ref()
             && cluster.spec.image.is_none()
         {
@@ -73,6 +74,7 @@ impl Settings {
                 (Engine::Etcd | Engine::Quorate, _) => settings.server_image.clone_from(image),
             }
         }
+
         let arguments = container.command.iter().chain(&container.args).flatten();
         let mut urls = arguments.filter_map(|argument| argument.strip_prefix("--initial-advertise-peer-urls="));
         let host = urls

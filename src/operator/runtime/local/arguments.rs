@@ -43,6 +43,7 @@ pub fn arguments(desired: &ClusterSpec, layout: &Layout, name: &str, ports: &Por
         format!("--initial-advertise-peer-urls={peer}"),
         format!("--listen-metrics-urls=http://127.0.0.1:{}", ports.metrics),
     ];
+
     let mut initial = |members: &[(String, String)], state: &str| {
         let list: Vec<String> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
         all.push(format!("--initial-cluster={}", list.join(",")));
@@ -58,6 +59,7 @@ pub fn arguments(desired: &ClusterSpec, layout: &Layout, name: &str, ports: &Por
         // server/etcdserver/bootstrap.go, bootstrapCluster).
         StartMode::Resume => initial(&[(name.to_owned(), peer.clone())], "existing"),
     }
+
     let file = |file: &str| layout.of(name, "tls").join(file).display().to_string();
     if desired.tls.client.is_some() {
         all.push(format!("--cert-file={}", file("server.crt")));
@@ -73,6 +75,7 @@ pub fn arguments(desired: &ClusterSpec, layout: &Layout, name: &str, ports: &Por
         all.push(format!("--peer-trusted-ca-file={}", file("peer-ca.crt")));
         all.push("--peer-client-cert-auth=true".to_owned());
     }
+
     let login = layout.file(super::passwords::LOGIN).display().to_string();
     all.extend(desired.signed_tokens().map(|tokens| tokens.flag(&login)));
     all.extend(

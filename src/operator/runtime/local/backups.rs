@@ -1,7 +1,7 @@
 //! The `EtcdBackup` objects of a directory, and the tasks that run their jobs.
 //!
-//! An object is stored as `backups/<name>.json` in the directory of its cluster. One that has no cluster here is stored in
-//! `.standalone` instead.
+//! An object is stored as `backups/<name>.json` in the directory of its cluster. One that has no cluster here is stored
+//! in `.standalone` instead.
 //!
 //! Invariants:
 //! 1. An object is created before its job starts, and its name is unique: a tick never makes two backups.
@@ -272,6 +272,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             let login = manifests.login(object.spec.user.as_deref(), &reference.into());
             connections.log_in(Some(login.map_err(|error| Obstacle::SecretMissing(error.to_string()))?));
         }
+
         let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
         return Ok(SourceCluster {
             cluster: policy.unwrap_or_else(|| object.name_any()),
@@ -283,6 +284,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             connections,
         });
     };
+
     match sources.lock().get(cluster) {
         Some((source, ..)) if !source.endpoints.is_empty() => Ok(source.clone()),
         None if !manifests.clusters.contains_key(cluster) => Err(Obstacle::NoCluster(format!(
@@ -421,6 +423,7 @@ impl BackupRuntime for LocalBackups {
             terminating: false,
         };
         let job = Arc::new(Mutex::new(job));
+
         let tools = BackupTools {
             spool: self.home(object).file("spool"),
             etcdutl: self.programs.etcdutl.clone().into(),
@@ -434,6 +437,7 @@ impl BackupRuntime for LocalBackups {
         let key = self.task_key(&object, purpose);
         let recording = (purpose == Purpose::Record).then(|| Arc::new(self.recording(&object)));
         let recorder = recording.clone();
+
         let handle = AbortOnDropHandle::new(tokio::spawn(async move {
             let on_verify = || shared.lock().state = JobState::Verifying;
             let work = async {
@@ -457,6 +461,7 @@ impl BackupRuntime for LocalBackups {
             let outcome = outcome.unwrap_or_else(|_| Outcome::failure("its task panicked", true));
             shared.lock().state = JobState::Ended(Box::new(outcome));
         }));
+
         self.tasks.lock().insert(key, Task { job, handle, recording });
         Ok(Admission::Accepted)
     }

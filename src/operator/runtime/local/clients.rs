@@ -54,6 +54,7 @@ impl LocalRuntime {
             endpoints: self.client_endpoints(),
             external_endpoints: Vec::new(),
         };
+
         if let Some(side) = desired.tls.client.as_ref()
             && desired.issues_client_certificates()
         {
@@ -72,6 +73,7 @@ impl LocalRuntime {
             credentials.ca_bundle = signer.ca.bundle();
             credentials.ca_key = Some(signer.ca.signing(Usage::Client).key.clone());
         }
+
         let mut written = Vec::new();
         for content in client_secret::of_client(client, &credentials, password) {
             let own = directory.join(&content.name);

@@ -58,7 +58,8 @@ impl LocalRuntime {
         }
     }
 
-    /// Stores the adopted CAs, before any other CA is created. Until the first member exists, a wrong one can be corrected.
+    /// Stores the adopted CAs, before any other CA is created. Until the first member exists, a wrong one can be
+    /// corrected.
     pub(super) fn store_first_cas(&self, tls: &Tls, has_members: bool) -> Result<(), Error> {
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings.as_ref().filter(|settings| settings.first_ca.is_some()) else {
@@ -83,12 +84,14 @@ impl LocalObserver {
         if !desired.has_external_members(journal) {
             return Ok(Vec::new());
         }
+
         let external = desired.external_source();
         let access = external
             .and_then(|external| external.secret.as_deref())
             .map(|name| self.manifests.access(name));
         let access = access.transpose()?;
         let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
+
         let is_checking = desired.adopts() && own.iter().all(|m| m.id().is_none());
         let source = ExternalCluster {
             checks_tokens: is_checking,
@@ -115,6 +118,7 @@ impl LocalObserver {
                 _ => None,
             },
         };
+
         let members = self.external.observe(&self.connections, &source, now()).await;
         self.endpoints.extend(self.external.endpoints());
         Ok(members)
@@ -146,6 +150,7 @@ impl LocalObserver {
             let ca_bundle = ca.bundle();
             identity.map(|identity| Access { ca_bundle, identity })
         };
+
         match (&side.issuer, self.first_ca(PEER, side)?) {
             (_, Some(ca)) => Ok(issue(ca)?),
             (Issuer::Secret { name, .. }, None) => {

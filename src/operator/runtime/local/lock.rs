@@ -11,7 +11,8 @@ use std::io::{Seek, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The lock can be held for a moment without an operator: by [`holder`], or by a child that a killed operator was just starting.
+/// The lock can be held for a moment without an operator: by [`holder`], or by a child that a killed operator was just
+/// starting.
 const WAIT_FOR_RELEASE: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -41,6 +42,7 @@ impl Lock {
             .truncate(false)
             .open(&path)
             .map_err(failed("open", &path))?;
+
         let start = clock::now();
         let mut file = loop {
             match Flock::lock(unlocked, FlockArg::LockExclusiveNonblock) {
@@ -56,6 +58,7 @@ impl Lock {
             }
             clock::sleep(RETRY_INTERVAL).await;
         };
+
         let written = (|| {
             file.set_len(0)?;
             file.rewind()?;

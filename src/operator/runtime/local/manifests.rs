@@ -84,8 +84,8 @@ impl Manifests {
         Some(encoded.chain(plain).collect())
     }
 
-    /// Reads a file, or all YAML and JSON files of a directory. The error lists all problems of a file. A file or directory
-    /// without objects is refused: it may be half written.
+    /// Reads a file, or all YAML and JSON files of a directory. The error lists all problems of a file. A file or
+    /// directory without objects is refused: it may be half written.
     pub fn read(path: &Path) -> Result<Manifests, Error> {
         Manifests::from_texts(path, read_texts(path)?)
     }

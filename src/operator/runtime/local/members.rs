@@ -50,6 +50,7 @@ impl LocalRuntime {
         if self.observer.record.retired.contains_key(member) || place.exists() {
             return Err(Error::refused(format!("a volume named {member} exists")));
         }
+
         let mut ports = Ports::find(self.observer.layout.root(), &self.ports_in_use()).map_err(Error::runtime)?;
         // One machine has no Service. A member that replaces all others takes over an address that clients know.
         let previous = self
@@ -63,6 +64,7 @@ impl LocalRuntime {
         {
             ports.client = previous.ports.client;
         }
+
         let mut volume = VolumeRecord {
             uid: random_uid(),
             cluster: self.observer.record.uid.clone(),
@@ -72,6 +74,8 @@ impl LocalRuntime {
             refused_print: None,
             state: VolumeState::created(create),
         };
+
+        // A member's directory must never be half complete, so it is built elsewhere and then renamed.
         let stage = self.observer.layout.file("staging").join(member);
         files::remove(&stage)?;
         files::make_directory(&stage)?;
@@ -95,6 +99,7 @@ impl LocalRuntime {
                 ..Event::normal(EventReason::BackupFound, format!("found {fetched}"))
             };
             self.emit(&event).await;
+
             let dir = DataDir {
                 root: stage.clone(),
                 programs: self.observer.programs.clone(),
@@ -109,6 +114,7 @@ impl LocalRuntime {
                 .await?;
             (volume.state.started, volume.state.wrote) = (true, true);
         }
+
         files::write_json(&stage.join("volume.json"), &volume)?;
         files::make_directory(&self.observer.layout.file("members"))?;
         files::rename(&stage, &place)?;
@@ -155,6 +161,7 @@ impl LocalRuntime {
         if self.observer.find_process(member).is_some() {
             return Err(Error::refused(format!("{member} is running")));
         }
+
         let volume = self.observer.record.volumes[member].clone();
         let resumes = matches!(start, StartMode::Resume);
         match presence::of_log(&self.observer.layout, member, volume.own_disk) {
@@ -163,10 +170,11 @@ impl LocalRuntime {
             Presence::Present if !resumes => return Err(Error::refused("its data directory is not empty")),
             Presence::Present | Presence::Absent => {}
         }
+
         if let Some(port) = volume.ports.busy() {
             return Err(Error::refused(format!(
-                "port {port} of 127.0.0.1, which belongs to {member}, is in use by another process: stop that process (`ss -ltnp` \
-                 shows it)"
+                "port {port} of 127.0.0.1, which belongs to {member}, is in use by another process: stop that process \
+                 (`ss -ltnp` shows it)"
             )));
         }
         if resumes {
@@ -177,6 +185,8 @@ impl LocalRuntime {
             .server_program()
             .await
             .map_err(|error| Error::refused(error.to_string()))?;
+
+        // The state guards the data, so it is stored before the process can write.
         self.save_volume(member, state).await?;
         let arguments = arguments::arguments(
             &self.observer.desired,
@@ -185,6 +195,7 @@ impl LocalRuntime {
             &volume.ports,
             start,
         );
+
         let previous = self.observer.process_record(member)?;
         let template = template(&self.observer.desired);
         let record = ProcessRecord {
@@ -202,6 +213,7 @@ impl LocalRuntime {
             ..previous
         };
         self.put_process_record(member, &record)?;
+
         let (process, exit) = process::start(
             &server,
             &arguments,
@@ -214,6 +226,7 @@ impl LocalRuntime {
         self.observer
             .connections
             .forget(&arguments::client_url(&self.observer.desired, &volume.ports));
+
         if !resumes {
             // From its first write on, an empty directory is a loss, so the next observation would be too late.
             self.wait_for_first_write(member).await?;
@@ -230,8 +243,8 @@ impl LocalRuntime {
         })
     }
 
-    /// Refuses to start on another member's data: a directory that was swapped would serve another cluster's content at this
-    /// member's address.
+    /// Refuses to start on another member's data: a directory that was swapped would serve another cluster's content at
+    /// this member's address.
     async fn check_identity(&mut self, member: &str) -> Result<(), Error> {
         let mut volume = self.observer.record.volumes[member].clone();
         let (Some(id), Some(cluster)) = (volume.state.member_id, volume.state.cluster_id) else {

@@ -38,8 +38,8 @@ impl LocalObserver {
 
         observed.problems.extend(self.overridden.iter().map(|annotation| {
             format!(
-                "the annotation {annotation} of the manifest has no effect, because a command has set it: use the command, or \
-                 remove the annotation from {}",
+                "the annotation {annotation} of the manifest has no effect, because a command has set it: use the \
+                 command, or remove the annotation from {}",
                 self.layout.file(super::up::REQUESTS).display()
             )
         }));
@@ -79,11 +79,13 @@ impl LocalObserver {
                 at: retired.at,
             })
             .collect();
+
         observed.stores = self.observe_stores()?;
         observed.backups = super::backups::objects(&self.layout)?
             .iter()
             .filter_map(convert::run)
             .collect();
+
         observed.running_settings = running_settings::source(&desired, &observed).and_then(|member| {
             let journal = &observed.journal;
             let program = journal
@@ -98,6 +100,7 @@ impl LocalObserver {
                 &arguments,
             ))
         });
+
         observed.defrag_tick = self.defrag_tick;
         observed.fresh_names = self.fresh_names(&desired.name, desired.replicas as usize + 1);
         Ok(observed)
@@ -112,6 +115,7 @@ impl LocalObserver {
             (volume.state.refused, volume.state.salvage, volume.refused_print) = (None, None, None);
             self.record.note_volume(name, volume.clone());
         }
+
         let directory = self.layout.member(name).is_dir();
         let found = self.find_process(name);
         let mut record = self.process_record(name)?;
@@ -120,6 +124,7 @@ impl LocalObserver {
             None if !record.desired => Seen::Absent,
             None => self.exited(name, &mut record, journal, at),
         };
+
         let presence = presence::of_log(&self.layout, name, volume.own_disk);
         let state = &volume.state;
         let data = match (&state.refused, &presence) {
@@ -129,6 +134,7 @@ impl LocalObserver {
             (_, Presence::Absent) => Data::Fresh,
             (_, Presence::Inaccessible(_)) => Data::Unknown,
         };
+
         let why = match (&seen, &presence) {
             (_, Presence::Inaccessible(why)) => why.clone(),
             (Seen::Running { .. }, _) => String::new(),
@@ -137,6 +143,7 @@ impl LocalObserver {
                 "its process is not running".to_owned()
             }
         };
+
         let member = Member {
             name: name.to_owned(),
             peer_url: arguments::peer_url(&self.desired, &volume.ports),
@@ -231,6 +238,7 @@ impl LocalObserver {
             record.message = exit_message(&exit, lines);
             record.ended = Some(at);
             record.has_crashed = exit.has_crashed();
+
             // A member that served is restarted at once; one that did not come up, with a growing back-off.
             let served = self
                 .health
@@ -246,6 +254,9 @@ impl LocalObserver {
                 (false, false) => more,
             };
             self.exits.insert(name.to_owned(), record.clone());
+
+            // Settings that have never worked may keep a member from reading intact data, so its errors under them
+            // prove nothing.
             if !came_up
                 && journal.trusts_errors_of(Some(&record.template))
                 && let Some(refusal) = exit_log::refusal(lines.iter().map(String::as_str))
@@ -256,6 +267,7 @@ impl LocalObserver {
                 self.record.note_volume(name, volume);
             }
         }
+
         Seen::Exited {
             at: record.ended.unwrap_or(at),
             restarts: record.restarts,

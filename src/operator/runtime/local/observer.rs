@@ -1,5 +1,5 @@
-//! The part of the runtime that reads. What an observation learns stays in memory until the runtime stores it, which a preview
-//! never does.
+//! The part of the runtime that reads. What an observation learns stays in memory until the runtime stores it, which a
+//! preview never does.
 
 use super::journal;
 use super::manifests::Manifests;
@@ -90,6 +90,7 @@ impl LocalObserver {
         };
         self.overridden = requests.keys().filter(is_overridden).cloned().collect();
         cluster.annotations_mut().extend(requests);
+
         let spec = short_hash(&serde_json::to_string(&cluster.spec).map_err(Error::runtime)?);
         if self.record.spec != spec {
             (self.record.spec, self.record.generation) = (spec, self.record.generation + 1);
@@ -97,6 +98,7 @@ impl LocalObserver {
         cluster.metadata.uid = Some(self.record.uid.clone());
         cluster.metadata.generation = Some(self.record.generation);
         cluster.metadata.creation_timestamp = rfc3339(Timestamp(self.record.created)).parse().ok().map(Time);
+
         // An API server refuses forbidden changes. Here the file may have been edited while no operator was running.
         let mut rejected = None;
         if let Some(accepted) = self.record.accepted() {
@@ -116,6 +118,7 @@ impl LocalObserver {
                 cluster = accepted.apply_to(&cluster);
             }
         }
+
         let mut policies = manifests.backups.clone();
         for policy in policies.iter_mut().filter(|backup| backup.spec.schedule.is_some()) {
             let known: Option<EtcdBackup> = files::read_json(&backups::file(&self.layout, &policy.name_any()))?;
@@ -125,10 +128,12 @@ impl LocalObserver {
             policy.status = status;
             policy.metadata.creation_timestamp = created.or_else(|| Some(Time(jiff::Timestamp::now())));
         }
+
         self.defrag_tick = convert::defrag_tick(&cluster.spec, now());
         let mut desired = convert::cluster_spec(&cluster, &policies, now()).map_err(Error::runtime)?;
         desired.rejected = rejected;
         self.record.accepted = serde_json::to_value(convert::Accepted::of(&cluster)).ok();
+
         // On one machine, the version alone selects the program of upstream etcd.
         if desired.engine == Engine::Etcd {
             desired.image = Some(desired.program().to_string());
@@ -138,6 +143,7 @@ impl LocalObserver {
                 stage.image = Some(stage.to_string());
             }
         }
+
         (self.desired, self.manifests) = (Arc::new(desired), manifests);
         Ok(())
     }

@@ -104,7 +104,8 @@ impl LocalRuntime {
     }
 }
 
-/// Writes in reverse order of the names, so that a crash cannot lose a password: `previous-passwords` comes before `password`.
+/// Writes in reverse order of the names, so that a crash cannot lose a password: `previous-passwords` comes before
+/// `password`.
 fn write(directory: &Path, entries: &Entries) -> Result<(), files::Error> {
     let mut entries = entries.iter().rev();
     entries.try_for_each(|(name, text)| files::write(&directory.join(name), text.as_bytes()).map(drop))

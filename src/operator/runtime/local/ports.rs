@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-/// Linux uses the ports from 32768 for outgoing connections (net.ipv4.ip_local_port_range), which would make them busy at random.
+/// Linux uses the ports from 32768 for outgoing connections (net.ipv4.ip_local_port_range), which would make them busy
+/// at random.
 const RANGE: std::ops::Range<u16> = 10_000..32_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,12 +22,16 @@ pub struct Ports {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot find three consecutive free ports between {} and {} on 127.0.0.1; stop the processes that listen there", RANGE.start, RANGE.end)]
+#[error(
+    "cannot find three consecutive free ports between {} and {} on 127.0.0.1; stop the processes that listen there",
+    RANGE.start,
+    RANGE.end
+)]
 pub struct NoneFree;
 
 impl Ports {
-    /// Finds three free ports that are not in `taken`. The search starts at a hash of `directory`, so that clusters in different
-    /// directories rarely conflict, and a directory usually gets the same ports again.
+    /// Finds three free ports that are not in `taken`. The search starts at a hash of `directory`, so that clusters in
+    /// different directories rarely conflict, and a directory usually gets the same ports again.
     pub fn find(directory: &Path, taken: &BTreeSet<u16>) -> Result<Ports, NoneFree> {
         blocks(directory)
             .flat_map(|base| [base, base + 3, base + 6])

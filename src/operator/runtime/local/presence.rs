@@ -1,7 +1,7 @@
 //! Whether a member's data is present, lost, or only inaccessible.
 //!
-//! Invariant: data that may come back is never reported as lost. A broken link, a file system that is not mounted or an unreadable
-//! directory prove no loss, and only a proven loss allows an automatic recovery.
+//! Invariant: data that may come back is never reported as lost. A broken link, a file system that is not mounted or an
+//! unreadable directory prove no loss, and only a proven loss allows an automatic recovery.
 
 use super::records::Layout;
 use crate::planner::resources::short_hash;
@@ -19,8 +19,8 @@ pub enum Presence {
     Inaccessible(String),
 }
 
-/// Looks for a member's write-ahead log, as etcd does (server/storage/wal, Exist). `own_disk`: it was on another file system than
-/// the cluster's directory when it was last observed.
+/// Looks for a member's write-ahead log, as etcd does (server/storage/wal, Exist). `own_disk`: it was on another file
+/// system than the cluster's directory when it was last observed.
 pub fn of_log(layout: &Layout, name: &str, own_disk: bool) -> Presence {
     let log = log(layout, name);
     let inaccessible =

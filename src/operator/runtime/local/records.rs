@@ -14,7 +14,8 @@
 //! ```
 //! Invariants:
 //! 1. A volume's identity is stored beside its data and in cluster.json, so that a missing directory is detected.
-//! 2. Member names are not reused: they are random, and cluster.json contains them until the retired directory is deleted.
+//! 2. Member names are not reused: they are random, and cluster.json contains them until the retired directory is
+//!    deleted.
 
 use super::ports::Ports;
 use crate::api::convert::Accepted;
@@ -141,7 +142,8 @@ pub struct ProcessRecord {
     pub template: String,
     /// When it was started.
     pub since: Timestamp,
-    /// The length of its log when it was started, in bytes: what follows, it wrote itself. A shorter log was set aside meanwhile.
+    /// The length of its log when it was started, in bytes: what follows, it wrote itself. A shorter log was set aside
+    /// meanwhile.
     #[serde(default)]
     pub log_from: u64,
     /// How often in a row it ended soon after its start.
@@ -186,8 +188,8 @@ impl ClusterRecord {
         files::write_json(&layout.file("cluster.json"), self).map(drop)
     }
 
-    /// Adds this cluster's volumes that exist but are not recorded: the operator died before it wrote the record, or the record
-    /// was lost.
+    /// Adds this cluster's volumes that exist but are not recorded: the operator died before it wrote the record, or
+    /// the record was lost.
     pub fn adopt_volumes(&mut self, layout: &Layout) -> Result<(), files::Error> {
         let Ok(entries) = std::fs::read_dir(layout.file("members")) else {
             return Ok(());

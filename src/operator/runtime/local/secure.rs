@@ -1,8 +1,8 @@
 //! Certificates of a cluster on disk: CAs, and those of members, of the operator and of users.
 //!
 //! Invariants:
-//! 1. Only the owner can read keys. Every file is replaced atomically, because servers read them at any handshake. A server that
-//!    finds a new certificate with an old key keeps its current ones and reads again, as etcd does.
+//! 1. Only the owner can read keys. Every file is replaced atomically, because servers read them at any handshake. A
+//!    server that finds a new certificate with an old key keeps its current ones and reads again, as etcd does.
 //! 2. The keys of the CAs are in `pki/` only.
 
 use super::records::Layout;
@@ -30,7 +30,10 @@ pub enum Error {
     File(#[from] files::Error),
     #[error("spec.tls.{side}.certManager needs Kubernetes: use selfSigned, or secretRef with the path of a directory")]
     CertManager { side: &'static str },
-    #[error("spec.tls.{side}.secretRef: {} is missing: the directory needs ca.crt, tls.crt and tls.key", path.display())]
+    #[error(
+        "spec.tls.{side}.secretRef: {} is missing: the directory needs ca.crt, tls.crt and tls.key",
+        path.display()
+    )]
     Missing { side: &'static str, path: PathBuf },
 }
 
@@ -171,7 +174,8 @@ fn describe(ca: &CertificateAuthority) -> &'static str {
     }
 }
 
-/// Issues `<stem>.crt` and `<stem>.key` in `directory` unless they are valid. Returns the reason if it replaced existing ones.
+/// Issues `<stem>.crt` and `<stem>.key` in `directory` unless they are valid. Returns the reason if it replaced
+/// existing ones.
 fn leaf(
     signer: &Signer,
     directory: &Path,
@@ -195,8 +199,8 @@ pub fn write_pair(directory: &Path, stem: &str, certificate: &[u8], key: &[u8]) 
     files::write_together(&[(&path("key"), key), (&path("crt"), certificate)])
 }
 
-/// Copies the user's certificates: `from` for the members, `clients` for their clients. The files are named as in a Secret of type
-/// kubernetes.io/tls.
+/// Copies the user's certificates: `from` for the members, `clients` for their clients. The files are named as in a
+/// Secret of type kubernetes.io/tls.
 fn copy_from(layout: &Layout, side: Side, from: &Path, clients: &Path, members: &[String]) -> Result<(), Error> {
     let read = |from: &Path, name: &str| {
         let path = from.join(name);

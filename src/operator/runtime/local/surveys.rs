@@ -58,6 +58,7 @@ impl LocalObserver {
         if self.surveys.len() == jobs.len() {
             return Ok(());
         }
+
         let stores = self.cluster_stores()?;
         for job in jobs {
             let (Ok(access), false) = (stores.access(&job.store), self.surveys.contains_key(&job.id)) else {
@@ -77,6 +78,7 @@ impl LocalObserver {
                     )))
                 })
             };
+
             let outcome = Arc::new(OnceLock::new());
             let result = Arc::clone(&outcome);
             let task = tokio::spawn(AssertUnwindSafe(read).catch_unwind().map(move |read| {
@@ -100,8 +102,8 @@ impl LocalObserver {
         fetched.map_err(Error::Unusable)
     }
 
-    /// The objects of this cluster, those of the other clusters in the directory if the bootstrap needs them, and those that are only
-    /// in the manifest so far. A policy counts only while it is in the manifest.
+    /// The objects of this cluster, those of the other clusters in the directory if the bootstrap needs them, and those
+    /// that are only in the manifest so far. A policy counts only while it is in the manifest.
     fn backup_objects(&self) -> Result<Vec<EtcdBackup>, files::Error> {
         let mut all = objects(&self.layout)?;
         let mut others = Vec::new();
@@ -115,11 +117,13 @@ impl LocalObserver {
                     .flat_map(|layout| objects(&layout).unwrap_or_default()),
             );
         }
+
         for other in others.into_iter().chain(self.manifests.backups.iter().cloned()) {
             if all.iter().all(|known| known.metadata.name != other.metadata.name) {
                 all.push(other);
             }
         }
+
         let written = |object: &EtcdBackup| {
             let mut written = self.manifests.backups.iter();
             written.find(|written| written.metadata.name == object.metadata.name)

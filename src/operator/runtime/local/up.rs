@@ -1,8 +1,8 @@
 //! `quorate local up`: reconciles the clusters of a manifest file, and applies edits of the file.
 //!
 //! Invariants:
-//! 1. An invalid edit changes nothing: it is reported, and the last valid version remains in effect. Nor does one that is still being
-//!    written.
+//! 1. An invalid edit changes nothing: it is reported, and the last valid version remains in effect. Nor does one that
+//!    is still being written.
 //! 2. Only a command deletes a cluster. One that is missing from the file keeps running.
 //! 3. Clusters never wait for each other: each has its own task.
 //! 4. A shutdown stops the members and keeps their data. If the operator is killed, they keep running.
@@ -67,9 +67,10 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
     files::remove(&directory.join(REFUSAL))?;
     let manifest = std::path::absolute(&options.file).unwrap_or_else(|_| options.file.clone());
     files::write_json(&directory.join(MANIFEST_PATH), &manifest.to_string_lossy())?;
+
     let mut refused: Option<String> = None;
     let mut running: BTreeMap<String, Running> = BTreeMap::new();
-    // Deleted clusters that are still in the file.
+    // These clusters were deleted, but are still in the file.
     let mut deleted: BTreeSet<String> = BTreeSet::new();
     let (accepted, manifests) = watch::channel(Arc::new(good.clone()));
     let sources = Sources::default();
@@ -82,6 +83,7 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
     );
     let mut backups = Some(backups);
     let mut backup_task = None;
+
     loop {
         running.retain(|name, cluster| match (&mut cluster.task).now_or_never() {
             Some(Ok(Ended::Deleted)) => {
@@ -96,10 +98,12 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
         apply(&manifests, options, &directory, &stop, &mut running, &deleted, &sources)?;
         // The directories of the clusters exist now.
         backup_task = backup_task.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(backups.take()?.run()))));
+
         tokio::select! {
             () = tokio::time::sleep(FILE_POLL_INTERVAL) => {}
             _ = stop.wait_for(|stop| *stop) => break,
         }
+
         let edited = Manifests::read(&options.file).and_then(|edited| {
             let problems = edited.forbidden_changes(&good, &directory);
             if problems.is_empty() {
@@ -114,6 +118,7 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
             last = edited;
             continue;
         }
+
         match edited {
             Ok(edited) => {
                 if refused.take().is_some() {
@@ -133,6 +138,7 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
             }
         }
     }
+
     drop(backup_task);
     for (_, cluster) in running {
         // The members of a panicked task keep running, and are found by the next start.
@@ -169,6 +175,7 @@ fn apply(
             cluster.missing = false;
             continue;
         }
+
         let wake = Arc::new(Notify::new());
         let mut runtime = LocalRuntime::open(
             directory,
@@ -181,6 +188,8 @@ fn apply(
         let task = tokio::spawn(manage(runtime, cluster.clone(), receiver.clone(), stop.clone(), wake));
         running.insert(name.clone(), Running { task, missing: false });
     }
+
+    // Only a command deletes a cluster, so one that has left the file is just reported, once.
     for (name, cluster) in running {
         if !manifests.clusters.contains_key(name) && !std::mem::replace(&mut cluster.missing, true) {
             let message = format!(
@@ -232,6 +241,7 @@ async fn manage(
     let mut memory = Memory::default();
     let mut failed: Option<String> = None;
     let mut serves = false;
+
     loop {
         let manifests = Arc::clone(&desired.borrow_and_update());
         if let Some(written) = manifests.clusters.get(&cluster.name_any()) {
@@ -242,6 +252,7 @@ async fn manage(
             next = once(&mut runtime, &cluster, manifests, &mut memory) => next,
             _ = stop.wait_for(|stop| *stop) => break,
         };
+
         let pause = match next {
             Ok(None) => return Ended::Deleted,
             Ok(Some((pause, settled))) => {
@@ -268,6 +279,7 @@ async fn manage(
                 RETRY_INTERVAL
             }
         };
+
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = wake.notified() => {}
@@ -275,6 +287,7 @@ async fn manage(
             _ = stop.wait_for(|stop| *stop) => break,
         }
     }
+
     runtime.stop_all().await;
     Ended::Stopped
 }
@@ -299,7 +312,8 @@ pub fn delete(layout: &Layout) -> Result<(), files::Error> {
     request(layout, DELETED_AT, &rfc3339(now()))
 }
 
-/// Whether a requested deletion has not been carried out yet. The request may be deleted before the rest of the directory.
+/// Whether a requested deletion has not been carried out yet. The request may be deleted before the rest of the
+/// directory.
 pub fn is_being_deleted(layout: &Layout) -> Result<bool, files::Error> {
     let requests: Option<BTreeMap<String, String>> = files::read_json(&layout.file(REQUESTS))?;
     Ok(layout.root().is_dir() && requests.is_none_or(|requests| requests.contains_key(DELETED_AT)))

@@ -1,10 +1,10 @@
 //! The Secrets of a cluster: certificates of members, of the operator and of users.
 //!
 //! Invariants:
-//! 1. The key of a CA is in a separate Secret that no pod mounts. It is written with the resource version that was read, so
-//!    two operators never create two CAs.
-//! 2. A rotation advances only after a TLS handshake with every member has shown that it trusts the new CA, or presents a
-//!    certificate of it, and after clients had time to read their Secrets.
+//! 1. The key of a CA is in a separate Secret that no pod mounts. It is written with the resource version that was
+//!    read, so two operators never create two CAs.
+//! 2. A rotation advances only after a TLS handshake with every member has shown that it trusts the new CA, or presents
+//!    a certificate of it, and after clients had time to read their Secrets.
 //! 3. A member's Secret is complete before its pod is created.
 //! 4. Users' Secrets are copied, never changed.
 
@@ -51,8 +51,8 @@ impl User {
         }
     }
 
-    /// With authentication, etcd takes this as the user name (`AuthInfoFromTLS` in server/auth/store.go). The operator is root, so
-    /// that it can maintain such a cluster.
+    /// With authentication, etcd takes this as the user name (`AuthInfoFromTLS` in server/auth/store.go). The operator
+    /// is root, so that it can maintain such a cluster.
     fn common_name(self) -> &'static str {
         match self {
             User::Operator => "root",
@@ -98,6 +98,7 @@ impl KubernetesRuntime {
             secrets.known.remove(&Names::member_secret(gone));
         }
         secrets.members = members.to_vec();
+
         let external = self.observer.external_addresses().names;
         let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
         let (mut rotations, mut revoked_bundles) = (Rotations::default(), String::new());
@@ -108,6 +109,7 @@ impl KubernetesRuntime {
                 rotations.add(signer)?;
                 revoked_bundles.extend(signer.ca.is_revoking.then(|| signer.ca.bundle()));
             }
+
             let (certificate, key) = (format!("{}.crt", side.leaf), format!("{}.key", side.leaf));
             for member in members {
                 let names = self.observer.render.names.alternative_names(side, member, &external);
@@ -126,10 +128,12 @@ impl KubernetesRuntime {
                     parts.entry(member).or_default().extend(files);
                 }
             }
+
             if side == CLIENT {
                 self.client_secrets(&source).await?;
             }
         }
+
         // A Secret that is refused must not keep the others from being renewed.
         let mut result = Ok(());
         for (member, data) in parts {
@@ -147,6 +151,7 @@ impl KubernetesRuntime {
             .secrets
             .certificates
             .retain(|member, _| members.contains(member));
+
         self.observer.load_client_certificate().await?;
         result?;
         self.observer.secrets.rotations = rotations;
@@ -170,6 +175,7 @@ impl KubernetesRuntime {
                 self.remove::<Secret>(&secret).await?;
                 continue;
             }
+
             let old = self.pair(&secret, "tls.crt", "tls.key").await?;
             let material = source.leaf(user.key(), user.common_name(), &[], Usage::Client, old)?;
             if user != User::Operator && matches!(source, CertificateOrigin::Provided(_)) {
@@ -180,6 +186,7 @@ impl KubernetesRuntime {
                     .provided
                     .extend(first.map(|first| (secret.clone(), first)));
             }
+
             let credentials = Credentials {
                 identity: material.identity,
                 ca_bundle: material.ca_bundle,

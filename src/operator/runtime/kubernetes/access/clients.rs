@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. A Secret that was not published for this cluster is never changed or deleted.
-//! 2. Owner references do not cross namespaces, so the operator itself deletes Secrets in other namespaces: with their client, and
-//!    before the cluster is released.
+//! 2. Owner references do not cross namespaces, so the operator itself deletes Secrets in other namespaces: with their
+//!    client, and before the cluster is released.
 //! 3. Nothing is published in another namespace unless the operator's settings allow it.
 
 use super::certificates::{self, CertificateOrigin};
@@ -115,6 +115,7 @@ impl KubernetesRuntime {
         let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
         self.clients.certificates.retain(|name, _| is_in_spec(name));
         self.clients.warned.retain(|name, _| is_in_spec(name));
+
         let tls = self.observer.render.desired.tls.client.clone();
         let mut source = None;
         if let Some(settings) = tls
@@ -123,15 +124,18 @@ impl KubernetesRuntime {
             let members = self.observer.secrets.members.clone();
             source = Some(self.source(CLIENT, &settings, &members).await?);
         }
+
         for client in clients {
             match self.publish_client(client, source.as_ref()).await {
                 Ok(secrets) => in_use.secrets.extend(secrets),
                 Err(failure) => {
+                    // A client that cannot be published keeps its existing Secrets.
                     in_use.clients.insert(client.name.clone());
                     problems.push(format!("spec.clients {}: {failure}", client.name));
                 }
             }
         }
+
         if let Err(failure) = self.delete_other_clients(clients, in_use).await {
             if problems.is_empty() {
                 return Err(failure);
@@ -153,8 +157,8 @@ impl KubernetesRuntime {
         let allowed = &self.shared.settings.client_namespaces;
         if namespace != own && !allowed.iter().any(|name| name == "*" || *name == namespace) {
             return Err(Failure::Other(format!(
-                "the operator must not publish Secrets in namespace {namespace}: add it to clientNamespaces of the chart \
-                 (QUORATE_CLIENT_NAMESPACES), or omit secret.namespace"
+                "the operator must not publish Secrets in namespace {namespace}: add it to clientNamespaces of the \
+                 chart (QUORATE_CLIENT_NAMESPACES), or omit secret.namespace"
             )));
         }
         Ok(namespace)
@@ -190,6 +194,7 @@ impl KubernetesRuntime {
             .data
             .as_ref()
             .and_then(|data| certificates::identity(data, certificate, key));
+
         let source = if self.observer.render.desired.issues_client_certificates() {
             source
         } else {
@@ -218,6 +223,7 @@ impl KubernetesRuntime {
             }
         };
         let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
+
         let mut known = std::mem::take(&mut self.passwords);
         let password = known.entries(self, client).await;
         self.passwords = known;
@@ -233,6 +239,7 @@ impl KubernetesRuntime {
             ],
             external_endpoints: self.observer.external_addresses().endpoints,
         };
+
         let mut published = Vec::new();
         for content in client_secret::of_client(client, &credentials, password) {
             published.push((namespace.clone(), content.name.clone()));
@@ -243,6 +250,7 @@ impl KubernetesRuntime {
             self.put_client_secret(&client.name, &namespace, content, annotations)
                 .await?;
         }
+
         self.passwords.note_published(client);
         self.report_copies(client, &namespace, &name, copies).await;
         match certificate {
@@ -265,8 +273,8 @@ impl KubernetesRuntime {
         }
         self.clients.warned.insert(client.name.clone(), clock::now());
         let message = format!(
-            "the credentials of client {} have changed, and older copies stop working at {}: replace the copies, then run \
-             kubectl -n {namespace} annotate secret {name} {}-",
+            "the credentials of client {} have changed, and older copies stop working at {}: replace the copies, then \
+             run kubectl -n {namespace} annotate secret {name} {}-",
             client.name,
             copies.expiry,
             copies::OUTDATED_UNTIL
@@ -278,7 +286,8 @@ impl KubernetesRuntime {
             .await;
     }
 
-    /// Whether the rotation of the client CA must stay in its stage, because a client may use a copy from an earlier one.
+    /// Whether the rotation of the client CA must stay in its stage, because a client may use a copy from an earlier
+    /// one.
     pub(crate) fn waits_for_copies(&self, signer: &Signer) -> bool {
         let ca = &signer.ca;
         // A gradual rotation waits for all clients, and a revocation for none.
@@ -335,13 +344,16 @@ impl KubernetesRuntime {
         let name = content.name.clone();
         let mut secret = self.render_client_secret(client, namespace, content);
         secret.annotations_mut().extend(annotations);
+
         let mut live = self.published(namespace, &name).await?;
         if let Some(found) = &live {
             if !self.is_published(found) {
                 return Err(Failure::Other(format!(
-                    "Secret {namespace}/{name} exists and was not published for this cluster: delete it, or set secret.name"
+                    "Secret {namespace}/{name} exists and was not published for this cluster: delete it, or set \
+                     secret.name"
                 )));
             }
+
             let contains = |all: &BTreeMap<String, String>, some: &BTreeMap<String, String>| {
                 some.iter().all(|(key, value)| all.get(key) == Some(value))
             };
@@ -350,6 +362,7 @@ impl KubernetesRuntime {
             if found.data == secret.data && found.type_ == secret.type_ && has_metadata {
                 return Ok(());
             }
+
             // The type of a Secret cannot be changed.
             if found.type_ != secret.type_ {
                 let secrets = self.secrets_in(namespace);
@@ -363,6 +376,7 @@ impl KubernetesRuntime {
                 live = None;
             }
         }
+
         let written = apply::write(&self.secrets_in(namespace), &secret, live.as_ref()).await?;
         if namespace == self.observer.render.desired.namespace {
             self.remember_secret(written);
@@ -434,6 +448,7 @@ impl KubernetesRuntime {
         } else {
             ListParams::default().labels(&format!("{CLIENT_OF}={}", self.observer.render.desired.uid))
         };
+
         let mut clients = BTreeSet::new();
         for place in places {
             let listed = match place.list(&selector).await {
@@ -445,6 +460,7 @@ impl KubernetesRuntime {
                 }
                 Err(error) => return Err(error.into()),
             };
+
             for secret in listed {
                 let key = (secret.namespace().unwrap_or_default(), secret.name_any());
                 let client = secret.annotations().get(CLIENT_NAME);

@@ -1,11 +1,12 @@
 //! Credentials that a client has copied from its Secret, as kubeadm does when it bootstraps a machine. Pure.
 //!
-//! The operator cannot see which copies are in use. When it updates such a Secret, it notes in an annotation when the previous
-//! content stops working. The user removes the annotation after replacing all copies.
+//! The operator cannot see which copies are in use. When it updates such a Secret, it notes in an annotation when the
+//! previous content stops working. The user removes the annotation after replacing all copies.
 //!
 //! Invariants:
 //! 1. Only the user removes [`OUTDATED_UNTIL`], and the operator never sets it to a later time.
-//! 2. A CA rotation waits for the copies until [`rotation_deadline`], so no copy stops working before its reported expiry.
+//! 2. A CA rotation waits for the copies until [`rotation_deadline`], so no copy stops working before its reported
+//!    expiry.
 
 pub use crate::api::keys::OUTDATED_UNTIL;
 use crate::api::keys::PUBLISHED_CAS;
@@ -36,8 +37,8 @@ pub struct Previous<'a> {
     pub is_revoked: bool,
 }
 
-/// The time from which the rotation of a CA continues without the copies. The rest of its lifetime is left for the members.
-/// Without a policy the CA is not the operator's.
+/// The time from which the rotation of a CA continues without the copies. The rest of its lifetime is left for the
+/// members. Without a policy the CA is not the operator's.
 pub fn rotation_deadline(ca: &str, policy: Option<&Policy>) -> Result<Timestamp, Error> {
     let deadline = match policy {
         Some(policy) => certificates::rotation_deadline(ca, policy),
@@ -63,6 +64,7 @@ pub fn track(
         let deadline = ca_bundle.iter().find(is_issuer).map(|ca| rotation_deadline(ca, policy));
         Ok(deadline.transpose()?.map(|deadline| deadline.min(end)))
     };
+
     let outdated_until = previous.and_then(|previous| {
         // An unreadable time must not hide the copies.
         let noted = previous.annotations.get(OUTDATED_UNTIL);
@@ -77,6 +79,7 @@ pub fn track(
         });
         noted.into_iter().chain(replaced).min()
     });
+
     let current = match usable_until(certificate)? {
         Some(end) => end,
         None => timestamp_of(certificates::expiry(certificate, "a client")?),

@@ -1,4 +1,5 @@
-//! Applies the NetworkPolicies of a cluster. The API server validates the user's selectors, so a policy can be rejected.
+//! Applies the NetworkPolicies of a cluster. The API server validates the user's selectors, so a policy can be
+//! rejected.
 //!
 //! Invariants:
 //! 1. An invalid selector does not leave a new cluster open: it gets the default policy.

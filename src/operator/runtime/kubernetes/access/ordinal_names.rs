@@ -1,7 +1,7 @@
 //! DNS names such as `db-0.db-headless`, for clients that list the pods of a StatefulSet.
 //!
-//! Invariant: every name resolves to the address of the client Service, not to a pod. So the names stay valid while members are
-//! replaced or the operator is down, and lead to ready members only.
+//! Invariant: every name resolves to the address of the client Service, not to a pod. So the names stay valid while
+//! members are replaced or the operator is down, and lead to ready members only.
 
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
 use crate::operator::runtime::kubernetes::manifests::names::CLIENT_PORT;
@@ -87,6 +87,7 @@ impl Render {
                 "quorate.dev".to_owned(),
             ),
         ]);
+
         let endpoint = |ordinal| Endpoint {
             addresses: vec![address.to_string()],
             hostname: Some(format!("{}-{ordinal}", self.desired.name)),
@@ -96,6 +97,7 @@ impl Render {
             }),
             ..Endpoint::default()
         };
+
         EndpointSlice {
             metadata,
             address_type: family.to_owned(),

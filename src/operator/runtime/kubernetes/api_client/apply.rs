@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. An object without an owner reference to this cluster is not overwritten. The error names it.
 //! 2. An unchanged object costs no request. One that is not watched is read periodically.
-//! 3. An update and a delete carry the uid and the resource version that were read. A request of a previous leader can arrive a
-//!    minute late, and must not undo what its successor wrote.
+//! 3. An update and a delete carry the uid and the resource version that were read. A request of a previous leader can
+//!    arrive a minute late, and must not undo what its successor wrote.
 
 use super::cache::Key;
 use super::watched::{Watched, is_watched};
@@ -27,10 +27,11 @@ const UPDATE_ATTEMPTS: u32 = 3;
 /// How a missing object is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Creation {
-    /// By server-side apply, so that a later apply can remove fields. If it arrives late, it replaces the successor's object until
-    /// that is applied again.
+    /// By server-side apply, so that a later apply can remove fields. If it arrives late, it replaces the successor's
+    /// object until that is applied again.
     Apply,
-    /// By a request that fails if the object exists. Only for an object that always has the same fields: no apply removes them.
+    /// By a request that fails if the object exists. Only for an object that always has the same fields: no apply
+    /// removes them.
     Exclusive,
 }
 
@@ -99,6 +100,7 @@ impl Applied {
         if let Some(known) = self.current::<K>(&name, &key, &hash) {
             return Ok(known.resource_version.clone());
         }
+
         let live = api.get_opt(&name).await?;
         let stored = match live {
             Some(live) => {
@@ -116,6 +118,7 @@ impl Applied {
             None if creation == Creation::Exclusive => api.create(&post(), object).await?,
             None => write(api, object, None).await?,
         };
+
         self.remember(key, hash, stored.resource_version());
         Ok(stored.resource_version())
     }

@@ -11,8 +11,8 @@ pub struct Reader(Client);
 /// The reading calls of an [`Api`].
 pub struct ReadApi<K>(Api<K>);
 
-/// Whether an object can have this name. Names come from specs, and kube puts them into URLs unescaped: `a%` is a bad request, and
-/// `a?b` would read the object `a`.
+/// Whether an object can have this name. Names come from specs, and kube puts them into URLs unescaped: `a%` is a bad
+/// request, and `a?b` would read the object `a`.
 pub fn is_object_name(name: &str) -> bool {
     let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     name.starts_with(is_alphanumeric) && name.chars().all(|c| is_alphanumeric(c) || c == '-' || c == '.')

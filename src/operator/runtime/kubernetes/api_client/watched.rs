@@ -1,9 +1,10 @@
 //! The watch caches that all clusters share, and the parts of each object that they keep.
 //!
 //! Invariants:
-//! 1. Pods, claims and nodes are cached with the fields that an observation uses. Live reads are trimmed by the same functions, so
-//!    an observation gives the same result from either source.
-//! 2. Of other kinds only the resource version is cached. It shows whether a copy that a cluster has read is still current.
+//! 1. Pods, claims and nodes are cached with the fields that an observation uses. Live reads are trimmed by the same
+//!    functions, so an observation gives the same result from either source.
+//! 2. Of other kinds only the resource version is cached. It shows whether a copy that a cluster has read is still
+//!    current.
 //! 3. Without watches, as in a preview, no cache is synced and nothing is read from them.
 
 use super::cache::{Cache, Key};
@@ -88,7 +89,8 @@ impl Watched {
         }
     }
 
-    /// Whether a cluster that should serve has lost its quorum or a member, by its status or by changes since it was published.
+    /// Whether a cluster that should serve has lost its quorum or a member, by its status or by changes since it was
+    /// published.
     pub fn needs_repair(&self, cluster: &EtcdCluster) -> bool {
         let Some(status) = cluster.status.as_ref().filter(|status| status.cluster_id.is_some()) else {
             return false;
@@ -172,8 +174,8 @@ mod tests {
     fn cluster(status: &str) -> EtcdCluster {
         let member = "{name: a, role: Voter, health: Healthy, healthSince: x, observedAt: x}";
         let yaml = format!(
-            "{{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {{name: db, namespace: n}}, spec: {{replicas: 1}}, \
-             status: {{replicas: 1, members: [{member}], {status}}}}}"
+            "{{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {{name: db, namespace: n}}, spec: \
+             {{replicas: 1}}, status: {{replicas: 1, members: [{member}], {status}}}}}"
         );
         serde_yaml::from_str(&yaml).unwrap()
     }

@@ -1,7 +1,8 @@
 //! Collects what all clusters report about their updates, and gives each its turn ([`crate::planner::fleet`]).
 //!
 //! Invariants:
-//! 1. Nothing is stored here that a restarted operator does not observe again. It starts no change until every cluster has reported.
+//! 1. Nothing is stored here that a restarted operator does not observe again. It starts no change until every cluster
+//!    has reported.
 //! 2. Turns are decided and reserved under one lock, so two clusters cannot both be the first.
 
 use crate::api::EtcdCluster;

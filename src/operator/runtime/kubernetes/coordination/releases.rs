@@ -1,11 +1,12 @@
-//! Other releases of the operator that manage the same clusters, such as a second `helm install`. Each has a Lease of its own, so leader
-//! election does not keep them apart.
+//! Other releases of the operator that manage the same clusters, such as a second `helm install`. Each has a Lease of
+//! its own, so leader election does not keep them apart.
 //!
 //! Invariants:
 //! 1. A cluster belongs to the release that wrote its record. Another one neither changes it nor its objects.
-//! 2. A release has stopped if its Lease is gone, or was not renewed for [`TAKEOVER_AFTER`], measured by this process's own clock.
-//! 3. A cluster that is reserved for one release is not claimed by another, unless it is being deleted. A reservation does not take a
-//!    cluster away from a running release that manages it already.
+//! 2. A release has stopped if its Lease is gone, or was not renewed for [`TAKEOVER_AFTER`], measured by this process's
+//!    own clock.
+//! 3. A cluster that is reserved for one release is not claimed by another, unless it is being deleted. A reservation
+//!    does not take a cluster away from a running release that manages it already.
 
 use crate::api::EtcdCluster;
 use crate::api::keys::OPERATOR_LEASE;
@@ -72,6 +73,8 @@ impl KubernetesRuntime {
         {
             return Ok(false);
         }
+
+        // A reservation does not take a cluster away from the release that already manages it.
         if !self.shared.managed_elsewhere.contains(&namespace, &name) {
             let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), &namespace);
             let maps = maps
@@ -127,8 +130,9 @@ impl KubernetesRuntime {
             Err(error) => format!("cannot determine whether the other release has stopped: {error}"),
         };
         Err(Failure::Other(format!(
-            "this cluster is managed by another release of the operator, in namespace {namespace} (Lease {name}), so this release \
-             ignores it: uninstall one of the two, or set watchNamespaces so that they manage different namespaces; {problem}"
+            "this cluster is managed by another release of the operator, in namespace {namespace} (Lease {name}), so \
+             this release ignores it: uninstall one of the two, or set watchNamespaces so that they manage different \
+             namespaces; {problem}"
         )))
     }
 }

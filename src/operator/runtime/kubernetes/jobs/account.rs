@@ -1,5 +1,5 @@
-//! The default ServiceAccount of pods that access backup stores. It has no permissions in Kubernetes; cloud providers attach their
-//! identities to it.
+//! The default ServiceAccount of pods that access backup stores. It has no permissions in Kubernetes; cloud providers
+//! attach their identities to it.
 //!
 //! Invariant: an existing account is never changed.
 

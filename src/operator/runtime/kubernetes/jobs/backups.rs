@@ -14,8 +14,8 @@ use crate::planner::resources::short_hash;
 use kube::api::PostParams;
 use kube::{Api, Resource, ResourceExt};
 
-/// Creates a backup unless it exists. Its name gets a suffix if another object holds it. The last backup of a cluster is kept when its
-/// policy is deleted.
+/// Creates a backup unless it exists. Its name gets a suffix if another object holds it. The last backup of a cluster
+/// is kept when its policy is deleted.
 pub async fn create(
     api: &Api<Decoded<EtcdBackup>>,
     events: &Recorder,
@@ -23,15 +23,18 @@ pub async fn create(
     request: &Request,
     is_last: bool,
 ) -> Result<(), kube::Error> {
+    // A policy that is being deleted creates backups only while it is kept for its cluster's last one.
     let is_held = policy.finalizers().iter().any(|name| name == LAST_BACKUP_FINALIZER);
     if policy.metadata.deletion_timestamp.is_some() && !is_held {
         return Ok(());
     }
+
     let mut child = convert::requested(policy, request);
     let is_scheduled = child.labels().contains_key(SCHEDULED_BY_LABEL);
     if policy.spec.backup_owner_reference == Some(BackupOwnerReference::Policy) && is_scheduled && !is_last {
         child.metadata.owner_references = policy.controller_owner_ref(&()).map(|owner| vec![owner]);
     }
+
     let mut name = request.name.clone();
     loop {
         child.metadata.name = Some(name.clone());
@@ -49,6 +52,7 @@ pub async fn create(
             Err(error) => return Err(error),
         }
     }
+
     let message = format!("backup {name} has been due since {}", rfc3339(request.scheduled));
     events
         .emit(

@@ -1,6 +1,7 @@
 //! Describes the job pods of a cluster: those on a member's volume, and surveys of stores. Pure.
 //!
-//! Invariant: a job on a volume is placed like a member, because the first pod that mounts a claim determines where it is bound.
+//! Invariant: a job on a volume is placed like a member, because the first pod that mounts a claim determines where it
+//! is bound.
 
 use super::surveys::SURVEY;
 use super::volume_command::DAMAGED;
@@ -50,7 +51,8 @@ impl Render {
         }
     }
 
-    /// A job that surveys a store. It runs where the pods of the store's `EtcdBackup` do, or else where a restore would.
+    /// A job that surveys a store. It runs where the pods of the store's `EtcdBackup` do, or else where a restore
+    /// would.
     pub(crate) fn survey_job(&self, survey: &SurveyJob, access: &Access) -> JobPod {
         let mut metadata = self.job_metadata(&self.names.search_pod(&survey.id));
         metadata
@@ -72,6 +74,7 @@ impl Render {
             lifetime: Some(SURVEY_LIFETIME),
             ..JobPod::default()
         };
+
         if let Some(backup) = &access.object {
             job.template = backup.spec.pod_template.clone().unwrap_or_default();
             job.resources.clone_from(&backup.spec.resources);
@@ -79,6 +82,7 @@ impl Render {
                 job.pull_secrets.clone_from(&backup.spec.image_pull_secrets);
             }
         }
+
         if survey.purpose == Purpose::Status {
             job.mounts.push(mounts::spool());
             job.store = Some(store_access(access, !survey.question.records_links));
@@ -96,8 +100,8 @@ impl Render {
         metadata
     }
 
-    /// The members' template, in which rules about the members themselves are only preferences. A restore runs beside the members
-    /// that it replaces, which may occupy every eligible node.
+    /// The members' template, in which rules about the members themselves are only preferences. A restore runs beside
+    /// the members that it replaces, which may occupy every eligible node.
     pub(crate) fn volume_job_template(&self) -> PodTemplate {
         let mut template = self.pod_template();
         let mut labels = template.metadata.clone().unwrap_or_default().labels;
@@ -106,6 +110,7 @@ impl Render {
             let selector = selector.clone().and_then(|selector| Selector::try_from(selector).ok());
             selector.is_some_and(|selector| selector.matches(&labels))
         };
+
         let relax = |required: &mut Option<Vec<PodAffinityTerm>>,
                      preferred: &mut Option<Vec<WeightedPodAffinityTerm>>| {
             let Some(required) = required else { return };
@@ -116,6 +121,7 @@ impl Render {
                 });
             }
         };
+
         let spec = template.spec.get_or_insert_default();
         if let Some(rules) = spec.affinity.as_mut().and_then(|all| all.pod_anti_affinity.as_mut()) {
             relax(
@@ -129,6 +135,7 @@ impl Render {
                 &mut rules.preferred_during_scheduling_ignored_during_execution,
             );
         }
+
         for spread in &mut spec.topology_spread_constraints {
             if selects_members(&spread.label_selector) {
                 // Any skew is accepted, but a required spread still excludes nodes without the topology label.
@@ -165,7 +172,8 @@ pub(crate) fn read_for_restore(job: &mut JobPod, access: &Access) {
     }
 }
 
-/// Mounts the volume of a damaged member read-only. If that member's pod keeps trying to start on a node, the job must run there.
+/// Mounts the volume of a damaged member read-only. If that member's pod keeps trying to start on a node, the job must
+/// run there.
 pub(crate) fn mount_damaged(job: &mut JobPod, member: &str, node: Option<&str>) {
     let (volume, mut mount) = claim_mount("damaged", member, DAMAGED);
     mount.read_only = Some(true);
@@ -218,7 +226,8 @@ podTemplate:
     env: [{name: TZ, value: UTC}, {name: no_proxy, value: minio}]
     affinity:
       nodeAffinity:
-        requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: etcd, operator: Exists}]}]}
+        requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: \
+          [{matchExpressions: [{key: etcd, operator: Exists}]}]}
       podAntiAffinity:
         requiredDuringSchedulingIgnoredDuringExecution:
         - {topologyKey: members, labelSelector: {matchLabels: {quorate.dev/role: member}}}

@@ -1,8 +1,10 @@
 //! Builds the pod of a job. Pure.
 //!
 //! Invariants:
-//! 1. It meets the `restricted` Pod Security Standard unless a template changes that, and has no token for the API server.
-//! 2. A pod that opens a store has the ServiceAccount, labels, annotations and variables of the pods that write to that store.
+//! 1. It meets the `restricted` Pod Security Standard unless a template changes that, and has no token for the API
+//!    server.
+//! 2. A pod that opens a store has the ServiceAccount, labels, annotations and variables of the pods that write to that
+//!    store.
 
 use super::account;
 use crate::api::convert;
@@ -66,12 +68,14 @@ impl JobPod {
             ..Pod::default()
         };
         let container = super::progress::container(&pod);
+
         let (mut volumes, mut volume_mounts): (Vec<_>, Vec<_>) = self.mounts.iter().cloned().unzip();
         if let Some(access) = &self.store {
             let (of_store, mounted) = mounts::store_volumes(&access.store, access.read_only);
             volumes.extend(of_store);
             volume_mounts.extend(mounted);
         }
+
         let template = self.template.spec.clone().unwrap_or_default();
         let pull_secrets = self.pull_secrets.iter().map(|secret| LocalObjectReference {
             name: secret.name.clone(),
@@ -109,6 +113,7 @@ impl JobPod {
             runtime_class_name: template.runtime_class_name,
             ..PodSpec::default()
         };
+
         if container == containers::BACKUP {
             // Jobs on a member's volume run as its user instead, which may be root.
             spec.containers[0]
@@ -122,6 +127,7 @@ impl JobPod {
         if self.lifetime.is_none() {
             keep_running(&mut spec);
         }
+
         (pod.metadata, pod.spec) = (self.merged_metadata(container, settings), Some(spec));
         pod
     }
@@ -166,7 +172,8 @@ impl JobPod {
             return named(&self.template);
         };
         let name = match &access.identity {
-            // The backups were written with the default account's cloud identity, unless their template names another one.
+            // The backups were written with the default account's cloud identity, unless their template names another
+            // one.
             Some(identity) if access.store.uses_cloud_identity() => named(identity),
             _ => self.templates().filter_map(named).last(),
         };
@@ -201,7 +208,8 @@ impl JobPod {
         all
     }
 
-    /// Requesting the scratch space keeps the pod off nodes that lack it. GKE Autopilot also makes the request the limit.
+    /// Requesting the scratch space keeps the pod off nodes that lack it. GKE Autopilot also makes the request the
+    /// limit.
     fn resources(&self) -> ResourceRequirements {
         let quantity = |(name, amount): (&str, &str)| (name.to_owned(), Quantity(amount.to_owned()));
         let mut resources = self.resources.clone().unwrap_or_else(|| ResourceRequirements {
@@ -230,7 +238,8 @@ fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
     (!items.is_empty()).then_some(items)
 }
 
-/// The kubelet restarts a recorder without the operator. It leaves a failed node well before kube-apiserver compacts the history.
+/// The kubelet restarts a recorder without the operator. It leaves a failed node well before kube-apiserver compacts
+/// the history.
 fn keep_running(spec: &mut PodSpec) {
     spec.restart_policy = Some("Always".into());
     let tolerations = spec.tolerations.get_or_insert_default();

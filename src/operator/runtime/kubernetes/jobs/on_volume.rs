@@ -1,7 +1,7 @@
 //! Work on the data of a stopped member, in a pod that mounts its volume and runs `quorate volume`.
 //!
-//! Invariant: one pod per volume at a time. Its name is a function of the member and the work, so a restarted operator waits
-//! for the pod that exists.
+//! Invariant: one pod per volume at a time. Its name is a function of the member and the work, so a restarted operator
+//! waits for the pod that exists.
 
 use super::cluster_pods::{self, location_argument};
 use super::volume_command::Restored;
@@ -124,6 +124,7 @@ impl KubernetesRuntime {
         else {
             return Ok(None);
         };
+
         let render = &self.observer.render;
         let mut arguments = vec![
             format!("--name={member}"),
@@ -138,6 +139,7 @@ impl KubernetesRuntime {
             "--data={}",
             serde_json::to_string(data).map_err(Error::runtime)?
         ));
+
         match data {
             RestoreData::Salvage { member: damaged, .. } => self.mount_damaged(&mut job, damaged).await?,
             RestoreData::Backup(plan) => {
@@ -151,6 +153,7 @@ impl KubernetesRuntime {
             }
             RestoreData::Empty => {}
         }
+
         match serde_json::from_str(&self.run_job(&job, POLL_TIME).await?) {
             Ok(Restored::Unusable(defect)) => Err(Error::Unusable(defect)),
             Ok(Restored::From(provenance)) => Ok(Some(provenance)),
@@ -193,7 +196,8 @@ impl KubernetesRuntime {
         Ok(())
     }
 
-    /// Returns the pod of a job, which is created unless it exists. The pod of other work or of outdated settings is deleted first.
+    /// Returns the pod of a job, which is created unless it exists. The pod of other work or of outdated settings is
+    /// deleted first.
     async fn ensure_job(&self, job: &JobPod) -> Result<Pod, Error> {
         let mut desired = job.render(&self.observer.render.settings);
         stale_pods::add_gate(&mut desired);
@@ -220,7 +224,8 @@ impl KubernetesRuntime {
         Ok(live)
     }
 
-    /// Runs a job and returns its termination message. Returns [`Error::InProgress`] and keeps the pod if it takes longer than `patience`.
+    /// Runs a job and returns its termination message. Returns [`Error::InProgress`] and keeps the pod if it takes
+    /// longer than `patience`.
     async fn run_job(&self, job: &JobPod, patience: Duration) -> Result<String, Error> {
         let pod = self.ensure_job(job).await?;
         let (pods, name, start): (Api<Pod>, _, _) = (self.api(), pod.name_any(), clock::now());

@@ -102,7 +102,8 @@ pub fn is_outdated(live: &Pod, desired: &Pod) -> bool {
     live.annotations().get(JOB_SETTINGS) != desired.annotations().get(JOB_SETTINGS)
 }
 
-/// When the job must have ended. Like the kubelet, this does not count the time that a scheduled pod has waited for its node.
+/// When the job must have ended. Like the kubelet, this does not count the time that a scheduled pod has waited for its
+/// node.
 pub(super) fn deadline(pod: &Pod) -> Option<Timestamp> {
     let spec = pod.spec.as_ref()?;
     let lifetime = Duration::from_secs(spec.active_deadline_seconds?.unsigned_abs());
@@ -161,8 +162,9 @@ mod tests {
     /// The progress of a pod with a deadline of 100 s and a running sidecar, `seconds` after its creation.
     fn after(seconds: u64, node: &str, status: &str, job: &str) -> Progress {
         let pod = format!(
-            "{{metadata: {{name: p, creationTimestamp: '1970-01-01T00:00:00Z'}}, spec: {{containers: [], nodeName: {node}, activeDeadlineSeconds: 100}}, \
-             status: {{containerStatuses: [{{name: proxy, state: {RUNNING}}}, {{name: backup, state: {job}}}], {status}}}}}"
+            "{{metadata: {{name: p, creationTimestamp: '1970-01-01T00:00:00Z'}}, spec: {{containers: [], nodeName: \
+             {node}, activeDeadlineSeconds: 100}}, status: {{containerStatuses: [{{name: proxy, state: {RUNNING}}}, \
+             {{name: backup, state: {job}}}], {status}}}}}"
         );
         let nodes = Cache::<Node>::default();
         nodes.put(

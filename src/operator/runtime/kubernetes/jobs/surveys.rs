@@ -1,6 +1,7 @@
 //! Runs the surveys of a cluster's stores. Pods do that, because they have the credentials.
 //!
-//! Invariant: a pod is deleted only when the plan no longer lists its survey, and so after its result is in the journal.
+//! Invariant: a pod is deleted only when the plan no longer lists its survey, and so after its result is in the
+//! journal.
 
 use super::Progress;
 pub use crate::api::keys::SURVEY;
@@ -72,6 +73,7 @@ impl KubernetesRuntime {
             };
             missing.extend(jobs.iter().filter_map(|job| Some((job, pod(job)?))));
         }
+
         let mut unneeded = Vec::new();
         for live in &observer.surveys.pods {
             let desired = missing
@@ -82,16 +84,19 @@ impl KubernetesRuntime {
                 unneeded.push(live.clone());
             }
         }
+
         // A plan with a step is confirmed already. If the caches are behind, their next event starts another pass.
         if !unneeded.is_empty() && !matches!(self.observer.confirm().await, Ok(true)) {
             return Vec::new();
         }
+
         let mut problems = Vec::new();
         for pod in unneeded {
             if let Err(error) = jobs::delete(&self.api(), &pod, self.observer.now()).await {
                 problems.push(format!("cannot delete the unneeded pod {}: {error}", pod.name_any()));
             }
         }
+
         let mut rejected = BTreeMap::new();
         for (job, pod) in missing {
             match jobs::create(&self.client, &pod).await {

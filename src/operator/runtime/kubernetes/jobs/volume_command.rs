@@ -166,9 +166,11 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             skip_hash_check,
             data,
         } => {
+            // An earlier attempt has finished: the directory is complete before it is renamed into place.
             if dir.data().exists() {
                 return json(&Restored::of(dir.provenance()?));
             }
+
             let snapshot = dir.prepare_restore()?;
             let fetched = match parse("--data", data)? {
                 RestoreData::Backup(plan) => {
@@ -188,6 +190,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                     }));
                 }
             };
+
             let floor = RevisionFloor {
                 above: *above_revision,
                 bump: *revision_bump,

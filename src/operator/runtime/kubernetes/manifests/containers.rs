@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. A container is found by its name, never by its position: injectors insert theirs anywhere.
-//! 2. The state of a member or job is that of its container. The phase of the pod also depends on injected containers, which may never
-//!    start or never exit.
+//! 2. The state of a member or job is that of its container. The phase of the pod also depends on injected containers,
+//!    which may never start or never exit.
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 

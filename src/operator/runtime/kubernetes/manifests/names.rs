@@ -1,11 +1,11 @@
 //! Names, labels and annotations of the objects of a cluster. Pure.
 //!
 //! Invariants:
-//! 1. Names contain a hash of the cluster's uid, except for those that users rely on. So two clusters never conflict, nor does a
-//!    cluster that is created again under the same name.
+//! 1. Names contain a hash of the cluster's uid, except for those that users rely on. So two clusters never conflict,
+//!    nor does a cluster that is created again under the same name.
 //! 2. Member names are never reused: they end in random characters.
-//! 3. Labels are for people and selectors. Ownership is decided by the uid of the owner reference or, for volumes, by the cluster's
-//!    record.
+//! 3. Labels are for people and selectors. Ownership is decided by the uid of the owner reference or, for volumes, by
+//!    the cluster's record.
 
 pub use crate::api::keys::{
     CLUSTER, CLUSTER_UID, DATA_FINALIZER, INITIAL_CLUSTER, INITIAL_STATE, JOB_OF, MEMBER, RELEASE, REQUESTED_CLASS,
@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 /// The field manager of everything that the operator writes.
 pub const FIELD_MANAGER: &str = "quorate";
 
-/// Label: instance of an application. Argo CD takes every object without an owner that has it for its own, and prunes it.
+/// Label: instance of an application. Argo CD takes every object without an owner that has it for its own, and prunes
+/// it.
 pub const INSTANCE: &str = "app.kubernetes.io/instance";
 
 /// The role of a pod that works on a member's volume, or on a store.

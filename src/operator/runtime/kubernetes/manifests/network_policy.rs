@@ -100,12 +100,14 @@ impl Render {
             // The operator connects to the peer port to verify the rotation of its CA.
             peers.push(clients[1].clone());
         }
+
         // Clients behind a node port or load balancer match no selector. Certificates protect the port.
         let inside = self.desired.client_service.kind == "ClusterIP";
         let rule = |ports: Vec<NetworkPolicyPort>, from: Option<Vec<NetworkPolicyPeer>>| NetworkPolicyIngressRule {
             ports: Some(ports),
             from,
         };
+
         let with_secret = self
             .desired
             .clients
@@ -127,6 +129,7 @@ impl Render {
             pod_selector: client.pod_selector.clone(),
             ip_block: None,
         }));
+
         // The clients include the members and the operator.
         let tunnel = rule(vec![port(HBONE_PORT)], Some(clients.clone()));
         let mut ingress = vec![
@@ -135,9 +138,11 @@ impl Render {
             rule(vec![port(METRICS_PORT)], None),
         ];
         ingress.extend(self.spec().network_policy.istio_ambient.then_some(tunnel));
+
         let egress = self.egress().map(|_| self.to_members(PEER_PORT, external_peers));
         let mut policy_types = vec!["Ingress".into()];
         policy_types.extend(egress.is_some().then(|| "Egress".into()));
+
         NetworkPolicy {
             metadata: self.meta(self.names.own()),
             spec: Some(NetworkPolicySpec {

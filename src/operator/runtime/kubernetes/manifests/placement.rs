@@ -50,12 +50,14 @@ pub(crate) fn remove_move_requirements(pod: &mut PodSpec) {
             .flat_map(|selector| selector.match_expressions.iter().flatten());
         constraint.when_unsatisfiable == DO_NOT_SCHEDULE && requirements.any(|requirement| requirement.key == MEMBER)
     };
+
     let has_moved = pod
         .topology_spread_constraints
         .get_or_insert_default()
         .extract_if(.., names_members)
         .count()
         > 0;
+
     let affinity = pod
         .affinity
         .as_mut()
@@ -115,7 +117,8 @@ fn prefer_other_zones(others: LabelSelector) -> TopologySpreadConstraint {
     }
 }
 
-/// Requires a node without the `avoided` members. An anti-affinity would also keep them off the new member's node later.
+/// Requires a node without the `avoided` members. An anti-affinity would also keep them off the new member's node
+/// later.
 fn require_other_node(member: &str, members: &LabelSelector, avoided: &[String]) -> TopologySpreadConstraint {
     let names = [avoided, &[member.to_owned()]].concat();
     TopologySpreadConstraint {

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. Every pod meets the `restricted` Pod Security Standard, unless the owner's template says otherwise.
-//! 2. A member reads `--initial-cluster` and its state from annotations of its pod. They change once it has written data, so that a
-//!    restarted container never bootstraps or joins a second time.
+//! 2. A member reads `--initial-cluster` and its state from annotations of its pod. They change once it has written
+//!    data, so that a restarted container never bootstraps or joins a second time.
 //! 3. Volumes have no owner reference, so no deletion cascades to data.
 
 use super::containers;
@@ -47,8 +47,8 @@ const TLS: &str = "/etc/etcd/tls";
 const TOKEN_KEY: &str = "/run/quorate/token";
 /// Time to transfer the leadership and close all files.
 const TERMINATION_GRACE_SECONDS: i64 = 30;
-/// Nodes may send new connections to a terminating pod for this long. Until then the member keeps serving, so that a client does not
-/// reconnect to a member that is shutting down.
+/// Nodes may send new connections to a terminating pod for this long. Until then the member keeps serving, so that a
+/// client does not reconnect to a member that is shutting down.
 const PRE_STOP_SECONDS: i64 = 3;
 
 /// What the objects of one cluster are rendered from.
@@ -143,6 +143,7 @@ impl Render {
         labels.insert(MEMBER.into(), member.into());
         let mut metadata = self.meta(member);
         metadata.labels = Some(labels);
+        // Without an owner, no deletion cascades to the data.
         metadata.owner_references = None;
         metadata.annotations = Some(BTreeMap::from([
             (CLUSTER_UID.to_owned(), self.desired.uid.clone()),
@@ -158,6 +159,7 @@ impl Render {
             .clone()
             .map(|class| (REQUESTED_CLASS.to_owned(), class));
         metadata.annotations.get_or_insert_default().extend(requested);
+
         let size = Quantity(self.spec().storage.size.to_string());
         PersistentVolumeClaim {
             metadata,
@@ -218,8 +220,8 @@ impl Render {
         let (members, state): (&[(String, String)], &str) = match start {
             StartMode::New { initial_cluster, .. } => (initial_cluster, "new"),
             StartMode::Join { initial_cluster, .. } => (initial_cluster, "existing"),
-            // The data has precedence. Without data, the member cannot learn the cluster from itself and exits with an error,
-            // instead of bootstrapping again under its old id.
+            // The data has precedence. Without data, the member cannot learn the cluster from itself and exits with an
+            // error, instead of bootstrapping again under its old id.
             StartMode::Resume => (&own, "existing"),
         };
         let list: Vec<String> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
@@ -239,6 +241,7 @@ impl Render {
             StartMode::Join { placement, .. } => placement.clone(),
             StartMode::New { .. } | StartMode::Resume => Placement::default(),
         };
+
         let mut tolerations = template.tolerations.clone();
         for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
             // The planner decides when a member has been away for too long (repair.after).
@@ -251,6 +254,7 @@ impl Render {
                 });
             }
         }
+
         let grace = template
             .termination_grace_period_seconds
             .unwrap_or(TERMINATION_GRACE_SECONDS);
@@ -278,6 +282,7 @@ impl Render {
             volumes: Some(self.volumes(member)),
             ..PodSpec::default()
         };
+
         super::placement::constrain(&mut pod, member, &self.selector(), &placement);
         pod
     }
@@ -313,12 +318,14 @@ impl Render {
         // Proxy variables are meant for restore pods. A member would send its peer traffic to the proxy.
         let given = self.pod_template().spec.unwrap_or_default().env.into_iter();
         variables.extend(given.filter(|variable| !crate::system::proxy::is_variable(&variable.name)));
+
         let port = |name: &str, port: i32| ContainerPort {
             name: Some(name.to_owned()),
             container_port: port,
             protocol: Some("TCP".into()),
             ..ContainerPort::default()
         };
+
         let get = |path: &str| HTTPGetAction {
             path: Some(path.to_owned()),
             port: IntOrString::Int(METRICS_PORT),
@@ -342,6 +349,7 @@ impl Render {
             failure_threshold: Some(failures),
             ..Probe::default()
         };
+
         let mut mounts = vec![VolumeMount {
             name: "data".into(),
             mount_path: MOUNT.into(),
@@ -363,6 +371,7 @@ impl Render {
                 ..VolumeMount::default()
             });
         }
+
         Container {
             name: containers::MEMBER.into(),
             image: self.desired.image.clone(),
@@ -378,8 +387,8 @@ impl Render {
             ]),
             resources: Some(self.resources()),
             volume_mounts: Some(mounts),
-            // Opening a large database may take long. The liveness and readiness probes ignore NOSPACE: a full member still serves
-            // reads and deletions, and a restart would not help.
+            // Opening a large database may take long. The liveness and readiness probes ignore NOSPACE: a full member
+            // still serves reads and deletions, and a restart would not help.
             startup_probe: Some(probe("/livez", 1, 5, 1800)),
             liveness_probe: Some(probe("/livez", 10, 10, 6)),
             readiness_probe: Some(probe("/readyz", 3, 5, 2)),
@@ -407,6 +416,7 @@ impl Render {
 
     fn volumes(&self, member: &str) -> Vec<Volume> {
         let mut volumes = vec![data_volume(member)];
+
         if self.has_tls() {
             volumes.push(Volume {
                 name: "tls".into(),
@@ -418,6 +428,7 @@ impl Render {
                 ..Volume::default()
             });
         }
+
         if let Some(tokens) = self.desired.signed_tokens() {
             // Only the key: members do not need the root password.
             let file = tokens.method.key_file();
@@ -456,6 +467,7 @@ impl Render {
         if let StartMode::New { token, .. } = start {
             all.push(format!("--initial-cluster-token={token}"));
         }
+
         if client {
             all.push(format!("--cert-file={TLS}/server.crt"));
             all.push(format!("--key-file={TLS}/server.key"));
@@ -464,6 +476,7 @@ impl Render {
                 all.push("--client-cert-auth=true".to_owned());
             }
         }
+
         if peer {
             all.push(format!("--peer-cert-file={TLS}/peer.crt"));
             all.push(format!("--peer-key-file={TLS}/peer.key"));
@@ -480,14 +493,16 @@ impl Render {
                 }
             }
         }
+
         all.extend(self.desired.signed_tokens().map(|tokens| tokens.flag(TOKEN_KEY)));
         let flags = member_flags(&self.desired);
         all.extend(flags.into_iter().map(|(flag, value)| format!("--{flag}={value}")));
         all
     }
 
-    /// Whether members connect to their peers with a certificate without names. etcd compares the names in a peer's certificate with
-    /// its source address, which NAT between the old and the new members changes. (etcd has the flags since 3.5.)
+    /// Whether members connect to their peers with a certificate without names. etcd compares the names in a peer's
+    /// certificate with its source address, which NAT between the old and the new members changes. (etcd has the flags
+    /// since 3.5.)
     pub(crate) fn has_peer_client_certificate(&self) -> bool {
         let is_adopted = self
             .desired
@@ -498,8 +513,8 @@ impl Render {
         is_adopted && self.desired.runs((3, 5, 0))
     }
 
-    /// Whether members can skip the DNS check of peer certificates. The peer CA signs certificates of this cluster only, and a
-    /// joining member would be rejected until its name is in DNS. (etcd has the flag since 3.6.)
+    /// Whether members can skip the DNS check of peer certificates. The peer CA signs certificates of this cluster
+    /// only, and a joining member would be rejected until its name is in DNS. (etcd has the flag since 3.6.)
     fn trusts_peers_alone(&self) -> bool {
         let own = self
             .desired
@@ -569,11 +584,12 @@ impl Render {
         PodDisruptionBudget {
             metadata: self.meta(self.names.own()),
             spec: Some(PodDisruptionBudgetSpec {
-                // Not `maxUnavailable`: while a cluster shrinks, that is relative to the new size and would allow too many
-                // evictions.
+                // Not `maxUnavailable`: while a cluster shrinks, that is relative to the new size and would allow too
+                // many evictions.
                 min_available: Some(IntOrString::Int(i32::try_from(min_available).unwrap_or(i32::MAX))),
                 selector: Some(self.selector()),
-                // The default is stated too: an apply that omits the field keeps the value that the budget was created with.
+                // The default is stated too: an apply that omits the field keeps the value that the budget was created
+                // with.
                 unhealthy_pod_eviction_policy: Some(
                     if evicts_unready {
                         "AlwaysAllow"
@@ -834,8 +850,8 @@ spec:
 
     #[test]
     fn adopting_members_connect_to_peers_with_a_certificate_without_names() {
-        let manifest = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {bootstrap: {adopt: \
-            {endpoints: ['https://a:2379'], clientTLSSecretRef: {name: client}, caSecretRef: {name: ca}}}}}";
+        let manifest = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: db}, spec: {bootstrap: \
+            {adopt: {endpoints: ['https://a:2379'], clientTLSSecretRef: {name: client}, caSecretRef: {name: ca}}}}}";
         let object: EtcdCluster = serde_yaml::from_str(manifest).expect("reads");
         let desired = convert::cluster_spec(&object, &[], Timestamp(0)).expect("is valid");
         let mut render = Render::new(desired, Arc::new(object), Arc::default());

@@ -1,5 +1,5 @@
-//! Requests and limits as the API server and kubelets write them, which differs from the manifest: quantities have another notation,
-//! requests are filled from limits, and a LimitRange adds defaults.
+//! Requests and limits as the API server and kubelets write them, which differs from the manifest: quantities have
+//! another notation, requests are filled from limits, and a LimitRange adds defaults.
 //!
 //! Invariant: resources are compared by value, never as text.
 

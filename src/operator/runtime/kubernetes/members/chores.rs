@@ -35,7 +35,8 @@ pub(crate) enum Chore {
 }
 
 impl KubernetesRuntime {
-    /// Fails if a fact about a member's data cannot be stored. Returns the other failures, which do not affect the plan.
+    /// Fails if a fact about a member's data cannot be stored. Returns the other failures, which do not affect the
+    /// plan.
     pub(crate) async fn do_chores(&mut self) -> Result<Vec<String>, Failure> {
         let mut problems = Vec::new();
         for chore in std::mem::take(&mut self.observer.chores) {
@@ -77,7 +78,8 @@ impl KubernetesRuntime {
                         tracing::warn!(
                             namespace = desired.namespace,
                             cluster = desired.name,
-                            "the namespace is being deleted with its volumes, and no pod can start in it: no last backup is taken"
+                            "the namespace is being deleted with its volumes, and no pod can start in it: no last \
+                             backup is taken"
                         );
                     }
                 }

@@ -1,11 +1,12 @@
 //! The user that pods run as, and the creation of pods on platforms that assign users.
 //!
-//! OpenShift assigns a range of ids to each namespace, and its restricted security context constraints reject all others.
+//! OpenShift assigns a range of ids to each namespace, and its restricted security context constraints reject all
+//! others.
 //!
 //! Invariants:
 //! 1. A security context from `podTemplate` is never changed.
-//! 2. The ids of the namespace are used only if the default ones are rejected. They are no part of a member's template, so no
-//!    member is restarted because of them.
+//! 2. The ids of the namespace are used only if the default ones are rejected. They are no part of a member's template,
+//!    so no member is restarted because of them.
 
 use k8s_openapi::api::core::v1::{Capabilities, Namespace, Pod, PodSecurityContext, SeccompProfile, SecurityContext};
 use kube::api::{Api, PostParams};

@@ -1,12 +1,14 @@
-//! Guards against stale pods: create requests of a previous leader that reach the API server after it has lost its lease.
+//! Guards against stale pods: create requests of a previous leader that reach the API server after it has lost its
+//! lease.
 //!
 //! A create request has no precondition, so the API server cannot reject it.
 //!
 //! Invariants:
-//! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource version.
+//! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource
+//!    version.
 //! 2. Each observation deletes gated pods and pods of retired members.
-//! 3. A pod is deleted by force only if its member is retired, its grace period has ended, and a quota refuses another member's pod.
-//!    The quota `count/pods` counts it for as long as its node is down.
+//! 3. A pod is deleted by force only if its member is retired, its grace period has ended, and a quota refuses another
+//!    member's pod. The quota `count/pods` counts it for as long as its node is down.
 
 use super::chores::Chore;
 use super::volumes::{classes, is_unbound, requested_bytes};
@@ -70,8 +72,8 @@ impl KubernetesObserver {
         }
     }
 
-    /// Finds the jobs and the unfinished volume of a recovery that was withdrawn, and inspections that nothing waits for. They hold
-    /// no data that exists nowhere else.
+    /// Finds the jobs and the unfinished volume of a recovery that was withdrawn, and inspections that nothing waits
+    /// for. They hold no data that exists nowhere else.
     pub(crate) fn find_abandoned_restores(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
         let Some(record) = self.record.as_ref().filter(|record| !record.missing) else {
             return;
@@ -82,8 +84,8 @@ impl KubernetesObserver {
             .as_ref()
             .and_then(|decision| decision.from.replacement());
 
-        // A restore starts again on a claim with the corrected class or size, unless its first attempt may still succeed.
-        // Unlike an expansion, that works with every class.
+        // A restore starts again on a claim with the corrected class or size, unless its first attempt may still
+        // succeed. Unlike an expansion, that works with every class.
         let storage = &self.render.desired.storage;
         let is_outdated = |claim: &PersistentVolumeClaim| {
             let is_small = requested_bytes(claim).is_some_and(|bytes| bytes < storage.size_bytes);

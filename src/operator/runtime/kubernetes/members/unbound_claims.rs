@@ -1,9 +1,10 @@
-//! PersistentVolumeClaims that were never bound: they are created again when their StorageClass changes, or when a user deletes one,
-//! before the cluster is bootstrapped.
+//! PersistentVolumeClaims that were never bound: they are created again when their StorageClass changes, or when a user
+//! deletes one, before the cluster is bootstrapped.
 //!
 //! Invariants:
 //! 1. A claim is deleted only if it was never bound, and only before the cluster has an id, so it holds no data.
-//! 2. It is removed from the record before it is deleted, so that a crash in between leaves a claim that is found again.
+//! 2. It is removed from the record before it is deleted, so that a crash in between leaves a claim that is found
+//!    again.
 
 use super::volumes::{classes, is_unbound};
 use crate::operator::reconciler::runtime::Runtime;
@@ -37,16 +38,19 @@ impl KubernetesRuntime {
         let Some(record) = self.observer.record.clone() else {
             return Ok(());
         };
+        // Only a cluster that was never bootstrapped is known to have no data on these claims.
         if record.journal.cluster_id.is_some() || !self.observer.has_unusable_claims || !self.observer.confirm().await?
         {
             return Ok(());
         }
+
         let claims: Api<PersistentVolumeClaim> = self.api();
         let mut untouched = Vec::new();
         for (name, volume) in record.volumes.iter().filter(|(_, volume)| !volume.state.wrote) {
             let live = claims.get_opt(name).await?;
             untouched.push((name, live.filter(|claim| claim.uid().as_deref() == Some(&volume.uid))));
         }
+
         let has_data = record.volumes.values().any(|volume| volume.state.wrote);
         // A user who deletes a pending claim wants a new attempt, also for the others.
         let retry = !has_data && untouched.iter().any(|(_, live)| live.is_none());
@@ -68,6 +72,8 @@ impl KubernetesRuntime {
         if recreated.is_empty() {
             return Ok(());
         }
+
+        // The record changes first, so that a crash in between leaves a claim that is found again.
         if let Some(record) = &mut self.observer.record {
             record.volumes.retain(|name, _| !recreated.contains(&name));
         }

@@ -61,7 +61,8 @@ impl KubernetesRuntime {
         Ok(live.filter(|claim| claim.uid().as_deref() == Some(uid)))
     }
 
-    /// Writes the state of a volume onto its claim, and records it. The uid in the patch makes sure that it is the same claim.
+    /// Writes the state of a volume onto its claim, and records it. The uid in the patch makes sure that it is the same
+    /// claim.
     pub(crate) async fn write_state(&mut self, member: &str, uid: &str, state: VolumeState) -> Result<(), Failure> {
         let mut annotations = BTreeMap::from([(VOLUME, serde_json::to_string(&state).unwrap_or_default())]);
         // For people.
@@ -95,7 +96,8 @@ impl KubernetesRuntime {
         let Some(volume) = self.observer.recorded_volume(member) else {
             return Ok(());
         };
-        // The size as its owner wrote it, if that is the one.
+
+        // Keep the spec's notation if it denotes this size.
         let size = &self.observer.render.object.spec.storage.size;
         let size = match size.bytes() {
             Ok(written) if written == bytes => size.to_string(),
@@ -105,6 +107,7 @@ impl KubernetesRuntime {
             "metadata": { "uid": volume.uid },
             "spec": { "resources": { "requests": { "storage": size } } },
         });
+
         let class = self
             .observer
             .render
@@ -117,7 +120,8 @@ impl KubernetesRuntime {
         match claims.patch(member, &apply::merge(), &Patch::Merge(&body)).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 403 || status.code == 422 => Err(Failure::Other(format!(
-                "{class} does not let volumes grow (set allowVolumeExpansion: true in the StorageClass, or storage.expansion: Replace): {}",
+                "{class} does not let volumes grow (set allowVolumeExpansion: true in the StorageClass, or \
+                 storage.expansion: Replace): {}",
                 status.message
             ))),
             Err(error) => Err(error.into()),
@@ -162,7 +166,11 @@ impl KubernetesRuntime {
         self.delete_published(&InUse::default()).await?;
         // The cluster owns their Secrets, so that little is lost.
         if let Err(error) = self.delete_all_certificates().await {
-            tracing::warn!(cluster = self.observer.render.desired.name, %error, "cannot delete its cert-manager Certificates");
+            tracing::warn!(
+                cluster = self.observer.render.desired.name,
+                %error,
+                "cannot delete its cert-manager Certificates"
+            );
         }
         self.set_finalizer(false).await
     }

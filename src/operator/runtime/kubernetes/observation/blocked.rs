@@ -57,7 +57,10 @@ pub(crate) fn isolated_members(members: &[Member], now: Timestamp) -> Option<Str
 pub(crate) fn isolated_joiner(members: &[Member]) -> Option<String> {
     let finds_no_peer = |member: &&Member| {
         matches!(member.data, Data::Fresh | Data::Unknown)
-            && matches!(&member.process, Process::Exited { restarts: 1.., message, .. } if exit_log::reached_no_peer(message))
+            && matches!(
+                &member.process,
+                Process::Exited { restarts: 1.., message, .. } if exit_log::reached_no_peer(message)
+            )
     };
     let joiner = members.iter().find(finds_no_peer)?;
     let problem = || format!("{} does not reach DNS or the other members. {REMEDY}", joiner.name);

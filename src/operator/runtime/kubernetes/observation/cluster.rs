@@ -1,7 +1,8 @@
 //! Observes a cluster: its volumes, its pods, their nodes, and what the members report.
 //!
 //! Invariants:
-//! 1. Pods, claims and nodes may come from the watch caches. [`super::source`] makes sure that stale ones change nothing.
+//! 1. Pods, claims and nodes may come from the watch caches. [`super::source`] makes sure that stale ones change
+//!    nothing.
 //! 2. All members are queried concurrently: an observation takes as long as the slowest, not as their sum.
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
@@ -66,10 +67,12 @@ impl KubernetesObserver {
         self.restore_labels(&mut pods).await?;
         let mut claims: BTreeMap<String, PersistentVolumeClaim> =
             claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
+
         let predecessor = self.observe_predecessor(&claims, &pods).await?;
         complaints.extend(self.observe_jobs(&pods));
         self.find_stale_pods(&pods, &claims);
         self.find_abandoned_restores(&pods, &claims);
+
         let pods: BTreeMap<String, Pod> = pods
             .into_iter()
             .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
@@ -80,7 +83,8 @@ impl KubernetesObserver {
             self.chores
                 .extend(patch.map(|patch| Chore::Annotate(Box::new(pod.clone()), patch)));
         }
-        // Labels are for people. A volume without them is not lost.
+
+        // A recorded volume is not lost just because its labels were removed, so it is read by name.
         let known = self.record.iter().flat_map(|record| record.volumes.keys().cloned());
         let unlabelled: Vec<String> = known.filter(|name| !blind && !claims.contains_key(name)).collect();
         for name in unlabelled {
@@ -105,6 +109,7 @@ impl KubernetesObserver {
             &render.desired,
             &claims,
         );
+
         self.endpoints.clear();
         self.running.clear();
         let mut queries = Vec::new();
@@ -126,6 +131,7 @@ impl KubernetesObserver {
                 }
                 *reason = cause;
             }
+
             let address = pod.and_then(pods::address);
             let endpoint = address.as_ref().map(|address| render.client_url(address));
             if member.may_run() {
@@ -138,11 +144,13 @@ impl KubernetesObserver {
             }
             queries.push((member, endpoint));
         }
+
         let mut members = etcd::observe_all(&self.connections, queries, at).await;
         for member in &mut members {
             self.update_volume(member, claims.get(&member.name), pods.get(&member.name));
         }
         super::blocked::mark_blocked_connections(&mut members, at);
+
         let services = self.observe_adopted_services(record.journal.adopted).await?;
         let eligible_nodes = self.eligible_nodes(&members).await;
         match self.observe_external(&members, at).await {
@@ -160,6 +168,7 @@ impl KubernetesObserver {
         let schedule = convert::schedule_problem(&render.object.spec);
         complaints.extend(schedule.map(|problem| problem.to_string()));
         complaints.extend(convert::update_stage(&render.object).err());
+
         let needs_backup = render.desired.deletion_policy == DeletionPolicy::SnapshotThenDelete;
         if render.desired.deleting.is_some() && needs_backup {
             self.chores.push(Chore::ProbeNamespace);
@@ -184,6 +193,7 @@ impl KubernetesObserver {
             })
         });
         let retired = retired.collect();
+
         let own = self.backups.iter().filter(|backup| backup.is_of(&render.desired.name));
         let backups = own.filter_map(|backup| convert::run(backup)).collect();
         let mut state = ClusterState {
@@ -200,6 +210,7 @@ impl KubernetesObserver {
             services,
             ..ClusterState::default()
         };
+
         if let Some(member) = running_settings::source(&render.desired, &state) {
             // The cache omits the spec of a pod.
             let pod = self.find::<Pod>(&member.name).await?;
@@ -227,8 +238,8 @@ impl KubernetesObserver {
         })
     }
 
-    /// Reads the record from the API server. Without a cluster id in it, the one in the status counts: a cluster that was
-    /// bootstrapped is never bootstrapped again because a ConfigMap was deleted or emptied.
+    /// Reads the record from the API server. Without a cluster id in it, the one in the status counts: a cluster that
+    /// was bootstrapped is never bootstrapped again because a ConfigMap was deleted or emptied.
     pub(crate) async fn read_record(&self) -> Result<Record, Failure> {
         let mut record = Record::read(&self.api(), &self.render.names.record(), &self.render.desired.uid).await?;
         let status = self.render.object.status.as_ref();
@@ -289,6 +300,7 @@ impl KubernetesObserver {
         let node = self.observe_node(&node_name, at).await;
         let certificate = self.certificate_of(name).await;
         let process = pods::process_of(pod, node.state, at);
+
         let state = &volume.state;
         let data = match (&state.refused, state.lost) {
             (_, true) if mutant::planted(Bug::TreatLostVolumeAsPresent) => Data::Present,
@@ -299,12 +311,14 @@ impl KubernetesObserver {
             (None, false) if state.started && pod.is_some() => Data::Unknown,
             (None, false) => Data::Fresh,
         };
+
         let why = match &process {
             Process::Running { .. } | Process::Pending { .. } => String::new(),
             Process::Absent if !state.started => "never started".to_owned(),
             Process::Absent | Process::Exited { .. } => "its process is not running".to_owned(),
             Process::Unknown { .. } => format!("node {node_name} is not responding"),
         };
+
         Member {
             name: name.to_owned(),
             peer_url: self.render.peer_url(name),
@@ -354,6 +368,7 @@ impl KubernetesObserver {
         let Some(volume) = self.recorded_volume(&member.name).cloned() else {
             return;
         };
+
         let mut state = volume.state.clone();
         if let Some(report) = &member.report {
             state.identify(report.member_id, report.cluster_id);
@@ -372,12 +387,14 @@ impl KubernetesObserver {
                 .as_ref()
                 .is_none_or(|record| record.journal.trusts_errors_of(member.template.as_deref()))
         {
+            // The journal has ruled out settings that never worked, which may keep a member from reading intact data.
             match pods::refusal(pod) {
                 Some(refusal) => state.refused = Some(refusal),
                 None if state.wrote && exit_log::found_no_data(message) => state.lost = true,
                 None => {}
             }
         }
+
         member.volume.member_id = state.member_id;
         member.volume.cluster_id = state.cluster_id;
         if state != volume.state {
@@ -390,6 +407,7 @@ impl KubernetesObserver {
             if let Some(refusal) = &state.refused {
                 member.data = refusal.into();
             }
+
             let is_live = |claim: &PersistentVolumeClaim| {
                 claim.metadata.deletion_timestamp.is_none() && claim.uid().as_deref() == Some(&volume.uid)
             };
@@ -399,6 +417,7 @@ impl KubernetesObserver {
             }
             self.record_state(&member.name, state);
         }
+
         let health = &mut member.health;
         let before = self
             .health
@@ -445,8 +464,8 @@ impl KubernetesObserver {
     }
 }
 
-/// Reports a member with the current template that runs another version than `spec.version`. With an image of the owner's own,
-/// the version only selects the flags.
+/// Reports a member with the current template that runs another version than `spec.version`. With an image of the
+/// owner's own, the version only selects the flags.
 fn version_mismatch(desired: &ClusterSpec, members: &[Member]) -> Option<String> {
     let numbers = |version: &str| version.split(['-', '+']).next().unwrap_or_default().to_owned();
     let requested = desired.version.as_deref()?;
@@ -456,7 +475,8 @@ fn version_mismatch(desired: &ClusterSpec, members: &[Member]) -> Option<String>
         let other = member.template.as_ref() == Some(&current) && numbers(runs) != numbers(requested);
         other.then(|| {
             format!(
-                "spec.version is {requested}, and {} runs {runs}: spec.image names the binary that runs, change that too",
+                "spec.version is {requested}, and {} runs {runs}: spec.image names the binary that runs, change that \
+                 too",
                 member.name
             )
         })

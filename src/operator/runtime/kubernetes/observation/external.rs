@@ -28,6 +28,7 @@ impl KubernetesObserver {
         if !render.desired.has_external_members(&journal) {
             return Ok(Vec::new());
         }
+
         let external = render.desired.external_source();
         let endpoints = external.map_or(&[][..], |external| &external.endpoints);
         let field = if render.desired.is_external() {
@@ -39,10 +40,12 @@ impl KubernetesObserver {
             address::check_host(address::host(url))
                 .map_err(|why| Failure::Other(format!("{field}.endpoints: {why}")))?;
         }
+
         let credentials = match external {
             Some(external) => Credentials::Other(self.external_access(external, field).await?),
             None => Credentials::Own,
         };
+        // The preconditions of an adoption are checked until the first new member has joined.
         let is_checking = render.desired.adopts() && own.iter().all(|m| m.id().is_none());
         let peer = match &render.desired.tls.peer {
             Some(side) if is_checking => Some(self.peer_probe(side, at).await),
@@ -59,6 +62,7 @@ impl KubernetesObserver {
             peer,
             checks_tokens: is_checking,
         };
+
         self.external.continue_from(self.published_health_of_all(at));
         let members = self.external.observe(&self.connections, &source, at).await;
         self.endpoints.extend(self.external.endpoints());

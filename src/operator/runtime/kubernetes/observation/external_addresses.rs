@@ -1,4 +1,5 @@
-//! How clients outside of the Kubernetes cluster reach the members: at the addresses in the spec, and at that of the load balancer.
+//! How clients outside of the Kubernetes cluster reach the members: at the addresses in the spec, and at that of the
+//! load balancer.
 
 use crate::operator::runtime::kubernetes::api_client::watched::trim;
 use crate::operator::runtime::kubernetes::manifests::names::CLIENT_PORT;
@@ -71,18 +72,21 @@ fn external_addresses(settings: &ClientService, service: Option<&Service>, tls: 
         "NodePort" => node_port.unwrap_or(CLIENT_PORT),
         _ => CLIENT_PORT,
     };
+
     let written = settings.external_addresses.iter().map(|address| {
         let port = address.port.map_or(default_port, i32::from);
         (address.host.clone(), port)
     });
+
     let status = service.and_then(|service| service.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref());
     let balancer = status.into_iter().flatten().flat_map(|ingress| {
-        // One form only, because certificates are compared by text.
+        // Addresses are normalized, because the names in certificates are compared as text.
         let ip = ingress.ip.as_ref().and_then(|ip| ip.parse::<IpAddr>().ok());
         let host = ingress.hostname.as_ref().map(|host| host.to_ascii_lowercase());
         let hosts = [ip.map(|ip| ip.to_string()), host];
         hosts.into_iter().flatten().map(|host| (host, CLIENT_PORT))
     });
+
     let mut external_addresses = ExternalAddresses::default();
     for (host, port) in written.chain(balancer) {
         let scheme = if tls { "https" } else { "http" };
@@ -124,8 +128,8 @@ mod tests {
         };
         let service = |text: &str| serde_yaml::from_str::<Service>(text).unwrap();
         let balanced = service(
-            "{spec: {ports: [{port: 2379, nodePort: 31000}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.7}, {hostname: \
-             LB.example.net}]}}}",
+            "{spec: {ports: [{port: 2379, nodePort: 31000}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.7}, \
+             {hostname: LB.example.net}]}}}",
         );
         let found = external_addresses(&settings("LoadBalancer"), Some(&balanced), true);
         assert_eq!(

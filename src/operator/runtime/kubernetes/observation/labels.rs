@@ -10,7 +10,8 @@ use kube::ResourceExt;
 use std::collections::BTreeMap;
 
 impl KubernetesObserver {
-    /// Adds the members that `pods`, which were selected by label, are missing. Afterwards all members have their labels.
+    /// Adds the members that `pods`, which were selected by label, are missing. Afterwards all members have their
+    /// labels.
     pub(crate) async fn restore_labels(&mut self, pods: &mut Vec<Pod>) -> Result<(), Failure> {
         let volumes = self.record.iter().flat_map(|record| &record.volumes);
         let should_run = volumes.filter(|(_, volume)| {

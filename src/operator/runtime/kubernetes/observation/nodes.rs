@@ -1,4 +1,5 @@
-//! The nodes, PersistentVolumes and StorageClasses that a cluster uses. They change rarely, so live reads are reused for a while.
+//! The nodes, PersistentVolumes and StorageClasses that a cluster uses. They change rarely, so live reads are reused
+//! for a while.
 //!
 //! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
 
@@ -101,6 +102,7 @@ impl KubernetesObserver {
         if let Some(known) = self.nodes.bindings.get(&name) {
             return known.clone();
         }
+
         match self.read_binding(&name).await {
             Ok(Some(binding)) => {
                 self.nodes.error = None;
@@ -173,6 +175,7 @@ impl KubernetesObserver {
         if domains.len() == placed().count() && !may_have_to_leave {
             return None;
         }
+
         // A drain waits only briefly for room.
         let nodes = self
             .all_nodes(if may_have_to_leave {
@@ -181,6 +184,7 @@ impl KubernetesObserver {
                 LIST_INTERVAL
             })
             .await?;
+
         let nodes = || nodes.iter().map(Arc::as_ref);
         let is_occupied = |node: &&Node| placed().any(|own| Some(&own.name) == node.metadata.name.as_ref());
         let occupied: Vec<&Node> = nodes().filter(is_occupied).collect();
@@ -237,6 +241,7 @@ impl KubernetesObserver {
         if name.is_empty() {
             return state::Node::default();
         }
+
         let template = self.render.pod_template().spec.unwrap_or_default();
         let describe = |node: Option<&Node>| describe(name, node, &template, at);
         if self.uses_cached_nodes() {
@@ -247,12 +252,14 @@ impl KubernetesObserver {
                 .take_if(|error| matches!(error, ReadError::Node { .. }));
             return node;
         }
+
         if let Some((node, seen)) = self.nodes.nodes.get(name)
             && clock::since(*seen) < NODE_INTERVAL
             && (!self.watched.nodes.is_synced() || describe(self.cached_node(name).as_deref()) == *node)
         {
             return node.clone();
         }
+
         let node = match self.node(name).await {
             Ok(found) => {
                 self.nodes.error = None;
@@ -310,7 +317,8 @@ fn required_labels(volume: &PersistentVolume) -> BTreeMap<String, String> {
     common.unwrap_or_default().into_iter().collect()
 }
 
-/// Whether a label identifies nodes, as those of many drivers for local volumes do. A label of zones does not, even if each has one node.
+/// Whether a label identifies nodes, as those of many drivers for local volumes do. A label of zones does not, even if
+/// each has one node.
 fn names_nodes(key: &str, labelled: &[PartialObjectMeta<Node>]) -> bool {
     let is_name = |node: &PartialObjectMeta<Node>| {
         let value = node.labels().get(key);

@@ -1,5 +1,5 @@
-//! The part of the runtime that reads. It has no client that can write: changes that an observation calls for are left as
-//! [`Chore`]s, which a preview drops.
+//! The part of the runtime that reads. It has no client that can write: changes that an observation calls for are left
+//! as [`Chore`]s, which a preview drops.
 
 use super::external_addresses::ObservedService;
 use super::nodes::NodeCache;
@@ -72,6 +72,7 @@ impl KubernetesObserver {
     ) -> KubernetesObserver {
         let mut desired = ClusterSpec::new(&object.name_any(), &object.uid().unwrap_or_default(), 0);
         desired.namespace = object.namespace().unwrap_or_default();
+
         KubernetesObserver {
             reader: Reader::new(client),
             watched: Watched::default(),

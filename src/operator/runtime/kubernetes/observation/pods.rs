@@ -23,7 +23,8 @@ const CANNOT_CREATE: [&str; 5] = [
     "CreateContainerConfigError",
     "CreateContainerError",
 ];
-/// A pod that its kubelet has rejected counts as pending for this long, because the next one would probably be rejected too.
+/// A pod that its kubelet has rejected counts as pending for this long, because the next one would probably be rejected
+/// too.
 const REJECTION_PAUSE: Duration = Duration::from_secs(20);
 /// The exit codes after SIGKILL and SIGTERM.
 const KILLED: [i32; 2] = [137, 143];
@@ -72,6 +73,7 @@ fn container_of(pod: &Pod) -> Option<&ContainerStatus> {
 pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process {
     let Some(pod) = pod else { return Process::Absent };
     let created = creation_time(pod);
+
     let scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     match node {
         NodeState::NotReady(since) if scheduled => return Process::Unknown { since },
@@ -79,8 +81,11 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
         NodeState::Deleted | NodeState::OutOfService if scheduled => return Process::Unknown { since: at },
         NodeState::Ready | NodeState::NotReady(_) | NodeState::Deleted | NodeState::OutOfService => {}
     }
+
     if containers::have_all_ended(pod) {
         let ended = container_of(pod).and_then(|container| container.state.as_ref()?.terminated.clone());
+        // The kubelet has rejected the pod. Without a pause, it would be recreated several times a second, and the
+        // status would rarely show the cause.
         if ended.is_none() && at.since(created) < REJECTION_PAUSE {
             return Process::Pending {
                 since: created,
@@ -99,6 +104,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             was_killed: ended.as_ref().is_some_and(was_killed),
         };
     }
+
     if let Some(deleted) = &pod.metadata.deletion_timestamp {
         return Process::Pending {
             since: timestamp(deleted),
@@ -111,12 +117,14 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             reason: pending_reason(pod, containers::MEMBER),
         };
     };
+
     let state = container.state.clone().unwrap_or_default();
     if let Some(running) = state.running {
         return Process::Running {
             since: running.started_at.as_ref().map_or(created, timestamp),
         };
     }
+
     let last = container.last_state.clone().unwrap_or_default();
     if let Some(ended) = state.terminated.or(last.terminated) {
         if was_lost_with_node(&ended) {
@@ -150,6 +158,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             was_killed: was_killed(&ended),
         };
     }
+
     Process::Pending {
         since: pending_since(pod),
         reason: pending_reason(pod, containers::MEMBER),
@@ -190,8 +199,8 @@ fn pending_since(pod: &Pod) -> Timestamp {
     accepted.map_or_else(|| creation_time(pod), timestamp)
 }
 
-/// Whether nobody has seen a container exit, as after a reboot. Container runtimes then report the code 255, and a kubelet that
-/// does not find the container reports this reason.
+/// Whether nobody has seen a container exit, as after a reboot. Container runtimes then report the code 255, and a
+/// kubelet that does not find the container reports this reason.
 fn was_lost_with_node(ended: &ContainerStateTerminated) -> bool {
     ended.exit_code == 255 || ended.reason.as_deref() == Some("ContainerStatusUnknown")
 }
@@ -217,6 +226,7 @@ pub fn pending_reason(pod: &Pod, container: &str) -> String {
     if let Some(blocking) = containers::blocking_init_container(pod) {
         return blocking;
     }
+
     let waiting = containers::status(pod, container).and_then(|container| container.state.as_ref()?.waiting.clone());
     if let Some(waiting) = waiting {
         let parts = [waiting.reason, waiting.message];
@@ -225,6 +235,7 @@ pub fn pending_reason(pod: &Pod, container: &str) -> String {
             return text;
         }
     }
+
     let conditions = pod
         .status
         .as_ref()
@@ -330,7 +341,8 @@ metadata: {name: a}
 status:
   phase: Pending
   conditions:
-  - {type: PodScheduled, status: 'False', reason: Unschedulable, message: '0/3 nodes are available: 3 Insufficient cpu.'}
+  - {type: PodScheduled, status: 'False', reason: Unschedulable, \
+     message: '0/3 nodes are available: 3 Insufficient cpu.'}
 ";
         let Process::Pending { reason: why, .. } = process(unschedulable, NodeState::Ready) else {
             panic!("not pending");
@@ -342,7 +354,8 @@ spec: {nodeName: n1, containers: []}
 status:
   phase: Pending
   containerStatuses:
-  - {name: etcd, ready: false, restartCount: 0, image: x, imageID: '', state: {waiting: {reason: ErrImagePull, message: 'not found: example.org/x:1'}}}
+  - {name: etcd, ready: false, restartCount: 0, image: x, imageID: '', \
+     state: {waiting: {reason: ErrImagePull, message: 'not found: example.org/x:1'}}}
 ";
         let Process::Pending { reason: why, .. } = process(no_image, NodeState::Ready) else {
             panic!("not pending");
@@ -422,8 +435,9 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
 
     #[test]
     fn a_running_member_shows_its_last_oom_kill() {
-        let status = "{podIP: 10.0.0.1, containerStatuses: [{name: etcd, image: i, imageID: i, ready: true, restartCount: 5, state: {running: {}}, \
-            lastState: {terminated: {exitCode: 137, reason: OOMKilled, finishedAt: '2026-01-01T00:00:00Z'}}}]}";
+        let status = "{podIP: 10.0.0.1, containerStatuses: [{name: etcd, image: i, imageID: i, ready: true, \
+            restartCount: 5, state: {running: {}}, lastState: {terminated: {exitCode: 137, reason: OOMKilled, \
+            finishedAt: '2026-01-01T00:00:00Z'}}}]}";
         let crash = last_crash(&Pod {
             status: serde_yaml::from_str(status).unwrap(),
             ..Pod::default()
@@ -436,8 +450,8 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
     fn a_reboot_of_the_node_is_not_a_crash() {
         let pod = |state: &str, ended: &str| {
             format!(
-                "{{spec: {{nodeName: n1, containers: []}}, status: {{podIP: 10.0.0.1, containerStatuses: [{{name: etcd, image: i, \
-                 imageID: i, ready: false, restartCount: 3, state: {{{state}: {{}}}}, \
+                "{{spec: {{nodeName: n1, containers: []}}, status: {{podIP: 10.0.0.1, containerStatuses: [{{name: \
+                 etcd, image: i, imageID: i, ready: false, restartCount: 3, state: {{{state}: {{}}}}, \
                  lastState: {{terminated: {{{ended}, finishedAt: '2026-01-01T00:00:00Z'}}}}}}]}}}}"
             )
         };

@@ -1,6 +1,8 @@
-//! What is left of an earlier cluster with the same name: retained volumes, or everything that a backup tool has restored.
+//! What is left of an earlier cluster with the same name: retained volumes, or everything that a backup tool has
+//! restored.
 //!
-//! Invariant: an object without an owner was restored. Those of a cluster that was deleted still name it, until they are gone.
+//! Invariant: an object without an owner was restored. Those of a cluster that was deleted still name it, until they
+//! are gone.
 
 use super::pods;
 use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER_UID, MEMBER};

@@ -1,11 +1,11 @@
 //! Chooses whether an observation reads pods, claims and nodes from the watch caches or from the API server.
 //!
 //! Invariants:
-//! 1. An observation from the caches changes nothing until it is confirmed: the API server has the same versions of the pods and
-//!    claims, and the same states of the nodes. Steps, background tasks, changes of the record and chores on
+//! 1. An observation from the caches changes nothing until it is confirmed: the API server has the same versions of the
+//!    pods and claims, and the same states of the nodes. Steps, background tasks, changes of the record and chores on
 //!    members all require that.
-//! 2. After a confirmation, observations read from the API server until the caches have caught up with it. So a cluster always
-//!    sees its own writes, and a lost event costs requests but no progress.
+//! 2. After a confirmation, observations read from the API server until the caches have caught up with it. So a cluster
+//!    always sees its own writes, and a lost event costs requests but no progress.
 
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::watched::{trim, trim_pod};

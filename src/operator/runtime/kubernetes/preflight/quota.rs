@@ -1,5 +1,5 @@
-//! Whether ResourceQuotas admit a pod in place of another one, as k8s.io/kubernetes/pkg/quota/v1/evaluator/core/pods.go computes
-//! it. Pure.
+//! Whether ResourceQuotas admit a pod in place of another one, as k8s.io/kubernetes/pkg/quota/v1/evaluator/core/pods.go
+//! computes it. Pure.
 
 use crate::operator::runtime::kubernetes::manifests::resources::amount;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceQuota, ScopedResourceSelectorRequirement};
@@ -7,8 +7,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 
-/// Whether the API server has rejected an object because a quota has no room. It checks quotas last, so everything else has passed.
-/// It has no reason code for them.
+/// Whether the API server has rejected an object because a quota has no room. It checks quotas last, so everything else
+/// has passed. It has no reason code for them.
 pub(crate) fn is_exceeded(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403 && status.message.contains("exceeded quota"))
 }
@@ -16,7 +16,8 @@ pub(crate) fn is_exceeded(error: &kube::Error) -> bool {
 /// Amounts in thousandths, by the name that a quota has for their resource.
 type Amounts = BTreeMap<String, u128>;
 
-/// What a rejected pod would have used of the exceeded resources. It includes whatever admission has added, such as a new sidecar.
+/// What a rejected pod would have used of the exceeded resources. It includes whatever admission has added, such as a
+/// new sidecar.
 pub(crate) fn requested(rejection: &kube::Error) -> Amounts {
     match rejection {
         kube::Error::Api(status) => parse_requested(&status.message),
@@ -124,7 +125,8 @@ mod tests {
 
     fn pod(memory: &str) -> Pod {
         let containers = format!(
-            "[{{name: etcd, resources: {{requests: {{memory: {memory}}}}}}}, {{name: proxy, resources: {{requests: {{memory: 256Mi}}}}}}]"
+            "[{{name: etcd, resources: {{requests: {{memory: {memory}}}}}}}, {{name: proxy, resources: {{requests: \
+             {{memory: 256Mi}}}}}}]"
         );
         serde_yaml::from_str(&format!("spec: {{containers: {containers}}}")).unwrap()
     }
@@ -141,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_new_pod_may_use_what_the_old_one_frees() {
-        let full = "status: {hard: {pods: '3', requests.memory: 4Gi, services: '0'}, used: {pods: '3', requests.memory: 3840Mi, services: '2'}}";
+        let full = "status: {hard: {pods: '3', requests.memory: 4Gi, services: '0'}, used: {pods: '3', \
+            requests.memory: 3840Mi, services: '2'}}";
         assert!(fits(full, "1Gi") && fits(full, "1280Mi"));
         assert!(!fits(full, "1281Mi"));
     }
@@ -152,8 +155,8 @@ mod tests {
         let quota = serde_yaml::from_str(quota).unwrap();
         let fits = |limit: &str| {
             let message = format!(
-                "pods \"db\" is forbidden: exceeded quota: room, requested: limits.memory={limit},pods=1, used: limits.memory=0,pods=1, \
-                 limited: limits.memory=800Mi,pods=1"
+                "pods \"db\" is forbidden: exceeded quota: room, requested: limits.memory={limit},pods=1, used: \
+                 limits.memory=0,pods=1, limited: limits.memory=800Mi,pods=1"
             );
             obstacle(&quota, &pod("1Gi"), &pod("1Gi"), &parse_requested(&message)).is_none()
         };

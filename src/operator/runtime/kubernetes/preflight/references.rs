@@ -1,4 +1,5 @@
-//! Finds the Secrets and ConfigMaps that a kubelet would wait for before it starts a pod. Admission does not check them.
+//! Finds the Secrets and ConfigMaps that a kubelet would wait for before it starts a pod. Admission does not check
+//! them.
 
 use crate::operator::runtime::kubernetes::api_client::reader::Reader;
 use k8s_openapi::api::core::v1::{ConfigMap, PodSpec, Secret};

@@ -44,6 +44,7 @@ impl KubernetesRuntime {
             dry_run: true,
             ..apply::post()
         };
+
         let rendered = with_defaults(resources::of_pod(next).unwrap_or_default());
         let mut unknown_class = None;
         let (resources, pod) = match pod_security::create(&self.client, &dry, &probe).await {
@@ -65,6 +66,7 @@ impl KubernetesRuntime {
                 return Err(keeps_running(format!("its new pod cannot be created: {error}")));
             }
         };
+
         let pod = pod.spec.unwrap_or_default();
         Ok(Admitted {
             resources,
@@ -128,8 +130,8 @@ impl KubernetesRuntime {
         Ok(self.observer.binding(&claim).await.host)
     }
 
-    /// Fails unless a node could run the next pod of a member. Beside other members, one that is free to move may wait for a node:
-    /// an autoscaler adds one only for a pending pod.
+    /// Fails unless a node could run the next pod of a member. Beside other members, one that is free to move may wait
+    /// for a node: an autoscaler adds one only for a pending pod.
     pub(crate) async fn check_nodes(&mut self, member: &str, live: &Pod, next: &Admitted) -> Result<(), Failure> {
         let only = self.only_node(member).await?;
         let mut candidates: Vec<Node> = match &only {
@@ -146,9 +148,11 @@ impl KubernetesRuntime {
         };
         if let Some(class) = &next.unknown_class {
             return Err(keeps_running(format!(
-                "a ResourceQuota is full, so the nodes of RuntimeClass {class} cannot be checked: make room for one more member"
+                "a ResourceQuota is full, so the nodes of RuntimeClass {class} cannot be checked: make room for one \
+                 more member"
             )));
         }
+
         let template = parts::PodSpec {
             affinity: next.pod.affinity.clone(),
             node_selector: next.pod.node_selector.clone().unwrap_or_default(),
@@ -161,12 +165,14 @@ impl KubernetesRuntime {
         candidates.retain(|node| scheduling::admits(node, &template));
         let has_matching_node = !candidates.is_empty();
         candidates.retain(|node| scheduling::is_large_enough(node, &next.resources));
+
         candidates.sort_by_key(|node| node.name_any() != pods::node_name(live));
         for node in candidates.iter().take(NODES_MAX) {
             if self.has_room(node, live, &next.pod).await? {
                 return Ok(());
             }
         }
+
         let Some(node) = only else {
             let cause = if has_matching_node {
                 "no node has room for spec.resources"
@@ -189,7 +195,8 @@ impl KubernetesRuntime {
         )))
     }
 
-    /// Whether `next` fits beside the other pods of a node. An operator that is limited to some namespaces cannot see them.
+    /// Whether `next` fits beside the other pods of a node. An operator that is limited to some namespaces cannot see
+    /// them.
     async fn has_room(&self, node: &Node, live: &Pod, next: &PodSpec) -> Result<bool, Failure> {
         let name = node.name_any();
         if name == pods::node_name(live)

@@ -1,5 +1,6 @@
-//! Runs a new image with the members' flags and `--version` in a pod of its own, before a member is stopped. Both servers
-//! parse their flags first. The same pod tries the settings that a node may not support (see [`crate::operator::runtime::kubernetes::manifests::pod_settings`]).
+//! Runs a new image with the members' flags and `--version` in a pod of its own, before a member is stopped. Both
+//! servers parse their flags first. The same pod tries the settings that a node may not support (see
+//! [`crate::operator::runtime::kubernetes::manifests::pod_settings`]).
 //!
 //! Invariant: the pod has the members' placement, user and pull settings, but none of their volumes or Secrets.
 
@@ -59,6 +60,7 @@ impl Render {
             ]
             .into()
         });
+
         let job = JobPod {
             metadata,
             arguments: flags.chain(["--version".into()]).collect(),
@@ -72,6 +74,7 @@ impl Render {
             lifetime: Some(LIFETIME),
             ..JobPod::default()
         };
+
         let mut pod = job.render(&self.settings);
         for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
             container.image.clone_from(&program.image);

@@ -83,6 +83,7 @@ impl Correlator {
             self.budgets
                 .retain(|_, budget| now.duration_since(budget.refilled) < REFILL_INTERVAL * BURST);
         }
+
         if let Some(series) = self.series.get_mut(key) {
             series.count = series.count.saturating_add(1);
             series.last_seen = now;
@@ -92,6 +93,7 @@ impl Correlator {
             series.last_written = now;
             return Write::UpdateCount(series.name.clone(), series.count);
         }
+
         let budget = self.budgets.entry(key.uid.clone()).or_insert(Budget {
             left: BURST,
             refilled: now,
@@ -102,6 +104,7 @@ impl Correlator {
             budget.left = budget.left.saturating_add(earned).min(BURST);
             budget.refilled = now;
         }
+
         if budget.left == 0 {
             return Write::RateLimited;
         }
@@ -155,6 +158,7 @@ impl Recorder {
             reason: event.reason.name().to_owned(),
             note: abridge(&event.message, NOTE_BYTES_MAX),
         };
+
         if event.normal {
             tracing::info!(
                 namespace = about.namespace,
@@ -172,6 +176,7 @@ impl Recorder {
                 event.message
             );
         }
+
         let write = self.correlator().correlate(&key, clock::now());
         let writing = async {
             match write {

@@ -1,11 +1,11 @@
-//! The record of a cluster: the planner's journal, the volumes and the last accepted spec, in a ConfigMap that is deleted with the cluster
-//! (docs/decisions/0004).
+//! The record of a cluster: the planner's journal, the volumes and the last accepted spec, in a ConfigMap that is
+//! deleted with the cluster (docs/decisions/0004).
 //!
 //! Invariants:
-//! 1. It is written with the resource version that it was read at. An operator that has not read the latest record cannot
-//!    write it, and so cannot act either: the journal is written before the step that it records.
-//! 2. It is written only after a change that decisions rest on. Terms, indices and times of an idle cluster are not worth a
-//!    write.
+//! 1. It is written with the resource version that it was read at. An operator that has not read the latest record
+//!    cannot write it, and so cannot act either: the journal is written before the step that it records.
+//! 2. It is written only after a change that decisions rest on. Terms, indices and times of an idle cluster are not
+//!    worth a write.
 //! 3. A volume belongs to the cluster if the record contains its uid. An unrecorded volume is adopted if it carries the
 //!    cluster's uid and the journal says that it was being created, or if there is no record at all.
 
@@ -136,6 +136,7 @@ impl Record {
         {
             return Ok(());
         }
+
         meta.annotations = release.map(|release| BTreeMap::from([(RELEASE.to_owned(), release.clone())]));
         let name = meta.name.clone().unwrap_or_default();
         let mut map = ConfigMap {
@@ -155,13 +156,16 @@ impl Record {
         let data = map.data.get_or_insert_default();
         data.extend(self.accepted.clone().map(|spec| ("spec".to_owned(), spec)));
         self.unreadable.add_to(data);
+
         let stored = match &self.written {
             Some(written) => {
+                // An operator that has not read the latest record gets a conflict here, and so cannot execute its step.
                 map.metadata.resource_version = Some(written.resource_version.clone());
                 api.replace(&name, &apply::post(), &map).await?
             }
             None => api.create(&apply::post(), &map).await?,
         };
+
         self.missing = false;
         self.release = release.cloned();
         self.note_written(&stored, &text);
@@ -219,8 +223,8 @@ impl Record {
         let step = format!("CreateMember {name}");
         let being_created = journal.next_since.as_ref().is_some_and(|(what, _)| *what == step)
             || journal.failures.iter().any(|failure| failure.step == step);
-        // Requested by an operator that then hung, and created after its successor had moved on. Nobody else would ever delete
-        // it, and it holds no data.
+        // Requested by an operator that then hung, and created after its successor had moved on. Nobody else would ever
+        // delete it, and it holds no data.
         let untouched = state == VolumeState::new(OriginRecord::Joiner);
         self.missing || initial || ((being_created || untouched) && !mutant::planted(Bug::ForgetInterruptedStep))
     }

@@ -1,10 +1,10 @@
 //! Publishes `EtcdCluster.status`.
 //!
 //! Invariants:
-//! 1. It is computed from one plan, which is based on one observation, never from an older status. If errors prevent that for half a
-//!    minute, the plan is blocked, and the conditions that report health become `Unknown`.
-//! 2. An idle cluster costs no writes. Values that always change (revision, sizes, terms) are published with the next relevant
-//!    change, and at a low rate.
+//! 1. It is computed from one plan, which is based on one observation, never from an older status. If errors prevent
+//!    that for half a minute, the plan is blocked, and the conditions that report health become `Unknown`.
+//! 2. An idle cluster costs no writes. Values that always change (revision, sizes, terms) are published with the next
+//!    relevant change, and at a low rate.
 //! 3. The request never contains the spec.
 //! 4. It is written to the observed object, never to a later one with the same name.
 
@@ -45,8 +45,8 @@ const HEALTH_CONDITIONS: [ConditionType; 5] = [
 /// Attempts after write conflicts.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Writes the status of this object, if it still exists. Every status update uses this function, so that server-side apply
-/// removes outdated fields.
+/// Writes the status of this object, if it still exists. Every status update uses this function, so that server-side
+/// apply removes outdated fields.
 async fn apply(client: &Client, object: &EtcdCluster, status: &EtcdClusterStatus) -> Result<(), kube::Error> {
     let name = &object.name_any();
     let api: Api<Decoded<EtcdCluster>> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
@@ -123,6 +123,7 @@ impl Published {
         let Some(mut status) = object.status.clone() else {
             return Ok(());
         };
+
         // The message keeps this error. Later ones are reported as events.
         let message = format!("the operator cannot manage the cluster, and this status is stale: {error}");
         if let Some(plan) = status.plan.as_mut().filter(|plan| plan.blocked_by.is_none()) {
@@ -136,12 +137,14 @@ impl Published {
         {
             status.phase = Some(ClusterPhase::Degraded.to_string());
         }
+
         for condition in &mut status.conditions {
             if condition.is_true() && HEALTH_CONDITIONS.iter().any(|kind| condition.kind == *kind) {
                 withdraw(condition, ConditionReason::ReconcileFailed, now);
                 condition.message.clone_from(&message);
             }
         }
+
         let deadline = Duration::from_secs(object.spec.progress_deadline_seconds.unsigned_abs().into());
         let stalled = status
             .conditions
@@ -153,6 +156,7 @@ impl Published {
             stalled.message = message;
             stalled.last_transition_time = rfc3339(now);
         }
+
         self.write_without_plan(client, object, &status).await
     }
 
@@ -169,6 +173,7 @@ impl Published {
         if (status.plan.as_ref()).is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
             return Ok(());
         }
+
         status.observed_generation = object.metadata.generation;
         status.phase = Some(ClusterPhase::Refused.to_string());
         status.problem = Some(format!("{REASON}: {}", cause::truncate(why)));
@@ -177,6 +182,7 @@ impl Published {
             blocked_by: Some(why.to_owned()),
             ..PlanStatus::default()
         });
+
         let known = [
             (ConditionType::Ready, ConditionStatus::False),
             (ConditionType::Stalled, ConditionStatus::True),
@@ -195,6 +201,7 @@ impl Published {
             last_transition_time: rfc3339(now),
             observed_generation: object.metadata.generation,
         }));
+
         self.write_without_plan(client, object, &status).await
     }
 
@@ -229,7 +236,9 @@ impl Published {
         status.clients = clients.status(render);
         // The journal is kept in the cluster's record.
         status.journal = None;
+
         let summary = Summary::of(&status);
+        // An idle cluster must cost no writes, so values that always change are published at a low rate.
         if let Some(last) = &self.last
             && !mutant::planted(Bug::WriteUnchangedStatus)
         {
@@ -240,6 +249,7 @@ impl Published {
                 return Ok(());
             }
         }
+
         match apply(client, &render.object, &status).await {
             Ok(()) => {}
             // It was deleted a moment ago.
@@ -279,6 +289,7 @@ fn without_progress(status: &EtcdClusterStatus) -> EtcdClusterStatus {
         .limits
         .iter_mut()
         .for_each(|limit| (limit.used, limit.percent) = (0, 0));
+
     for member in &mut plain.members {
         member.db_size = None;
         member.raft_index_lag = None;
@@ -288,6 +299,7 @@ fn without_progress(status: &EtcdClusterStatus) -> EtcdClusterStatus {
             member.health_since = String::new();
         }
     }
+
     if let Some(recovery) = &mut plain.recovery {
         recovery.loss_bound = without_numbers(&recovery.loss_bound);
     }

@@ -20,8 +20,8 @@ use kube::api::Api;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-/// A changed Secret is visible in all pods after this long (the kubelet's sync period and cache lifetime), and programs have read it
-/// again.
+/// A changed Secret is visible in all pods after this long (the kubelet's sync period and cache lifetime), and programs
+/// have read it again.
 const SECRET_PROPAGATION: Duration = Duration::from_secs(150);
 /// Lets the pods of backups follow each stage of a revocation.
 const REVOCATION_PAUSE: Duration = Duration::from_secs(5);
@@ -36,6 +36,7 @@ impl KubernetesRuntime {
         let name = self.observer.render.names.ca(side.name);
         let title = self.ca_title(side);
         let api: Api<Secret> = self.api();
+
         let Some(secret) = self.observer.secret(&name).await? else {
             // The CA of an adopted cluster comes with its key.
             let lost = match &settings.first_ca {
@@ -47,6 +48,7 @@ impl KubernetesRuntime {
                 (None, Some(lost)) => CertificateAuthority::succeed(lost, &title, &policy, now)?,
                 (None, None) => CertificateAuthority::create(&title, &policy, now)?,
             };
+
             let secret = self.ca_secret(&name, &ca, now, None);
             api.create(&apply::post(), &secret).await?;
             self.observer.secrets.known.remove(&name);
@@ -60,6 +62,7 @@ impl KubernetesRuntime {
             }
             return Ok(Signer { ca, policy, now });
         };
+
         let ca = self.stored_ca(&secret)?;
         let mut signer = Signer { ca, policy, now };
         // Until the first member exists, a wrong CA can be corrected.
@@ -75,6 +78,9 @@ impl KubernetesRuntime {
             signer.ca = named;
             return Ok(signer);
         }
+
+        // A rotation advances only once clients have had time to read their Secrets and every member has followed the
+        // previous phase.
         let waits =
             signer.ca.waits_for_clients(&signer.policy, now)? || (side == CLIENT && self.waits_for_copies(&signer));
         let ready = is_due(&signer, &secret) && !waits && self.have_followed(side, &signer).await;
@@ -173,6 +179,7 @@ impl KubernetesRuntime {
         let Ok(identity) = issuer.issue("root", &[], Usage::Client, &signer.policy, signer.now) else {
             return false;
         };
+
         let bundle = ca.bundle();
         for (member, address) in &self.observer.running {
             let handshake = match address {
@@ -187,6 +194,7 @@ impl KubernetesRuntime {
                 }
                 None => Err("the member does not respond".to_owned()),
             };
+
             let why = match handshake {
                 Ok(presented) if ca.next.is_some() || presented.issued_by(&ca.current.certificate) => {
                     continue;

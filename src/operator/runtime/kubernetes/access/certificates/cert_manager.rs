@@ -1,6 +1,7 @@
 //! Certificates that cert-manager issues.
 //!
-//! Invariant: their Secrets are deleted with the cluster. cert-manager leaves them, so they get the cluster as an owner.
+//! Invariant: their Secrets are deleted with the cluster. cert-manager leaves them, so they get the cluster as an
+//! owner.
 
 use super::{CertificateOrigin, User, identity, pem_blocks, text, trust_all};
 use crate::certificates::has_issued;
@@ -21,8 +22,8 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 impl KubernetesRuntime {
-    /// Requests one certificate per member, and one each for the operator, the users and the clients in the spec. `ca` is a
-    /// Secret with the issuer's CA.
+    /// Requests one certificate per member, and one each for the operator, the users and the clients in the spec. `ca`
+    /// is a Secret with the issuer's CA.
     pub(super) async fn cert_manager_source(
         &mut self,
         side: Side,
@@ -33,7 +34,9 @@ impl KubernetesRuntime {
     ) -> Result<CertificateOrigin, Failure> {
         let external = self.observer.external_addresses().names;
         let names = &self.observer.render.names;
-        // By member or client: the name of the Certificate and its Secret, the subject, and alternative names.
+
+        // Each request has a key for its member or client, the name of the Certificate and its Secret, the subject, and
+        // the alternative names.
         let of_member = |member: &String| {
             let name = format!("{member}-{}", side.leaf);
             (
@@ -57,6 +60,7 @@ impl KubernetesRuntime {
                 (what, name, client.name.clone(), Vec::new())
             }));
         }
+
         let labels = names.labels_without_owner();
         let field = format!("spec.tls.{}.certManager", side.name);
         for (what, name, subject, san) in &requests {
@@ -66,15 +70,17 @@ impl KubernetesRuntime {
             if let Some(lifetimes) = client.and_then(|client| client.certificate_lifetimes()) {
                 (settings.validity, settings.renew_before) = lifetimes;
             }
+
             let mut spec = request(name, subject, san, &settings);
             if client.is_some_and(|client| client.requires_password) {
                 omit_common_name(&mut spec, subject);
             }
             spec["issuerRef"] = issuer.clone();
-            // By these labels the operator hears of renewals.
+            // These labels let the operator's watch see renewals.
             spec["secretTemplate"] = json!({ "labels": labels });
             self.apply_certificate(name, spec, &field).await?;
         }
+
         let mut material = BTreeMap::new();
         for (what, name, ..) in requests {
             material.insert(what, self.issued_material(&name, &field, ca).await?);
@@ -87,15 +93,18 @@ impl KubernetesRuntime {
     async fn issued_material(&mut self, name: &str, field: &str, ca: Option<&str>) -> Result<Access, Failure> {
         let waiting = || {
             Failure::Other(format!(
-                "{field}: cert-manager has not issued Certificate {name} yet: kubectl describe certificate {name} shows what it waits for"
+                "{field}: cert-manager has not issued Certificate {name} yet: kubectl describe certificate {name} \
+                 shows what it waits for"
             ))
         };
+
         let Some(mut secret) = self.observer.secret(name).await? else {
             return Err(waiting());
         };
         if !self.observer.is_ours(&secret) {
             secret = self.own_secret(&secret).await?;
         }
+
         let data = secret.data.unwrap_or_default();
         let identity = identity(&data, "tls.crt", "tls.key").ok_or_else(waiting)?;
         let ca_bundle = match ca {
@@ -146,11 +155,13 @@ impl KubernetesRuntime {
             "metadata": self.observer.render.meta(name),
             "spec": spec,
         });
+
         let hash = short_hash(&certificate.to_string());
         let known = self.requested_certificates.get(name);
         if known.is_some_and(|(known, at)| *known == hash && clock::since(*at) < RESYNC_INTERVAL) {
             return Ok(());
         }
+
         let api = self.certificate_api();
         let absent = |error: kube::Error| match error {
             kube::Error::Api(status) if status.code == 404 => Failure::Other(format!(
@@ -163,6 +174,7 @@ impl KubernetesRuntime {
         {
             return Err(Failure::taken("Certificate", name));
         }
+
         let params = PatchParams::apply(FIELD_MANAGER).force();
         api.patch(name, &params, &Patch::Apply(&certificate))
             .await
@@ -185,8 +197,8 @@ impl KubernetesRuntime {
         Ok(())
     }
 
-    /// Deletes all Certificates of the cluster and their Secrets. Owner references alone would delete a Secret before its Certificate,
-    /// and cert-manager would issue it again.
+    /// Deletes all Certificates of the cluster and their Secrets. Owner references alone would delete a Secret before
+    /// its Certificate, and cert-manager would issue it again.
     pub(crate) async fn delete_all_certificates(&mut self) -> Result<(), Failure> {
         let members = self
             .observer

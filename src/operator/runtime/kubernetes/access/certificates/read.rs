@@ -35,6 +35,7 @@ impl KubernetesObserver {
             (Some(host), _) => format!(", valid for {host}"),
             (None, _) => String::new(),
         };
+
         let Some(secret) = self.secret(name).await? else {
             return Err(Failure::Other(format!(
                 "{field}: Secret {name} does not exist; create it with ca.crt, tls.crt and tls.key{valid}"
@@ -52,14 +53,16 @@ impl KubernetesObserver {
             certificate: part("tls.crt")?,
             key: part("tls.key")?,
         };
+
         if let Some(host) = host
             && !is_valid_for(&identity.certificate, &host, name)?
         {
             return Err(Failure::Other(format!(
-                "{field}: the certificate in Secret {name} is not valid for {host}, by which members are reached: issue it \
-                 again{valid}"
+                "{field}: the certificate in Secret {name} is not valid for {host}, by which members are reached: \
+                 issue it again{valid}"
             )));
         }
+
         Ok(Access {
             ca_bundle: part("ca.crt")?,
             identity,
@@ -78,8 +81,8 @@ impl KubernetesObserver {
         let data = self.secret(name).await?.and_then(|secret| secret.data);
         let identity = identity(&data.unwrap_or_default(), "tls.crt", "tls.key").ok_or_else(|| {
             Failure::Other(format!(
-                "{field}: Secret {name} does not exist or has no tls.crt and tls.key: create it from the CA's certificate \
-                 and key"
+                "{field}: Secret {name} does not exist or has no tls.crt and tls.key: create it from the CA's \
+                 certificate and key"
             ))
         })?;
         CertificateAuthority::existing(identity, policy, now)

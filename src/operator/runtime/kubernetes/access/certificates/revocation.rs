@@ -27,8 +27,8 @@ impl KubernetesRuntime {
         self.revoke_login(settings, token).await
     }
 
-    /// A kubelet updates mounted Secrets about once a minute, or when their pod changes. So the pods of members and jobs
-    /// are annotated whenever `revoked_bundles` changes. A failure only delays the revocation.
+    /// A kubelet updates mounted Secrets about once a minute, or when their pod changes. So the pods of members and
+    /// jobs are annotated whenever `revoked_bundles` changes. A failure only delays the revocation.
     pub(super) async fn refresh_mounted_secrets(&mut self, revoked_bundles: &str) {
         if self.observer.secrets.announced == revoked_bundles {
             return;
