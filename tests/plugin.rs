@@ -230,7 +230,7 @@ fn check_doctor(cluster: &LocalCluster) {
     let (_, stdout, stderr) = cluster.run_plugin(&["doctor", "-o", "json"]);
     let report: Value = serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}{stderr}"));
     let findings = report["findings"].as_array().expect("findings");
-    assert_eq!(findings.len(), 28);
+    assert_eq!(findings.len(), 28 + usize::from(cfg!(debug_assertions)));
     for finding in findings {
         let (check, verdict) = (
             finding["check"].as_str().expect("a check"),
@@ -245,6 +245,7 @@ fn check_doctor(cluster: &LocalCluster) {
         match verdict {
             // The policy only hashes its backups.
             _ if check.contains("tested by restoring") => assert_eq!(verdict, "warn", "{finding}"),
+            _ if check.contains("optimized build") => assert_eq!(verdict, "warn", "{finding}"),
             "pass" => {}
             "unseen" => assert!(unseen || timing, "{finding}"),
             _ => assert!(timing, "{finding}"),

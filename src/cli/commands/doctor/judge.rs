@@ -4,6 +4,7 @@
 //! 1. Every check returns exactly one finding, so all reports have the same lines after the cluster's problems.
 //! 2. A finding that does not pass has a remedy: a field of the manifest if Quorate runs the cluster, otherwise a flag.
 
+mod debug_build;
 mod health;
 mod monitoring;
 mod security;
@@ -52,6 +53,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         security::quota_with_compaction,
     ];
     let mut findings = health::problems(facts);
+    findings.extend(debug_build::warning(facts));
     findings.extend(checks.iter().map(|check| check(facts)));
     findings
 }

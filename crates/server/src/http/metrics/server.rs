@@ -107,6 +107,12 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
         1.0,
     );
     labelled(
+        "quorate_server_debug_build",
+        "1 if this is a debug build, which is too slow for production.",
+        &[],
+        f64::from(cfg!(debug_assertions)),
+    );
+    labelled(
         "etcd_server_go_version",
         "Always 'none': this server is not written in Go.",
         &[("server_go_version", "none")],
