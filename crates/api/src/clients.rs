@@ -28,7 +28,8 @@ pub struct Auth {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("self.type == 'JWT' || !(has(self.keySecretRef) || has(self.ttl))").message(SIMPLE_TOKEN_MESSAGE),
+    validation = Rule::new("self.type == 'JWT' || !(has(self.keySecretRef) || has(self.ttl))")
+        .message(SIMPLE_TOKEN_MESSAGE),
     validation = Rule::new("!has(self.signMethod) || has(self.keySecretRef)").message(SIGN_METHOD_MESSAGE),
 )]
 pub struct Token {
@@ -53,10 +54,11 @@ pub(super) const SIMPLE_TOKEN_MESSAGE: &str =
 pub(super) const SIGN_METHOD_MESSAGE: &str = "signMethod describes the key in keySecretRef: set both, or remove it";
 pub(super) const TOKEN_TTL_MESSAGE: &str =
     "auth.token.ttl must be at least 10s: every login costs a password hash and a write";
-pub(super) const CERTIFICATE_RULE: &str = "!has(self.clients) || self.clients.all(c, has(c.password)) || (!self.tls.insecure \
-    && (!has(self.tls.client) || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))))";
-pub(super) const CERTIFICATE_MESSAGE: &str = "a client without a password needs its own certificate: set its password, or use TLS \
-    with tls.client.clientCertAuth and selfSigned or certManager";
+pub(super) const CERTIFICATE_RULE: &str = "!has(self.clients) || self.clients.all(c, has(c.password)) \
+    || (!self.tls.insecure && (!has(self.tls.client) \
+    || (self.tls.client.clientCertAuth && !has(self.tls.client.secretRef))))";
+pub(super) const CERTIFICATE_MESSAGE: &str = "a client without a password needs its own certificate: set its \
+    password, or use TLS with tls.client.clientCertAuth and selfSigned or certManager";
 pub(super) const PASSWORD_RULE: &str = "!has(self.clients) || self.clients.all(c, !has(c.password) \
     || (has(self.auth) && self.auth.enabled && c.secret.format == 'Plain'))";
 pub(super) const PASSWORD_MESSAGE: &str =
@@ -97,8 +99,10 @@ pub struct ClientPassword {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 pub struct ClusterClient {
     /// Name of the client: the common name of its certificate, and its user in etcd.
-    #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && !(self in ['root', 'client', 'kube-apiserver-etcd-client'])")
-        .message("a client name may contain only a-z, 0-9 and -, and must not be root, client or kube-apiserver-etcd-client, which the operator uses: choose another one"))]
+    #[x_kube(validation = Rule::new("self.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') \
+        && !(self in ['root', 'client', 'kube-apiserver-etcd-client'])")
+        .message("a client name may contain only a-z, 0-9 and -, and must not be root, client or \
+            kube-apiserver-etcd-client, which the operator uses: choose another one"))]
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
     /// The keys that the client may use. Only with `auth.enabled`.
@@ -108,7 +112,8 @@ pub struct ClusterClient {
     /// Lifetime of its certificate, e.g. `26280h`. The certificate is renewed after half of it, and never outlives its CA. Defaults to
     /// the validity and renewal of `tls.client.rotation`.
     #[serde(default, rename = "certificateValidity", skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('1m')").message("certificateValidity must be at least 1m: increase it"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1m')")
+        .message("certificateValidity must be at least 1m: increase it"))]
     pub certificate_validity: Option<Duration>,
     /// Lets the client log in with a password, which its Secret gets as `username` and `password`. Use `{}` for a generated one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,12 +145,14 @@ pub struct ClientLimits {
 }
 
 pub(super) const ZERO_LIMIT_MESSAGE: &str = "a limit must be more than 0: raise it, or remove it for no limit";
-pub(super) const ENGINE_RULE: &str = "self.engine == 'quorate' || (!has(self.auditLog) && (!has(self.clients) || !self.clients.exists(c, has(c.limits))))";
+pub(super) const ENGINE_RULE: &str = "self.engine == 'quorate' \
+    || (!has(self.auditLog) && (!has(self.clients) || !self.clients.exists(c, has(c.limits))))";
 pub(super) const ENGINE_MESSAGE: &str =
     "etcd has neither limits of clients nor an audit log: remove clients[].limits and auditLog, or use engine quorate";
-pub(super) const STORAGE_RULE: &str = "!has(self.clients) || self.clients.all(c, !has(c.limits) || !has(c.limits.storage) \
-     || (has(c.permissions) && c.permissions.exists(p, p.access != 'Read')))";
-pub(super) const STORAGE_MESSAGE: &str = "limits.storage counts the keys that a client may write: set auth.enabled and give it permissions, or remove the limit";
+pub(super) const STORAGE_RULE: &str = "!has(self.clients) || self.clients.all(c, !has(c.limits) \
+    || !has(c.limits.storage) || (has(c.permissions) && c.permissions.exists(p, p.access != 'Read')))";
+pub(super) const STORAGE_MESSAGE: &str = "limits.storage counts the keys that a client may write: set auth.enabled \
+    and give it permissions, or remove the limit";
 
 /// The audit log. Each member writes one JSON line for every change to its standard output.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -14,7 +14,8 @@ use super::parts::NameRef;
 )]
 pub struct Gcs {
     /// Name of the bucket.
-    #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]$')").message(GCS_BUCKET_MESSAGE))]
+    #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][a-z0-9._-]{1,220}[a-z0-9]$')")
+        .message(GCS_BUCKET_MESSAGE))]
     #[schemars(length(max = 2048))]
     pub bucket: String,
     /// Key of a single object to write or read.
@@ -57,7 +58,8 @@ pub struct Azure {
     #[schemars(length(max = 256))]
     pub account: String,
     /// Name of the container.
-    #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$')").message(AZURE_CONTAINER_MESSAGE))]
+    #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][a-z0-9-]{1,61}[a-z0-9]$')")
+        .message(AZURE_CONTAINER_MESSAGE))]
     #[schemars(length(max = 2048))]
     pub container: String,
     /// Name of a single blob to write or read.
@@ -97,6 +99,9 @@ pub(super) const PLAIN_HTTP_MESSAGE: &str =
     "endpoint uses plain http, which can be read in transit: use https://, or set allowHTTP: true";
 pub(super) const URL_RULE: &str = "self.startsWith('https://') || self.startsWith('http://')";
 pub(super) const URL_MESSAGE: &str = "endpoint must be a URL: start it with https:// (or http://)";
-pub(super) const GCS_BUCKET_MESSAGE: &str = "a bucket name must have 3 to 222 characters (a-z, 0-9, -, _ and .) and start and end with a letter or digit: use only the bucket, without gs:// or a path";
-pub(super) const AZURE_ACCOUNT_MESSAGE: &str = "a storage account name must have 3 to 24 characters (a-z and 0-9): use only the name, without .blob.core.windows.net";
-pub(super) const AZURE_CONTAINER_MESSAGE: &str = "a container name must have 3 to 63 characters (a-z, 0-9 and -) and start and end with a letter or digit: use only the container, without a path";
+pub(super) const GCS_BUCKET_MESSAGE: &str = "a bucket name must have 3 to 222 characters (a-z, 0-9, -, _ and .) and \
+    start and end with a letter or digit: use only the bucket, without gs:// or a path";
+pub(super) const AZURE_ACCOUNT_MESSAGE: &str = "a storage account name must have 3 to 24 characters (a-z and 0-9): \
+    use only the name, without .blob.core.windows.net";
+pub(super) const AZURE_CONTAINER_MESSAGE: &str = "a container name must have 3 to 63 characters (a-z, 0-9 and -) and \
+    start and end with a letter or digit: use only the container, without a path";

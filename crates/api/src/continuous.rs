@@ -16,7 +16,8 @@ pub const TARGET_MESSAGE: &str = "set exactly one of target.time and target.revi
 pub struct Continuous {
     /// How often new writes are uploaded. If the whole cluster is lost, so are the writes of up to one interval and one upload.
     #[serde(default = "interval")]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('5m')").message(INTERVAL_MESSAGE))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1s') && duration(self) <= duration('5m')")
+        .message(INTERVAL_MESSAGE))]
     pub interval: Duration,
 }
 

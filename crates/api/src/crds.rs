@@ -17,10 +17,12 @@ pub fn definitions() -> Vec<(&'static str, CustomResourceDefinition)> {
 }
 
 /// Fixes what the generator cannot know. No field is nullable: the API server then drops an explicit null, and `has()`
-/// in a rule implies a value. Descriptions have no line breaks, because `kubectl explain` wraps them. They name the default, which
-/// `kubectl explain` does not show. Enums list their documented values first, and then the other [`spelling`]s.
+/// in a rule implies a value. Descriptions have no line breaks, because `kubectl explain` wraps them. They name the
+/// default, which `kubectl explain` does not show. Enums list their documented values first, and then the other
+/// [`spelling`]s.
 ///
-/// A new object has a status that is out of date: without any, Flux and `helm --wait` take it for ready until the operator has seen it.
+/// A new object has a status that is out of date: without any, Flux and `helm --wait` take it for ready until the
+/// operator has seen it.
 fn for_kubectl(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
     for version in &mut crd.spec.versions {
         let root = version.schema.as_mut().and_then(|s| s.open_api_v3_schema.as_mut());
@@ -83,8 +85,8 @@ fn written(default: &Value) -> Option<String> {
     }
 }
 
-/// The definitions as YAML with their file names. Each starts with a document separator, because `helm show crds` of Helm 3 concatenates
-/// the files without one.
+/// The definitions as YAML with their file names. Each starts with a document separator, because `helm show crds` of
+/// Helm 3 concatenates the files without one.
 pub fn files() -> Vec<(&'static str, String)> {
     let text = |crd| {
         let yaml = serde_yaml::to_string(&crd).unwrap_or_else(|error| format!("# cannot be written: {error}\n"));

@@ -1,11 +1,11 @@
 //! Decodes objects from the API server one by one.
 //!
-//! The API server may hold values that our types cannot represent: it accepted them under an older or a newer CRD, or it does not
-//! enforce a format. One such value must not fail a whole list or watch.
+//! The API server may hold values that our types cannot represent: it accepted them under an older or a newer CRD, or
+//! it does not enforce a format. One such value must not fail a whole list or watch.
 //!
 //! Invariants:
-//! 1. Every object is decoded, so none is mistaken for a deleted one. Fields that cannot be decoded are left out, and [`errors`] names
-//!    them.
+//! 1. Every object is decoded, so none is mistaken for a deleted one. Fields that cannot be decoded are left out, and
+//!    [`errors`] names them.
 //! 2. [`super::convert`] rejects a spec with such a field, so its default is never acted on.
 
 use std::borrow::Cow;
@@ -109,7 +109,8 @@ fn decode<K: Resource + DeserializeOwned>(mut value: Value) -> serde_json::Resul
     Ok(object)
 }
 
-/// Removes the innermost field on a path. Returns whether there is one. A list is never shortened, which would shift its indexes.
+/// Removes the innermost field on a path. Returns whether there is one. A list is never shortened, which would shift
+/// its indexes.
 fn remove(value: &mut Value, path: &[&Segment]) -> bool {
     match (value, path) {
         (Value::Object(fields), [Segment::Map { key }, rest @ ..]) => {

@@ -38,22 +38,34 @@ use super::status::Condition;
     printcolumn(json_path = ".metadata.creationTimestamp", name = "Age", type_ = "date"),
     printcolumn(json_path = ".status.conditions[?(@.status==\"False\")].reason", name = "Problem", type_ = "string"),
     printcolumn(json_path = ".status.artifact.sizeBytes", name = "Bytes", type_ = "integer", priority = 1),
-    printcolumn(json_path = ".status.conditions[?(@.status==\"False\")].message", name = "Message", type_ = "string", priority = 1),
+    printcolumn(
+        json_path = ".status.conditions[?(@.status==\"False\")].message",
+        name = "Message",
+        type_ = "string",
+        priority = 1
+    ),
     validation = Rule::new("!has(self.spec.schedule) || self.metadata.name.size() <= 40")
-        .message("metadata.name of a backup with a schedule may have at most 40 characters: the time is appended to the names of its backups")
+        .message("metadata.name of a backup with a schedule may have at most 40 characters: the time is appended to \
+            the names of its backups")
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.clusterRef) != has(self.endpoints)")
-        .message("set exactly one of clusterRef (an EtcdCluster of this namespace) and endpoints (an etcd elsewhere): add one, or remove the other"),
-    validation = Rule::new("has(self.clusterRef) == has(oldSelf.clusterRef) && (!has(self.clusterRef) || self.clusterRef == oldSelf.clusterRef)")
+        .message("set exactly one of clusterRef (an EtcdCluster of this namespace) and endpoints (an etcd elsewhere): \
+            add one, or remove the other"),
+    validation = Rule::new("has(self.clusterRef) == has(oldSelf.clusterRef) \
+        && (!has(self.clusterRef) || self.clusterRef == oldSelf.clusterRef)")
         .message("clusterRef cannot be changed: create another EtcdBackup"),
     validation = Rule::new("has(self.schedule) == has(oldSelf.schedule)")
-        .message("schedule cannot be added or removed, because a backup and a policy are separate objects: create another EtcdBackup, or set suspend: true"),
+        .message("schedule cannot be added or removed, because a backup and a policy are separate objects: create \
+            another EtcdBackup, or set suspend: true"),
     validation = Rule::new("has(self.schedule) || self == oldSelf")
         .message("a backup without a schedule cannot be changed: create another EtcdBackup"),
-    validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.suspend) || has(self.startingDeadlineSeconds) || has(self.immediate) || has(self.retention) || has(self.backupOwnerReference) || has(self.concurrencyPolicy))")
-        .message("timeZone, suspend, startingDeadlineSeconds, concurrencyPolicy, immediate, retention and backupOwnerReference are valid only with schedule: remove them, or add schedule"),
+    validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.suspend) \
+        || has(self.startingDeadlineSeconds) || has(self.immediate) || has(self.retention) \
+        || has(self.backupOwnerReference) || has(self.concurrencyPolicy))")
+        .message("timeZone, suspend, startingDeadlineSeconds, concurrencyPolicy, immediate, retention and \
+            backupOwnerReference are valid only with schedule: remove them, or add schedule"),
     validation = Rule::new("!has(self.schedule) || !has(self.destination.s3) || !has(self.destination.s3.key)")
         .message("with schedule, set destination.s3.prefix instead of key: every backup is a separate object"),
     validation = Rule::new("!has(self.schedule) || !has(self.destination.gcs) || !has(self.destination.gcs.key)")
@@ -63,11 +75,14 @@ use super::status::Condition;
     validation = Rule::new("!has(self.continuous) || (has(self.schedule) && self.verify != 'None')")
         .message("continuous needs verified snapshots to start from: add schedule, and do not set verify to None"),
     validation = Rule::new("!has(self.clientTLSSecretRef) || has(self.endpoints)")
-        .message("clientTLSSecretRef is valid only with endpoints: remove it, because the operator knows the certificates of its clusters"),
+        .message("clientTLSSecretRef is valid only with endpoints: remove it, because the operator knows the \
+            certificates of its clusters"),
     validation = Rule::new("!has(self.passwordSecretRef) || has(self.endpoints)")
-        .message("passwordSecretRef is valid only with endpoints: remove it, because the operator knows the passwords of its clusters"),
+        .message("passwordSecretRef is valid only with endpoints: remove it, because the operator knows the passwords \
+            of its clusters"),
     validation = Rule::new(super::external::USER_RULE).message(super::external::USER_MESSAGE),
-    validation = Rule::new("!has(self.endpoints) || self.endpoints.all(e, e.startsWith('https://') || (e.startsWith('http://') && !has(self.clientTLSSecretRef)))")
+    validation = Rule::new("!has(self.endpoints) || self.endpoints.all(e, e.startsWith('https://') \
+        || (e.startsWith('http://') && !has(self.clientTLSSecretRef)))")
         .message("endpoints must be client URLs: start each with https://, or with http:// and no clientTLSSecretRef"),
 )]
 pub struct EtcdBackupSpec {
@@ -133,7 +148,8 @@ pub struct EtcdBackupSpec {
     pub source: Source,
     /// Time after which a backup has failed. For a database of more than 4 GiB, it grows in proportion to the size.
     #[serde(default = "timeout")]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('1s')").message("timeout must be at least 1s: use e.g. 15m"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('1s')")
+        .message("timeout must be at least 1s: use e.g. 15m"))]
     pub timeout: Duration,
     /// Resource requests and limits of the backup pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -244,7 +260,8 @@ pub enum Method {
 /// How many backups of a policy are kept. The last verified backup is always kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.minKeep <= self.keepLast").message("retention.minKeep may not exceed retention.keepLast: lower minKeep, or raise keepLast"))]
+#[x_kube(validation = Rule::new("self.minKeep <= self.keepLast")
+    .message("retention.minKeep may not exceed retention.keepLast: lower minKeep, or raise keepLast"))]
 pub struct Retention {
     /// Maximum number of backups.
     #[serde(default = "keep_last")]

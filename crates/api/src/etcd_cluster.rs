@@ -29,7 +29,8 @@ use super::status::EtcdClusterStatus;
     namespaced,
     status = "EtcdClusterStatus",
     derive = "PartialEq",
-    doc = "An etcd cluster: its members are bootstrapped, replaced, scaled, upgraded, defragmented and recovered by the operator.",
+    doc = "An etcd cluster: its members are bootstrapped, replaced, scaled, upgraded, defragmented and recovered by \
+        the operator.",
     scale(
         spec_replicas_path = ".spec.replicas",
         status_replicas_path = ".status.replicas",
@@ -42,45 +43,75 @@ use super::status::EtcdClusterStatus;
     printcolumn(json_path = ".status.quotaPercent", name = "DB%", type_ = "integer"),
     printcolumn(json_path = ".status.revision", name = "Revision", type_ = "integer"),
     printcolumn(json_path = ".status.phase", name = "Status", type_ = "string"),
-    printcolumn(json_path = ".status.conditions[?(@.type==\"BackupReady\")].reason", name = "Backups", type_ = "string"),
+    printcolumn(
+        json_path = ".status.conditions[?(@.type==\"BackupReady\")].reason",
+        name = "Backups",
+        type_ = "string"
+    ),
     printcolumn(json_path = ".status.plan.nextAction", name = "Next", type_ = "string", priority = 1),
     printcolumn(json_path = ".status.plan.blockedBy", name = "Blocked by", type_ = "string", priority = 1),
     printcolumn(json_path = ".metadata.creationTimestamp", name = "Age", type_ = "date"),
     printcolumn(json_path = ".status.problem", name = "Problem", type_ = "string"),
     // Volumes that could not grow are still as large as before.
-    validation = Rule::new("quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))")
-        .message("storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)"),
+    validation = Rule::new("quantity(string(self.spec.storage.size))\
+        .compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 \
+        || (has(self.status) && has(self.status.volumeSize) \
+        && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))")
+        .message("storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, \
+            status.volumeSize is their size)"),
     // The same holds for a wrong restore source.
-    validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt)) || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional)")
-        .message("bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster"),
-    validation = Rule::new("has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) || (has(self.status) && has(self.status.clusterID) && (has(self.spec.bootstrap) ? (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional) : !has(oldSelf.spec.bootstrap.adopt)))")
-        .message("bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead. Once a cluster runs, you can add an optional restore, and remove new or restore"),
+    validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) \
+        || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap \
+        || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt)) \
+        || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) \
+        && self.spec.bootstrap.restore.optional)")
+        .message("bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the \
+            previous value, or create a new EtcdCluster"),
+    validation = Rule::new("has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) \
+        || (has(self.status) && has(self.status.clusterID) && (has(self.spec.bootstrap) \
+        ? (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) \
+        && self.spec.bootstrap.restore.optional) : !has(oldSelf.spec.bootstrap.adopt)))")
+        .message("bootstrap applies only when the cluster is created and cannot be added or removed later: create a \
+            new EtcdCluster instead. Once a cluster runs, you can add an optional restore, and remove new or restore"),
     validation = Rule::new("self.metadata.name.size() <= 40")
-        .message("metadata.name may have at most 40 characters: member names, Services and certificates are derived from it"),
+        .message("metadata.name may have at most 40 characters: member names, Services and certificates are \
+            derived from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
-        .message("metadata.name must start with a letter and contain only a-z, 0-9 and -: it becomes the name of a Service")
+        .message("metadata.name must start with a letter and contain only a-z, 0-9 and -: it becomes the name of \
+            a Service")
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("self.engine != 'etcd' || has(self.version)")
         .message("engine etcd requires version: set the etcd version to run, e.g. version: 3.7.3"),
     validation = Rule::new("self.engine == 'etcd' || !has(self.version)")
-        .message("version is valid only for engine etcd: members of engine quorate run the operator's server image, or the one that image names"),
-    validation = Rule::new("!has(self.options.quotaBackendBytes) || quantity(string(self.storage.size)).asApproximateFloat() >= (self.engine == 'etcd' ? 2.0 : 1.5) * quantity(string(self.options.quotaBackendBytes)).asApproximateFloat()")
-        .message("storage.size must be at least 1.5 times options.quotaBackendBytes (2 times with engine etcd, which copies the database to defragment it): raise storage.size or lower the quota"),
+        .message("version is valid only for engine etcd: members of engine quorate run the operator's server image, \
+            or the one that image names"),
+    validation = Rule::new("!has(self.options.quotaBackendBytes) \
+        || quantity(string(self.storage.size)).asApproximateFloat() >= (self.engine == 'etcd' ? 2.0 \
+        : 1.5) * quantity(string(self.options.quotaBackendBytes)).asApproximateFloat()")
+        .message("storage.size must be at least 1.5 times options.quotaBackendBytes (2 times with engine etcd, which \
+            copies the database to defragment it): raise storage.size or lower the quota"),
     validation = Rule::new("self.repair.mode != 'Manual' || self.recovery.mode == 'Manual'")
-        .message("repair.mode: Manual requires recovery.mode: Manual: a cluster that must not replace one member automatically must not replace most of them"),
+        .message("repair.mode: Manual requires recovery.mode: Manual: a cluster that must not replace one member \
+            automatically must not replace most of them"),
     validation = Rule::new(super::convert::version_change_rule()).message(super::convert::VERSION_CHANGE_MESSAGE),
     validation = Rule::new(super::clients::CERTIFICATE_RULE).message(super::clients::CERTIFICATE_MESSAGE),
     validation = Rule::new(super::clients::ENGINE_RULE).message(super::clients::ENGINE_MESSAGE),
     validation = Rule::new(super::clients::STORAGE_RULE).message(super::clients::STORAGE_MESSAGE),
     validation = Rule::new(super::clients::PASSWORD_RULE).message(super::clients::PASSWORD_MESSAGE),
-    validation = Rule::new("!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == 'Kamaji')) : !self.clients.exists(c, has(c.permissions)))")
-        .message("clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants"),
-    validation = Rule::new("!has(self.clients) || !has(self.tls.client) || !has(self.tls.client.certManager) || !self.clients.exists(c, c.secret.format == 'Kamaji')")
+    validation = Rule::new("!has(self.clients) || (has(self.auth) && self.auth.enabled \
+        ? self.clients.all(c, has(c.permissions) != (c.secret.format == 'Kamaji')) \
+        : !self.clients.exists(c, has(c.permissions)))")
+        .message("clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); \
+            format Kamaji has none, because Kamaji manages the users of its tenants"),
+    validation = Rule::new("!has(self.clients) || !has(self.tls.client) || !has(self.tls.client.certManager) \
+        || !self.clients.exists(c, c.secret.format == 'Kamaji')")
         .message("format Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned"),
-    validation = Rule::new("has(self.clusterDomain) == has(oldSelf.clusterDomain) && (!has(self.clusterDomain) || self.clusterDomain == oldSelf.clusterDomain)")
-        .message("clusterDomain cannot be changed, because members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it"),
+    validation = Rule::new("has(self.clusterDomain) == has(oldSelf.clusterDomain) \
+        && (!has(self.clusterDomain) || self.clusterDomain == oldSelf.clusterDomain)")
+        .message("clusterDomain cannot be changed, because members are registered under it: restore the previous \
+            value, or create a new EtcdCluster and restore a backup into it"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)").message(external::CHANGED_MESSAGE),
     validation = Rule::new(external::ALONE_RULE).message(external::ALONE_MESSAGE),
 )]
@@ -89,7 +120,8 @@ pub struct EtcdClusterSpec {
     /// hibernates the cluster: all processes are stopped and all data is kept.
     #[serde(default = "defaults::replicas")]
     #[x_kube(validation = Rule::new("self == 0 || self % 2 == 1")
-        .message("replicas must be odd (or 0 to hibernate): an even number raises the quorum without tolerating another failure; use one less or one more"))]
+        .message("replicas must be odd (or 0 to hibernate): an even number raises the quorum without tolerating \
+            another failure; use one less or one more"))]
     #[schemars(range(min = 0, max = 9))]
     pub replicas: i32,
     /// The server that members run: `quorate`, the bundled etcd-compatible server, or `etcd`, the upstream image. If it
@@ -229,7 +261,8 @@ pub struct Storage {
     /// its data and its identity.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == 'Volume'")
-        .message("storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; set it to Volume or omit it"))]
+        .message("storage.medium: Memory is not supported: a member that restarts would lose its data and its \
+            identity; set it to Volume or omit it"))]
     pub medium: Medium,
     /// What happens to the volume of a member that was replaced or scaled in.
     #[serde(default)]
@@ -272,9 +305,11 @@ pub enum ReclaimPolicy {
     validation = Rule::new("!self.insecure || (!has(self.client) && !has(self.peer))")
         .message("tls.insecure: true means plaintext: remove tls.client and tls.peer, or set insecure to false"),
     validation = Rule::new("!has(self.peer) || !has(self.peer.clientSecretRef)")
-        .message("tls.peer.clientSecretRef is valid only in tls.client: remove it, because only members connect to the peer port"),
+        .message("tls.peer.clientSecretRef is valid only in tls.client: remove it, because only members connect to \
+            the peer port"),
     validation = Rule::new("self.insecure == oldSelf.insecure")
-        .message("tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it"),
+        .message("tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a \
+            new EtcdCluster and restore a backup into it"),
 )]
 pub struct Tls {
     /// Disables TLS. For experiments only.
@@ -293,10 +328,12 @@ pub struct Tls {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("[has(self.selfSigned), has(self.certManager), has(self.secretRef)].filter(x, x).size() <= 1")
+    validation = Rule::new("[has(self.selfSigned), has(self.certManager), has(self.secretRef)].filter(x, \
+        x).size() <= 1")
         .message("set at most one of selfSigned, certManager and secretRef"),
     validation = Rule::new("!has(self.clientSecretRef) || has(self.secretRef)")
-        .message("clientSecretRef is valid only with secretRef: remove it, or name the members' own certificate as well"),
+        .message("clientSecretRef is valid only with secretRef: remove it, or name the members' own \
+            certificate as well"),
 )]
 pub struct TlsSide {
     /// A CA managed and rotated by the operator.
@@ -341,7 +378,8 @@ pub struct CertManager {
 /// Reference to a cert-manager issuer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[x_kube(validation = Rule::new("self.group != 'cert-manager.io' || self.kind in ['Issuer', 'ClusterIssuer']")
-    .message("issuerRef.kind must be Issuer or ClusterIssuer: use one of them, or name the group of an external issuer"))]
+    .message("issuerRef.kind must be Issuer or ClusterIssuer: use one of them, or name the group of an \
+        external issuer"))]
 pub struct IssuerRef {
     /// Name of the issuer.
     #[schemars(length(min = 1, max = 253))]
@@ -364,7 +402,8 @@ pub struct IssuerRef {
         .message("rotation.renewBefore must be shorter than rotation.validity: shorten it, or lengthen validity"),
     validation = Rule::new("duration(self.caRenewBefore) < duration(self.caValidity)")
         .message("rotation.caRenewBefore must be shorter than rotation.caValidity: shorten it, or lengthen caValidity"),
-    validation = Rule::new("duration(self.validity) >= duration('1m') && duration(self.caValidity) >= duration(self.validity)")
+    validation = Rule::new("duration(self.validity) >= duration('1m') \
+        && duration(self.caValidity) >= duration(self.validity)")
         .message("rotation.validity must be at least 1m, and rotation.caValidity must not be shorter: increase them"),
 )]
 pub struct Rotation {
@@ -386,16 +425,26 @@ pub struct Rotation {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("duration(self.electionTimeout).getMilliseconds() >= 5 * duration(self.heartbeatInterval).getMilliseconds()")
-        .message("options.electionTimeout must be at least 5 times options.heartbeatInterval: raise it, or lower heartbeatInterval"),
-    validation = Rule::new("duration(self.electionTimeout) <= duration('50s') && duration(self.heartbeatInterval) >= duration('1ms')")
+    validation = Rule::new("duration(self.electionTimeout).getMilliseconds() >= 5 * \
+        duration(self.heartbeatInterval).getMilliseconds()")
+        .message("options.electionTimeout must be at least 5 times options.heartbeatInterval: raise it, or lower \
+            heartbeatInterval"),
+    validation = Rule::new("duration(self.electionTimeout) <= duration('50s') \
+        && duration(self.heartbeatInterval) >= duration('1ms')")
         .message("options.electionTimeout may be at most 50s, and options.heartbeatInterval must be at least 1ms"),
-    validation = Rule::new("!has(self.autoCompactionRetention) || (self.autoCompactionMode in ['revision', 'Revision'] ? self.autoCompactionRetention.matches('^[0-9]+$') : self.autoCompactionRetention.matches('^([0-9]+(\\\\.[0-9]+)?(ms|s|m|h))+$'))")
-        .message("options.autoCompactionRetention must be a duration (1h) with mode periodic and a number of revisions (\"10000\") with mode revision"),
-    validation = Rule::new("!has(self.quotaBackendBytes) || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity('0'))")
+    validation = Rule::new("!has(self.autoCompactionRetention) \
+        || (self.autoCompactionMode in ['revision', 'Revision'] ? self.autoCompactionRetention.matches('^[0-9]+$') \
+        : self.autoCompactionRetention.matches('^([0-9]+(\\\\.[0-9]+)?(ms|s|m|h))+$'))")
+        .message("options.autoCompactionRetention must be a duration (1h) with mode periodic and a number of \
+            revisions (\"10000\") with mode revision"),
+    validation = Rule::new("!has(self.quotaBackendBytes) \
+        || quantity(string(self.quotaBackendBytes)).isGreaterThan(quantity('0'))")
         .message("options.quotaBackendBytes must be more than 0: use e.g. 8Gi"),
-    validation = Rule::new("quantity(string(self.maxRequestBytes)).isGreaterThan(quantity('0')) && quantity(string(self.maxRequestBytes)).isLessThan(quantity(has(self.quotaBackendBytes) ? string(self.quotaBackendBytes) : '8Gi'))")
-        .message("options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: use e.g. 1536Ki"),
+    validation = Rule::new("quantity(string(self.maxRequestBytes)).isGreaterThan(quantity('0')) \
+        && quantity(string(self.maxRequestBytes)).isLessThan(quantity(has(self.quotaBackendBytes) \
+        ? string(self.quotaBackendBytes) : '8Gi'))")
+        .message("options.maxRequestBytes must be more than 0 and less than options.quotaBackendBytes: use \
+            e.g. 1536Ki"),
 )]
 pub struct Options {
     /// Maximum size of the database. Writes are refused beyond it. Defaults to two thirds of `storage.size` up to 8Gi,
@@ -500,7 +549,8 @@ pub struct ServiceSettings {
     /// Route clients to nearby members: `PreferSameZone` or `PreferSameNode` (Kubernetes 1.34), or `PreferClose`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self in ['PreferSameZone', 'PreferSameNode', 'PreferClose']")
-        .message("trafficDistribution must be PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it"))]
+        .message("trafficDistribution must be PreferSameZone, PreferSameNode or PreferClose: use one of them, or \
+            remove it"))]
     #[schemars(length(max = 63))]
     pub traffic_distribution: Option<String>,
     /// IP families of the Service: `SingleStack`, `PreferDualStack` or `RequireDualStack`. Defaults to
@@ -511,8 +561,11 @@ pub struct ServiceSettings {
     /// the Service's port: `etcd.example.org`, `etcd.example.org:443`, `[2001:db8::1]:2379`. The members' certificates
     /// become valid for them without a restart. The address of a load balancer is added automatically.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[x_kube(validation = Rule::new("self.all(a, a.matches('^([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?|[0-9A-Fa-f:.]+|[[][0-9A-Fa-f:.]+[]](:[0-9]{1,5})?)$'))")
-        .message("externalAddresses must be DNS names or IP addresses, each with an optional port: use values such as etcd.example.org or etcd.example.org:443, without https://"))]
+    #[x_kube(validation = Rule::new("self.all(a, \
+        a.matches('^([A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?|[0-9A-Fa-f:.]+\
+        |[[][0-9A-Fa-f:.]+[]](:[0-9]{1,5})?)$'))")
+        .message("externalAddresses must be DNS names or IP addresses, each with an optional port: use values such as \
+            etcd.example.org or etcd.example.org:443, without https://"))]
     #[schemars(length(max = 32), inner(length(max = 260)))]
     pub external_addresses: Vec<String>,
     /// For clients that list the pods of a StatefulSet: makes `<cluster>-0.<cluster>-headless` to `<cluster>-8.<cluster>-headless`
@@ -616,7 +669,8 @@ pub struct ClientSelector {
     validation = Rule::new("[has(self.new), has(self.restore), has(self.adopt)].filter(x, x).size() == 1")
         .message("set exactly one of bootstrap.new, bootstrap.restore and bootstrap.adopt"),
     validation = Rule::new("has(self.restore) == has(oldSelf.restore) && has(self.adopt) == has(oldSelf.adopt)")
-        .message("bootstrap cannot change between an empty key space, a backup and a running cluster: create a new EtcdCluster instead"),
+        .message("bootstrap cannot change between an empty key space, a backup and a running cluster: create a new \
+            EtcdCluster instead"),
 )]
 pub struct Bootstrap {
     /// Start with an empty key space.
@@ -634,7 +688,8 @@ pub struct Bootstrap {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.backupRef) != has(self.source)")
-    .message("set exactly one of restore.backupRef (an EtcdBackup of this namespace) and restore.source (the location of the object)"))]
+    .message("set exactly one of restore.backupRef (an EtcdBackup of this namespace) and restore.source (the location \
+        of the object)"))]
 pub struct Restore {
     /// An `EtcdBackup` in this namespace. A policy stands for the latest state of its cluster, in any of that cluster's stores. If the
     /// status of a single backup does not contain its location, the backup with exactly its name is looked up in those stores.
@@ -646,9 +701,11 @@ pub struct Restore {
     #[x_kube(validation = Rule::new("!has(self.s3) || has(self.s3.key) || has(self.s3.prefix)")
         .message("restore.source.s3: set key (the object to restore) or prefix (the newest verified backup below it)"))]
     #[x_kube(validation = Rule::new("!has(self.gcs) || has(self.gcs.key) || has(self.gcs.prefix)")
-        .message("restore.source.gcs: set key (the object to restore) or prefix (the newest verified backup below it)"))]
+        .message("restore.source.gcs: set key (the object to restore) or prefix (the newest verified backup \
+            below it)"))]
     #[x_kube(validation = Rule::new("!has(self.azure) || has(self.azure.key) || has(self.azure.prefix)")
-        .message("restore.source.azure: set key (the object to restore) or prefix (the newest verified backup below it)"))]
+        .message("restore.source.azure: set key (the object to restore) or prefix (the newest verified backup \
+            below it)"))]
     pub source: Option<Store>,
     /// An id that the cluster has had, in hexadecimal. Later rollbacks and rebuilds of that cluster are followed. Required if the
     /// location holds backups of several clusters; the status then lists them.
@@ -683,7 +740,8 @@ pub struct Repair {
     pub mode: RepairMode,
     /// Time after which an unreachable member is replaced.
     #[serde(default = "defaults::repair_after")]
-    #[x_kube(validation = Rule::new("duration(self) >= duration('30s')").message("repair.after must be at least 30s: shorter outages usually resolve on their own"))]
+    #[x_kube(validation = Rule::new("duration(self) >= duration('30s')")
+        .message("repair.after must be at least 30s: shorter outages usually resolve on their own"))]
     pub after: Duration,
     /// Time after which a member with lost or corrupt data is replaced.
     #[serde(default = "defaults::zero")]
@@ -727,7 +785,8 @@ pub struct Recovery {
     /// Hash of the recovery plan to approve, from `status.recovery.hash`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self.matches('^[0-9a-f]{16}$')")
-        .message("acknowledge must be the hash of a recovery plan, 16 hexadecimal digits: use the value of status.recovery.hash"))]
+        .message("acknowledge must be the hash of a recovery plan, 16 hexadecimal digits: use the value of \
+            status.recovery.hash"))]
     #[schemars(length(max = 64))]
     pub acknowledge: Option<String>,
     /// What to recover from: `Survivor`; `Backup`, which discards the data of surviving members; or `Salvage`, which prefers
@@ -796,8 +855,10 @@ pub struct Maintenance {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("!has(self.timeZone) || has(self.schedule)").message("defrag.timeZone is valid only with defrag.schedule: set a schedule, or remove timeZone"),
-    validation = Rule::new("!has(self.window) || has(self.schedule)").message("defrag.window is valid only with defrag.schedule: set a schedule, or remove window"),
+    validation = Rule::new("!has(self.timeZone) || has(self.schedule)")
+        .message("defrag.timeZone is valid only with defrag.schedule: set a schedule, or remove timeZone"),
+    validation = Rule::new("!has(self.window) || has(self.schedule)")
+        .message("defrag.window is valid only with defrag.schedule: set a schedule, or remove window"),
 )]
 pub struct Defrag {
     /// Cron schedule with five fields, or `@daily` and the like. Defaults to any time.
@@ -881,7 +942,8 @@ pub enum CorruptPolicy {
 /// How changes are rolled out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.window))").message(UPDATE_SCHEDULE_MESSAGE))]
+#[x_kube(validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.window))")
+    .message(UPDATE_SCHEDULE_MESSAGE))]
 pub struct UpdateStrategy {
     /// `Rolling` restarts one member at a time; `OnDelete` applies changes only when something else restarts a member.
     #[serde(default, rename = "type")]
@@ -1017,8 +1079,8 @@ impl EtcdClusterSpec {
         (size as f64 / self.engine.volume_per_quota()) as u64
     }
 
-    /// The quota of the owner, or else the largest that fits. etcd recommends at most 8Gi. Beyond that, our engine gets half of the
-    /// volume, which leaves room for a database from the leader beside its own.
+    /// The quota of the owner, or else the largest that fits. etcd recommends at most 8Gi. Beyond that, our engine gets
+    /// half of the volume, which leaves room for a database from the leader beside its own.
     pub fn quota(&self) -> Quantity {
         let half = self.storage.size.bytes().unwrap_or(0) / 2;
         match &self.options.quota_backend_bytes {

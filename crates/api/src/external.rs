@@ -125,8 +125,10 @@ pub(super) const USER_RULE: &str = "!has(self.user) || has(self.passwordSecretRe
 pub(super) const USER_MESSAGE: &str = "user needs a password: set passwordSecretRef, or remove user";
 const ENDPOINTS_RULE: &str =
     "self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? 'https://' : 'http://'))";
-pub(super) const ENDPOINTS_MESSAGE: &str = "external.endpoints must be client URLs: start each with https:// and set external.clientTLSSecretRef, or start each with http:// and omit it";
-pub(super) const ADOPT_ENDPOINTS_MESSAGE: &str = "adopt.endpoints must be client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it";
+pub(super) const ENDPOINTS_MESSAGE: &str = "external.endpoints must be client URLs: start each with https:// and set \
+    external.clientTLSSecretRef, or start each with http:// and omit it";
+pub(super) const ADOPT_ENDPOINTS_MESSAGE: &str = "adopt.endpoints must be client URLs: start each with https:// and \
+    set adopt.clientTLSSecretRef, or start each with http:// and omit it";
 pub(super) const RETENTION_MESSAGE: &str =
     "external.compactionRetention must be at least 1m: watchers need time to read the history";
 pub(super) const CHANGED_MESSAGE: &str =
@@ -136,4 +138,6 @@ pub(super) const ALONE_RULE: &str = "!has(self.external) || (self.replicas == 3 
     && self.deletionPolicy == 'Retain' && !self.tls.insecure && !has(self.tls.client) && !has(self.tls.peer) \
     && !has(self.storage.storageClassName) && !has(self.image) && !has(self.resources) && !has(self.podTemplate) \
     && !has(self.bootstrap) && !has(self.clusterDomain))";
-pub(super) const ALONE_MESSAGE: &str = "external is an etcd that the operator does not run: remove replicas, engine, deletionPolicy, tls, storage, image, resources, podTemplate, bootstrap and clusterDomain, which apply only to members that the operator runs";
+pub(super) const ALONE_MESSAGE: &str = "external is an etcd that the operator does not run: remove replicas, engine, \
+    deletionPolicy, tls, storage, image, resources, podTemplate, bootstrap and clusterDomain, which apply only to \
+    members that the operator runs";

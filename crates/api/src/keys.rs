@@ -32,7 +32,10 @@ pub struct Key {
 
 /// Defines a constant for each key, and [`ALL`].
 macro_rules! keys {
-    ($($(#[doc = $doc:literal])+ $constant:ident = $name:literal, $audience:ident $kind:ident on $objects:literal;)+) => {
+    ($(
+        $(#[doc = $doc:literal])+
+        $constant:ident = $name:literal, $audience:ident $kind:ident on $objects:literal;
+    )+) => {
         $($(#[doc = $doc])+ pub const $constant: &str = $name;)+
 
         pub const ALL: &[Key] = &[$(Key {
@@ -48,7 +51,8 @@ macro_rules! keys {
 keys! {
     /// `TOKEN`: restarts every member once for each new token, one at a time.
     RESTART_ANNOTATION = "quorate.dev/restart", Request Annotation on "EtcdCluster";
-    /// `TOKEN`: replaces the CAs, the generated passwords and the token key once for each new token, and ends all connections.
+    /// `TOKEN`: replaces the CAs, the generated passwords and the token key once for each new token, and ends all
+    /// connections.
     REVOKE_ANNOTATION = "quorate.dev/revoke", Request Annotation on "EtcdCluster";
     /// `TOKEN`: defragments every member once for each new token, the leader last.
     DEFRAG_ANNOTATION = "quorate.dev/defrag", Request Annotation on "EtcdCluster";
@@ -60,7 +64,8 @@ keys! {
     TRUST_ANNOTATION = "quorate.dev/trust", Request Annotation on "EtcdCluster";
     /// `HASH`: approves the recovery plan with this hash, like `spec.recovery.acknowledge`.
     RECOVER_ANNOTATION = "quorate.dev/recover", Request Annotation on "EtcdCluster";
-    /// `BACKUP TOKEN [at=REVISION|TIME] [until=TIME] [no-backup]`: offers a plan that rolls the cluster back, once for each new value.
+    /// `BACKUP TOKEN [at=REVISION|TIME] [until=TIME] [no-backup]`: offers a plan that rolls the cluster back, once for
+    /// each new value.
     RESTORE_ANNOTATION = "quorate.dev/restore", Request Annotation on "EtcdCluster";
     /// `Join` lets external members join. `Leave` removes the operator's members. `Cancel` removes the external ones.
     HANDOVER_ANNOTATION = "quorate.dev/handover", Request Annotation on "EtcdCluster";

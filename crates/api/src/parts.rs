@@ -35,7 +35,8 @@ pub struct SecretKeyRef {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc), has(self.directory)].filter(x, x).size() == 1")
+    validation = Rule::new("[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc), \
+        has(self.directory)].filter(x, x).size() == 1")
         .message("set exactly one of s3, gcs, azure, pvc and directory: add one, or remove the others"),
     // Only enforced by Kubernetes: the local runtime supports directories and checks the other rules itself.
     validation = Rule::new("!has(self.directory)")
@@ -154,7 +155,8 @@ pub struct S3 {
     pub endpoint: Option<String>,
     /// Name of the bucket.
     #[x_kube(validation = Rule::new("self.matches('^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$')")
-        .message("a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or digit: use only the bucket, without s3:// or a path"))]
+        .message("a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or \
+            digit: use only the bucket, without s3:// or a path"))]
     #[schemars(length(max = 2048))]
     pub bucket: String,
     /// Key of a single object to write or read.
@@ -185,7 +187,8 @@ pub struct S3 {
     pub ca_secret_ref: Option<NameRef>,
     /// Server-side encryption: `AES256` or `aws:kms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms']").message("sse must be AES256 or aws:kms: use one of them, or remove it"))]
+    #[x_kube(validation = Rule::new("self in ['AES256', 'aws:kms']")
+        .message("sse must be AES256 or aws:kms: use one of them, or remove it"))]
     #[schemars(length(max = 32))]
     pub sse: Option<String>,
     /// Id or ARN of the key for `sse: aws:kms`. Defaults to the bucket's default key.

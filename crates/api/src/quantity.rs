@@ -48,7 +48,8 @@ impl Quantity {
             .ok_or_else(bad)
     }
 
-    /// The quantity in thousandths, in which processors are measured. `None` if it is too large or has another notation.
+    /// The quantity in thousandths, in which processors are measured. `None` if it is too large or has another
+    /// notation.
     pub fn thousandths(&self) -> Option<u64> {
         let end = self.0.find(|c: char| !c.is_ascii_digit() && c != '.');
         let (number, suffix) = self.0.split_at(end.unwrap_or(self.0.len()));
@@ -225,7 +226,8 @@ impl JsonSchema for Duration {
             "maxLength": 32,
             "x-kubernetes-validations": [{
                 "rule": format!("self.matches('{DURATION_PATTERN}')"),
-                "message": "a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m",
+                "message": "a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m \
+                    or 1h30m",
             }],
         })
     }

@@ -12,7 +12,8 @@ use planner::Timestamp;
 /// What the API server can check of a schedule.
 pub const SCHEDULE_RULE: &str =
     "self.matches('^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|(\\\\S+ +){4}\\\\S+)$')";
-pub const SCHEDULE_MESSAGE: &str = "schedule must have five fields: minute hour day month weekday, e.g. \"30 3 * * *\"; or use @daily, @hourly, @weekly";
+pub const SCHEDULE_MESSAGE: &str = "schedule must have five fields: minute hour day month weekday, e.g. \"30 3 * * \
+    *\"; or use @daily, @hourly, @weekly";
 
 #[derive(Clone, Debug)]
 pub struct Schedule {

@@ -7,18 +7,21 @@ use super::quantity::{DURATION_PATTERN, QUANTITY_LENGTH_MAX, QUANTITY_MESSAGE, Q
 
 /// A positive size inside a list.
 ///
-/// Before 1.34, Kubernetes ignores the `maxLength` of an int-or-string field when it estimates the cost of a rule. Inside a list, any
-/// function that reads the whole value then exceeds the budget, and the CRD is rejected. So these rules read a fixed number of
-/// characters. They provide the messages, and `pattern` is the exact check. Even `type(self) == int` is estimated by the size of `self`.
+/// Before 1.34, Kubernetes ignores the `maxLength` of an int-or-string field when it estimates the cost of a rule.
+/// Inside a list, any function that reads the whole value then exceeds the budget, and the CRD is rejected. So these
+/// rules read a fixed number of characters. They provide the messages, and `pattern` is the exact check. Even
+/// `type(self) == int` is estimated by the size of `self`.
 pub(super) fn client_limit(_: &mut SchemaGenerator) -> Schema {
     let positions: Vec<usize> = (0..QUANTITY_LENGTH_MAX).collect();
     let is_size = format!(
-        "type(self) in [int] || {positions:?}.all(i, i >= size(self) || (self.charAt(i) >= '0' && self.charAt(i) <= '9') || (i > 0 && \
-         self.charAt(i) in (i == size(self) - 1 ? ['k', 'M', 'G', 'T', 'P', 'i'] : \
-         i == size(self) - 2 && self.endsWith('i') ? ['K', 'M', 'G', 'T', 'P'] : ['.'])))"
+        "type(self) in [int] || {positions:?}.all(i, i >= size(self) \
+         || (self.charAt(i) >= '0' && self.charAt(i) <= '9') || (i > 0 && self.charAt(i) in (i == size(self) - 1 \
+         ? ['k', 'M', 'G', 'T', 'P', 'i'] : i == size(self) - 2 && self.endsWith('i') ? ['K', 'M', 'G', 'T', 'P'] \
+         : ['.'])))"
     );
     let is_positive = format!(
-        "type(self) in [int] ? self > 0 : {positions:?}.exists(i, i < size(self) && self.charAt(i) >= '1' && self.charAt(i) <= '9')"
+        "type(self) in [int] ? self > 0 \
+         : {positions:?}.exists(i, i < size(self) && self.charAt(i) >= '1' && self.charAt(i) <= '9')"
     );
     json_schema!({
         "x-kubernetes-int-or-string": true,
@@ -38,8 +41,10 @@ pub(super) fn age(_: &mut SchemaGenerator) -> Schema {
         "nullable": true,
         "maxLength": 32,
         "x-kubernetes-validations": [{
-            "rule": format!("self.matches('{DURATION_PATTERN}') || self.matches('^([0-9]+w|([0-9]+w)?[0-9]+d)([0-9]+(ms|s|m|h))*$')"),
-            "message": "a duration must consist of numbers with ms, s, m or h, and an age may start with weeks or days: use a value such as 36h or 7d",
+            "rule": format!("self.matches('{DURATION_PATTERN}') \
+                || self.matches('^([0-9]+w|([0-9]+w)?[0-9]+d)([0-9]+(ms|s|m|h))*$')"),
+            "message": "a duration must consist of numbers with ms, s, m or h, and an age may start with weeks or \
+                days: use a value such as 36h or 7d",
         }],
     })
 }

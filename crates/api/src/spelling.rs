@@ -1,9 +1,10 @@
 //! Enum values with two spellings.
 //!
-//! The documented values are capitalized, as in Kubernetes' own APIs. The exceptions are `engine`, which names a server, and the values
-//! in `options`, which are those of etcd's flags.
+//! The documented values are capitalized, as in Kubernetes' own APIs. The exceptions are `engine`, which names a
+//! server, and the values in `options`, which are those of etcd's flags.
 //!
-//! Invariant: defaults and serialization keep the spelling of the first release, so an older operator can read what a newer one wrote.
+//! Invariant: defaults and serialization keep the spelling of the first release, so an older operator can read what a
+//! newer one wrote.
 
 /// The path of a field, and pairs of a documented spelling and the other one.
 const SPELLINGS: &[(&str, &[(&str, &str)])] = &[

@@ -1,4 +1,5 @@
-//! The identifiers of members, clusters and lineages. Their text forms are stored in records, manifests and object names.
+//! The identifiers of members, clusters and lineages. Their text forms are stored in records, manifests and object
+//! names.
 
 use crate::actions::resources::short_hash;
 use crate::prelude::*;
@@ -63,7 +64,8 @@ fn deserialize_hexadecimal<'de, D: Deserializer<'de>>(deserializer: D, kind: &st
     u64::from_str_radix(&text, 16).map_err(|_| serde::de::Error::custom(format!("{text:?} is not a {kind}")))
 }
 
-/// Identifies data through all its restores. It names the origin: an EtcdCluster, else a cluster id, else a snapshot file.
+/// Identifies data through all its restores. It names the origin: an EtcdCluster, else a cluster id, else a snapshot
+/// file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct LineageLabel(String);

@@ -1,7 +1,7 @@
 //! Plans the next action for one etcd cluster. The crate is `no_std`, so it has no clock, thread, file or socket.
 //!
-//! [`plan`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`]. `stages.rs`
-//! lists the deciders in their order.
+//! [`plan`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`].
+//! `stages.rs` lists the deciders in their order.
 //!
 //! Invariants, checked for every plan in the model tests:
 //! - A plan has at most one step, [`Next::Take`]. After it was carried out, the cluster is observed and planned again.

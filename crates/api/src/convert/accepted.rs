@@ -1,4 +1,5 @@
-//! The last spec that the operator has accepted. Repair and deletion continue with it while the current one is rejected.
+//! The last spec that the operator has accepted. Repair and deletion continue with it while the current one is
+//! rejected.
 
 use super::{HANDOVER_ANNOTATION, cluster_spec};
 use crate::etcd_cluster::EtcdClusterSpec;
@@ -23,7 +24,8 @@ impl Accepted {
         }
     }
 
-    /// Enough to delete a cluster whose spec an earlier release has not recorded. `None` if it may have external members.
+    /// Enough to delete a cluster whose spec an earlier release has not recorded. `None` if it may have external
+    /// members.
     pub fn for_deletion(object: &EtcdCluster) -> Option<Accepted> {
         let Accepted { spec, handover } = Accepted::of(object);
         let adopts = spec.bootstrap.is_some_and(|bootstrap| bootstrap.adopt.is_some());
@@ -37,8 +39,8 @@ impl Accepted {
         Some(Accepted { spec, handover })
     }
 
-    /// The rejected object with this spec. Pausing, deleting and approving a recovery must keep working, so those fields are taken
-    /// from the object as far as they are valid.
+    /// The rejected object with this spec. Pausing, deleting and approving a recovery must keep working, so those
+    /// fields are taken from the object as far as they are valid.
     pub fn apply_to(&self, rejected: &EtcdCluster) -> EtcdCluster {
         let mut object = rejected.clone();
         object.spec = self.spec.clone();

@@ -72,7 +72,8 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
             check.require(
                 name.len() <= 40,
                 "metadata.name",
-                "of a backup with a schedule may have at most 40 characters: the time is appended to the names of its backups",
+                "of a backup with a schedule may have at most 40 characters: the time is appended to the names of \
+                 its backups",
             );
             if let Some(names) = spec.destination.object_names() {
                 check.require(
@@ -205,7 +206,8 @@ pub fn fingerprint(object: &EtcdBackup) -> Option<backup::Fingerprint> {
     })
 }
 
-/// The backup of a policy for one tick. With a single backup as `policy`: another one with its settings, which no retention deletes.
+/// The backup of a policy for one tick. With a single backup as `policy`: another one with its settings, which no
+/// retention deletes.
 pub fn child(policy: &EtcdBackup, name: &str, scheduled: Timestamp) -> EtcdBackup {
     let spec = EtcdBackupSpec {
         schedule: None,
@@ -235,7 +237,8 @@ pub fn child(policy: &EtcdBackup, name: &str, scheduled: Timestamp) -> EtcdBacku
     child
 }
 
-/// The backup that a request asks for. Only one with the name of a tick belongs to the policy, and expires with its others.
+/// The backup that a request asks for. Only one with the name of a tick belongs to the policy, and expires with its
+/// others.
 pub fn requested(settings: &EtcdBackup, request: &backup::Request) -> EtcdBackup {
     let mut backup = child(settings, &request.name, request.scheduled);
     if !backup::is_created_by(&request.name, &settings.name_any()) {
@@ -244,8 +247,9 @@ pub fn requested(settings: &EtcdBackup, request: &backup::Request) -> EtcdBackup
     backup
 }
 
-/// A backup with the current credentials and pod settings of its policy, as long as both store in the same place. The spec of a backup
-/// is immutable, but its Secret, ServiceAccount or node pool may be gone by the time it is checked, restored or deleted.
+/// A backup with the current credentials and pod settings of its policy, as long as both store in the same place. The
+/// spec of a backup is immutable, but its Secret, ServiceAccount or node pool may be gone by the time it is checked,
+/// restored or deleted.
 pub fn effective_backup(backup: &EtcdBackup, policy: Option<&EtcdBackup>) -> EtcdBackup {
     let mut backup = backup.clone();
     let current = policy.map(|policy| child(policy, "", Timestamp(0)).spec);

@@ -21,12 +21,17 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
     check.require(
         !created || is_harmless || old.bootstrap == new.bootstrap || (adopts(old) && adopts(new)),
         "spec.bootstrap",
-        "bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster",
+        "bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous \
+         value, or create a new EtcdCluster",
     );
     check.require(
-        is_harmless || (old.bootstrap.is_some() == new.bootstrap.is_some() && restores(old) == restores(new) && adopts(old) == adopts(new)),
+        is_harmless
+            || (old.bootstrap.is_some() == new.bootstrap.is_some()
+                && restores(old) == restores(new)
+                && adopts(old) == adopts(new)),
         "spec.bootstrap",
-        "bootstrap cannot change between an empty key space, a backup and a running cluster: create a new EtcdCluster instead",
+        "bootstrap cannot change between an empty key space, a backup and a running cluster: create a new \
+         EtcdCluster instead",
     );
     check.require(
         old.external.is_some() == new.external.is_some(),
@@ -36,12 +41,14 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
     check.require(
         old.tls.insecure == new.tls.insecure,
         "spec.tls.insecure",
-        "tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it",
+        "tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new \
+         EtcdCluster and restore a backup into it",
     );
     check.require(
         old.cluster_domain == new.cluster_domain,
         "spec.clusterDomain",
-        "clusterDomain cannot be changed, because members are registered under it: restore the previous value, or create a new EtcdCluster and restore a backup into it",
+        "clusterDomain cannot be changed, because members are registered under it: restore the previous value, or \
+         create a new EtcdCluster and restore a backup into it",
     );
     check.require(
         old.version == new.version || is_next_minor(&version(old), &version(new)),
@@ -104,7 +111,9 @@ pub(crate) fn version_change_rule() -> String {
     )
 }
 
-pub(crate) const VERSION_CHANGE_MESSAGE: &str = "etcd changes by one minor version at a time, and not to one before 3.5 (any patch version is allowed; engine quorate counts as 3.7): set an intermediate version first, or restore a backup into a new EtcdCluster";
+pub(crate) const VERSION_CHANGE_MESSAGE: &str = "etcd changes by one minor version at a time, and not to one before \
+    3.5 (any patch version is allowed; engine quorate counts as 3.7): set an intermediate version first, or restore a \
+    backup into a new EtcdCluster";
 
 #[cfg(test)]
 mod tests {

@@ -43,7 +43,8 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
         check.require(
             client.permissions.is_empty() == (kamaji || !limited),
             &format!("{path}.permissions"),
-            "clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants",
+            "clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); format \
+             Kamaji has none, because Kamaji manages the users of its tenants",
         );
         check.require(
             !kamaji || side.is_none_or(|side| side.cert_manager.is_none()),
@@ -204,7 +205,8 @@ fn client_name(check: &mut Checker, path: &str, name: &str) {
     check.require(
         plain && name.len() <= 63 && !ADMINISTRATORS.contains(&name),
         path,
-        "a client name may contain only a-z, 0-9 and -, and must not be root, client or kube-apiserver-etcd-client, which the operator uses: choose another one",
+        "a client name may contain only a-z, 0-9 and -, and must not be root, client or kube-apiserver-etcd-client, \
+         which the operator uses: choose another one",
     );
 }
 
@@ -246,8 +248,8 @@ pub(super) fn external_addresses(check: &mut Checker, written: &[String]) -> Vec
             None => check.reject(
                 path,
                 format!(
-                    "{text:?} is not a DNS name or IP address with an optional port: use a value such as etcd.example.org or \
-                     etcd.example.org:443, without https://"
+                    "{text:?} is not a DNS name or IP address with an optional port: use a value such as \
+                     etcd.example.org or etcd.example.org:443, without https://"
                 ),
             ),
         }

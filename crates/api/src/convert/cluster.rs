@@ -135,7 +135,8 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
     if options.quota_bytes > spec.largest_quota() {
         let (times, quota) = (spec.engine.volume_per_quota(), spec.quota());
         let problem = format!(
-            "storage.size must be at least {times} times options.quotaBackendBytes ({quota}): raise storage.size or lower the quota"
+            "storage.size must be at least {times} times options.quotaBackendBytes ({quota}): raise storage.size or \
+             lower the quota"
         );
         check.reject("spec.storage.size", problem);
     }
@@ -154,7 +155,8 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
     check.require(
         !repair_manual || spec.recovery.mode == spec::RecoveryMode::Manual,
         "spec.recovery.mode",
-        "repair.mode: Manual requires recovery.mode: Manual: a cluster that must not replace one member automatically must not replace most of them",
+        "repair.mode: Manual requires recovery.mode: Manual: a cluster that must not replace one member automatically \
+         must not replace most of them",
     );
     let progress: u64 = check.count("spec.progressDeadlineSeconds", spec.progress_deadline_seconds);
     check.require(progress >= 60, "spec.progressDeadlineSeconds", "must be at least 60");
@@ -246,7 +248,8 @@ fn limits(check: &mut Checker, spec: &EtcdClusterSpec) {
         check.require(
             thousandths.is_none_or(|amount| amount / 1000 >= BYTES_MIN),
             &format!("spec.resources.limits.{name}"),
-            "is below 4Mi, so no member could start: check the unit, as in 512Mi (the suffix m means thousandths of a byte)",
+            "is below 4Mi, so no member could start: check the unit, as in 512Mi (the suffix m means thousandths \
+             of a byte)",
         );
     }
 }
@@ -262,8 +265,8 @@ fn replicas(check: &mut Checker, replicas: i32) {
         check.reject(
             path,
             format!(
-                "{replicas} is even: {replicas} members tolerate the loss of {}, as {} members do, but every write needs \
-                 one more; use {} or {} (or 0 to hibernate)",
+                "{replicas} is even: {replicas} members tolerate the loss of {}, as {} members do, but every write \
+                 needs one more; use {} or {} (or 0 to hibernate)",
                 (replicas - 1) / 2,
                 replicas - 1,
                 replicas - 1,
@@ -282,7 +285,8 @@ fn version(check: &mut Checker, spec: &EtcdClusterSpec) {
     check.require(
         spec.engine != spec::Engine::Quorate || spec.version.is_none(),
         "spec.version",
-        "version is valid only for engine etcd: members of engine quorate run the operator's server image, or the one that image names",
+        "version is valid only for engine etcd: members of engine quorate run the operator's server image, or the one \
+         that image names",
     );
     if let Some(version) = spec.version.as_ref().filter(|v| !is_version(v)) {
         check.reject(
@@ -310,7 +314,8 @@ fn storage(check: &mut Checker, storage: &spec::Storage) -> plan::Storage {
     check.require(
         storage.medium == spec::Medium::Volume,
         "spec.storage.medium",
-        "storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; set it to Volume or omit it",
+        "storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; set it \
+         to Volume or omit it",
     );
     plan::Storage {
         size_bytes: check.bytes("spec.storage.size", &storage.size),
@@ -392,7 +397,8 @@ fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::
                 _ => {
                     check.reject(
                         "spec.bootstrap.restore",
-                        "set exactly one of backupRef (an EtcdBackup of this namespace) and source (the location of the object)",
+                        "set exactly one of backupRef (an EtcdBackup of this namespace) and source (the location of \
+                         the object)",
                     );
                     return plan::Bootstrap::New;
                 }

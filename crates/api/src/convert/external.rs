@@ -22,7 +22,8 @@ const APPLICABLE: [&str; 5] = [
 /// etcd's default quota (server/storage/quota.go, `DefaultQuotaBytes`).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// The default of `adopt.via`. Late releases of 3.5 repair the stale member records of earlier ones, with which 3.6 does not start.
+/// The default of `adopt.via`. Late releases of 3.5 repair the stale member records of earlier ones, with which 3.6
+/// does not start.
 const DEFAULT_VIA: [&str; 2] = ["3.5.37", "3.6.8"];
 
 /// Adapts the converted spec to an external cluster, if it is one.
@@ -128,7 +129,8 @@ fn ca_bundle(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
     check.require(
         client.is_some() || peer.is_some() || !issues_own,
         &path("caSecretRef"),
-        "the old members accept only certificates from their own CA: name a Secret with its certificate and key, or set tls.peer.secretRef, or tls.insecure: true if the old cluster has no TLS",
+        "the old members accept only certificates from their own CA: name a Secret with its certificate and key, or \
+         set tls.peer.secretRef, or tls.insecure: true if the old cluster has no TLS",
     );
     for (field, is_used) in [
         ("caSecretRef", client.is_none() || tls.client.is_some()),
@@ -247,8 +249,8 @@ mod tests {
 
     #[test]
     fn accepts_maintenance_only() {
-        let spec = "{external: {endpoints: ['https://a:2379/'], clientTLSSecretRef: {name: s}, compactionRetention: 1h}, \
-            maintenance: {defrag: {schedule: '0 3 * * *', window: 2h}}, replicas: 3}";
+        let spec = "{external: {endpoints: ['https://a:2379/'], clientTLSSecretRef: {name: s}, compactionRetention: \
+            1h}, maintenance: {defrag: {schedule: '0 3 * * *', window: 2h}}, replicas: 3}";
         let converted = converted(spec).unwrap();
         let external = converted.external_source().unwrap().clone();
         assert_eq!(

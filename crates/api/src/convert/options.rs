@@ -51,9 +51,9 @@ pub(crate) const EXTRA_ARGS_RULE: &str = "self.all(k, k.matches('^[a-z][a-z0-9-]
     'client-cert-file', 'client-key-file', 'self-signed-cert-validity']) && !k.startsWith('initial-') && \
     !k.startsWith('listen-') && !k.startsWith('advertise-') && !k.startsWith('peer-') && !k.startsWith('discovery') && \
     !k.startsWith('auto-compaction-') && !k.startsWith('experimental-peer-'))";
-pub(crate) const EXTRA_ARGS_MESSAGE: &str = "extraArgs must contain flag names without dashes, and none that the operator sets \
-    (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what spec.options sets): \
-    remove it, or use the field of spec.options or spec.tls";
+pub(crate) const EXTRA_ARGS_MESSAGE: &str = "extraArgs must contain flag names without dashes, and none that the \
+    operator sets (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what \
+    spec.options sets): remove it, or use the field of spec.options or spec.tls";
 
 pub(super) fn extra_args(check: &mut Checker, args: &BTreeMap<String, String>) {
     for flag in args.keys() {

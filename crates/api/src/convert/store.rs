@@ -66,7 +66,8 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
         check.require(
             is_name(&s3.bucket, 63, "-."),
             &format!("{path}.s3.bucket"),
-            "a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or digit: use only the bucket, without s3:// or a path",
+            "a bucket name must have 3 to 63 characters (a-z, 0-9, - and .) and start and end with a letter or digit: \
+             use only the bucket, without s3:// or a path",
         );
         check.require(
             s3.sse.as_deref().is_none_or(|s| ["AES256", "aws:kms"].contains(&s)),

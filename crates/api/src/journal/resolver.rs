@@ -1,6 +1,7 @@
 //! What the journal keeps for the resolver.
 //!
-//! Invariant: a part that cannot be decoded is dropped. The stores are then read again, and the restore is planned again.
+//! Invariant: a part that cannot be decoded is dropped. The stores are then read again, and the restore is planned
+//! again.
 
 use planner::journal::{BootstrapRestore, DoubtfulTail, Journal, RecoverySource, StoreCheck};
 use planner::resolver::Link;

@@ -1,4 +1,5 @@
-//! Typed access to status fields. The fields are strings, so that a value from a later release does not make an object unreadable.
+//! Typed access to status fields. The fields are strings, so that a value from a later release does not make an object
+//! unreadable.
 
 use super::{
     ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, HealthStatus, MemberRole, MemberStatus, MigrationKind,

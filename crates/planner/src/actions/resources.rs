@@ -37,7 +37,8 @@ pub enum Ensure {
     ClientSecrets(Vec<Client>),
     /// Deletes PVCs that wait for storage of an outdated storage class; they hold no data.
     UnboundVolumes,
-    /// The `--initial-cluster` of a learner that has a pod and has not joined yet. The member list may change while it waits.
+    /// The `--initial-cluster` of a learner that has a pod and has not joined yet. The member list may change while it
+    /// waits.
     InitialCluster {
         member: String,
         members: Vec<(String, String)>,
@@ -62,7 +63,8 @@ pub enum Ensure {
         external_peers: bool,
     },
     NoNetworkPolicy,
-    /// A pod that shows whether the image of these settings runs and accepts their flags. Any other such pod is deleted.
+    /// A pod that shows whether the image of these settings runs and accepts their flags. Any other such pod is
+    /// deleted.
     ImageTrial(Option<Box<MemberSettings>>),
 }
 
@@ -86,8 +88,8 @@ impl Ensure {
     }
 }
 
-/// The resources of a cluster. None if it is external, and while it is being deleted, unless its members are needed for a
-/// final backup.
+/// The resources of a cluster. None if it is external, and while it is being deleted, unless its members are needed for
+/// a final backup.
 pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     let (spec, state) = (view.spec, view.state);
     if spec.is_external() {

@@ -1,4 +1,5 @@
-//! The kinds of steps. Their names are the reasons of events and the labels of metrics, and docs/metadata.md shows their descriptions.
+//! The kinds of steps. Their names are the reasons of events and the labels of metrics, and docs/metadata.md shows
+//! their descriptions.
 
 use strum::{Display, EnumIter, EnumMessage, IntoStaticStr};
 

@@ -10,7 +10,8 @@ use crate::prelude::*;
 /// How many clusters restart members at the same time. More would overload nodes and registries.
 const RESTARTING_MAX: usize = 10;
 
-/// How many clusters move a member at the same time. Each copies its database, usually into a zone that has just returned.
+/// How many clusters move a member at the same time. Each copies its database, usually into a zone that has just
+/// returned.
 pub const MOVING_MAX: usize = 3;
 
 /// The state of a move that only improves the spread.
@@ -86,7 +87,8 @@ impl RolloutStatus {
     }
 }
 
-/// The turn of a waiting cluster. `others` are all other clusters by name, with `None` for those that have not been observed yet.
+/// The turn of a waiting cluster. `others` are all other clusters by name, with `None` for those that have not been
+/// observed yet.
 pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> Turn {
     let known = || others.iter().filter_map(|(_, rollout_status)| *rollout_status);
     let has_room = known().filter(|other| other.is_restarting).count() < RESTARTING_MAX;

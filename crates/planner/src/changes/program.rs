@@ -1,5 +1,5 @@
-//! Decides which server the members run. Another engine, image or version is used at once if it can read the data of all
-//! members, and [`super::rollout`] then restarts them one at a time. For an earlier minor version, etcd's downgrade
+//! Decides which server the members run. Another engine, image or version is used at once if it can read the data of
+//! all members, and [`super::rollout`] then restarts them one at a time. For an earlier minor version, etcd's downgrade
 //! protocol has to convert the data first.
 //!
 //! Invariants:
@@ -188,9 +188,9 @@ impl SelectedProgram {
         if is_finished { ours } else { None }
     }
 
-    /// Ends a downgrade that keeps a new member from starting (etcd server/etcdserver/cluster_util.go, allowedVersionRange). etcd would
-    /// not end it either, because it waits for the version of that member. With one member of the earlier version, the data stays
-    /// converted.
+    /// Ends a downgrade that keeps a new member from starting (etcd server/etcdserver/cluster_util.go,
+    /// allowedVersionRange). etcd would not end it either, because it waits for the version of that member. With one
+    /// member of the earlier version, the data stays converted.
     pub fn admit_new_member(&self, view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         let to = self.finished_downgrade(view, journal)?;
         let joining = view.list.iter().find(|listed| listed.name.is_empty())?;

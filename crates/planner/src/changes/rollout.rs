@@ -3,13 +3,15 @@
 //!
 //! Invariants:
 //! - A healthy member is restarted only if all others are healthy and caught up, and have been for
-//!   `updateStrategy.minReadySeconds`, so a bad change stops at the first member. [`super::update`] decides when that one may restart.
-//! - A member that is down is restarted without these checks: that costs no availability, and the change may fix the member. One that has
-//!   failed to respond once is not down, and one that has just been started with the working settings keeps them.
+//!   `updateStrategy.minReadySeconds`, so a bad change stops at the first member. [`super::update`] decides when that
+//!   one may restart.
+//! - A member that is down is restarted without these checks: that costs no availability, and the change may fix the
+//!   member. One that has failed to respond once is not down, and one that has just been started with the working
+//!   settings keeps them.
 //! - After a failure, members return to the working settings one at a time. Those that serve return only after a
 //!   crash, and only if the quorum does not need them.
-//! - Volumes are expanded at any time. One that cannot be expanded blocks nothing but the restart of its member with a quota that
-//!   would not fit.
+//! - Volumes are expanded at any time. One that cannot be expanded blocks nothing but the restart of its member with a
+//!   quota that would not fit.
 //! - A member gets no quota that its database exceeds already.
 
 use crate::prelude::*;
@@ -130,8 +132,9 @@ fn expand(view: &ClusterView<'_>, journal: &Journal, held_back: bool) -> Option<
     (failure_backoff(&step, journal, view.now).is_some() == held_back).then_some(Next::Take { step, reason })
 }
 
-/// The next voter to get a larger volume or another storage class by replacement: unhealthy ones first, the leader last. Unlike stopping a member until its
-/// detached volume has grown, this never leaves the cluster without a spare voter for long.
+/// The next voter to get a larger volume or another storage class by replacement: unhealthy ones first, the leader
+/// last. Unlike stopping a member until its detached volume has grown, this never leaves the cluster without a spare
+/// voter for long.
 pub(crate) fn voter_with_outdated_volume<'a>(
     view: &'a ClusterView<'_>,
 ) -> Option<(&'a ListedMember, ReplacementCause)> {
@@ -154,8 +157,8 @@ fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {
     size > 0 && size < view.spec.storage.size_bytes
 }
 
-/// Why the quota does not suit a healthy member: its volume has not grown, and the quota that comes with the desired size
-/// could fill it; or its database is larger. The default quota is smaller with upstream etcd.
+/// Why the quota does not suit a healthy member: its volume has not grown, and the quota that comes with the desired
+/// size could fill it; or its database is larger. The default quota is smaller with upstream etcd.
 fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
     let quota = view.spec.options.quota_bytes;
     // A member that goes back keeps a higher quota anyway.
@@ -195,8 +198,8 @@ pub(crate) fn wait_for_quota(view: &ClusterView<'_>) -> Option<Next> {
     })
 }
 
-/// Whether a member may keep settings that have failed elsewhere. Those that only keep a pod from starting do not harm one
-/// that serves. A member that has joined with them may have a volume that the working settings cannot reach.
+/// Whether a member may keep settings that have failed elsewhere. Those that only keep a pod from starting do not harm
+/// one that serves. A member that has joined with them may have a volume that the working settings cannot reach.
 fn may_keep_failed_settings(view: &ClusterView<'_>, member: &Member) -> bool {
     let (Some(candidate), Some(failure)) = (view.update.candidate_of(member), failure_of(view, member)) else {
         return false;

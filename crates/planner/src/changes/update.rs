@@ -1,7 +1,8 @@
 //! Decides when a change of the members' settings may start. [`super::rollout`] then restarts them.
 //!
-//! A change is an edit of the spec, or comes from the operator: a new default image, or flags that a new release renders differently. It
-//! waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]), then for a trial.
+//! A change is an edit of the spec, or comes from the operator: a new default image, or flags that a new release
+//! renders differently. It waits for the maintenance window, then for its turn among all clusters ([`super::fleet`]),
+//! then for a trial.
 //!
 //! Then it is the [candidate](Candidate), until all voters serve with it.
 //!
@@ -58,7 +59,8 @@ pub struct Operator {
     pub turn: Turn,
     /// It is the turn of this cluster to move a member for a better spread.
     pub may_move: bool,
-    /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to support.
+    /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to
+    /// support.
     pub needs_trial: bool,
     /// The scheduler may find other nodes for the spec than for the working settings.
     pub changes_placement: bool,

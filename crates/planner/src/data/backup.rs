@@ -1,11 +1,11 @@
 //! Backup scheduling and retention. Cron expressions are evaluated outside and passed in as ticks.
 //!
 //! Invariants:
-//! - A tick creates at most one backup: the name is derived from policy and tick, and creating an existing name fails. Only the
-//!   replacement of a backup that has not started has another name.
+//! - A tick creates at most one backup: the name is derived from policy and tick, and creating an existing name fails.
+//!   Only the replacement of a backup that has not started has another name.
 //! - A policy has at most one backup in progress.
-//! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster. Revisions
-//!   decide which one is the last.
+//! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
+//!   Revisions decide which one is the last.
 
 use super::continuous::Continuous;
 use crate::LineageLabel;
@@ -226,8 +226,8 @@ impl Parent {
     }
 }
 
-/// Tells the `EtcdBackup`s of a cluster from those of an earlier one with the same name, for retention and for the backups before a
-/// disruptive change. It does not decide what is restored.
+/// Tells the `EtcdBackup`s of a cluster from those of an earlier one with the same name, for retention and for the
+/// backups before a disruptive change. It does not decide what is restored.
 #[derive(Clone, Copy, Debug)]
 pub struct Lineage {
     pub cluster_id: Option<ClusterId>,
@@ -410,9 +410,9 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
     }
 }
 
-/// Names of the backups that retention no longer keeps, oldest first; `runs` has the newest first. An unusable or disputed backup
-/// may turn out to be good, so as many of them are kept, and they displace no good one. Failed backups are deleted once they are
-/// older than every kept one.
+/// Names of the backups that retention no longer keeps, oldest first; `runs` has the newest first. An unusable or
+/// disputed backup may turn out to be good, so as many of them are kept, and they displace no good one. Failed backups
+/// are deleted once they are older than every kept one.
 fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
     let mut stored = runs.to_vec();
     stored.retain(|run| matches!(run.phase, Phase::Completed | Phase::Unusable));

@@ -44,7 +44,8 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     })
 }
 
-/// Whether a quorum became healthy less than [`GRACE`] ago. False while a learner exists, so that its replacement continues.
+/// Whether a quorum became healthy less than [`GRACE`] ago. False while a learner exists, so that its replacement
+/// continues.
 pub(crate) fn have_just_resumed(view: &ClusterView<'_>) -> bool {
     let voters = view.voter_members();
     let mut healthy_for: Vec<Duration> = voters

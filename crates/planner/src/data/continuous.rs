@@ -152,8 +152,8 @@ impl Continuous {
     }
 }
 
-/// A snapshot outside the schedule, unless one is in progress or too many were taken recently. Those from before the restore that made
-/// the cluster id `restored` do not count.
+/// A snapshot outside the schedule, unless one is in progress or too many were taken recently. Those from before the
+/// restore that made the cluster id `restored` do not count.
 pub fn extra_snapshot(policy: &Policy, runs: &[Run], restored: Option<ClusterId>, now: Timestamp) -> Option<Request> {
     let counts = |run: &&Run| {
         run.stored
@@ -213,7 +213,8 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
     nearest.extend(after.map(|window| point(window, window.first, window.from)));
     let why = match (untimed, before, after) {
         (Some(window), ..) => format!(
-            "the recorder was behind then, so the writes have no timestamps. Each revision from {} to {} can be restored",
+            "the recorder was behind then, so the writes have no timestamps. Each revision from {} to {} can be \
+             restored",
             window.first, window.last
         ),
         (None, None, None) => "there is no backup".to_owned(),
@@ -298,7 +299,8 @@ mod tests {
         };
         let windows = [window(1, 5, 0, 1500), window(9, 12, 60_000, 70_000)];
         for target in [Target::Time(Timestamp(30_000)), Target::Revision(7)] {
-            let expected = "in a gap of the backups. Nearest targets: 1970-01-01T00:00:01.5Z (revision 5) and 1970-01-01T00:01:00Z (revision 9)";
+            let expected = "in a gap of the backups. Nearest targets: 1970-01-01T00:00:01.5Z (revision 5) and \
+                1970-01-01T00:01:00Z (revision 9)";
             assert!(
                 refusal(&windows, target).ends_with(expected),
                 "{}",

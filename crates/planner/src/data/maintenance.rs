@@ -1,5 +1,6 @@
 //! Maintenance. A NOSPACE alarm is cleared by compacting, defragmenting and disarming, and avoided by compacting in
-//! time. Databases that nobody else compacts are compacted regularly. Fragmented ones are defragmented by threshold, schedule or request. Leadership is transferred on request.
+//! time. Databases that nobody else compacts are compacted regularly. Fragmented ones are defragmented by threshold,
+//! schedule or request. Leadership is transferred on request.
 //!
 //! Invariants:
 //! - One member at a time, followers first, the leader last; only if all members are healthy, and (as the last decider)
@@ -52,7 +53,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         .or_else(|| requested_leader(view, journal))
 }
 
-/// While members have different data, only NOSPACE is handled. A restarted member could receive the database of a damaged leader.
+/// While members have different data, only NOSPACE is handled. A restarted member could receive the database of a
+/// damaged leader.
 pub(crate) fn while_members_differ(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     if !view.quorate {
         return None;
@@ -177,8 +179,8 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     })
 }
 
-/// Whether another defragmentation could have another result: keys were written, the file has grown, or a compaction has freed
-/// space.
+/// Whether another defragmentation could have another result: keys were written, the file has grown, or a compaction
+/// has freed space.
 fn has_changed(last: &Defragmentation, report: &MemberReport) -> bool {
     last.content.is_none_or(|before| {
         before.revision != report.revision
@@ -212,8 +214,8 @@ fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     Some(compact(view, revision, Reason::NearlyFull { member, percent }))
 }
 
-/// Compacts, unless that deletes history which a recorder still needs. The wait is bounded: a gap in the archive is better than a
-/// cluster that refuses writes.
+/// Compacts, unless that deletes history which a recorder still needs. The wait is bounded: a gap in the archive is
+/// better than a cluster that refuses writes.
 fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
     let policies = view.spec.backups.iter().filter(|policy| !policy.suspended);
     let recorders = policies.filter_map(|policy| Some((policy.continuous.as_ref()?.recorded?, &policy.name)));

@@ -6,12 +6,13 @@
 //! the most complete survivor the only member with its whole log and bumped revisions, and start it. The membership
 //! decider then adds members on new volumes; old volumes are retired, not deleted.
 //!
-//! If a store has more than the survivor, that is restored instead ([`archived`]). The resolver decides this ([`stores`]).
-//! Without a survivor, a backup or salvaged data is restored into a new member ([`replacement`]). So is a backup that a running
-//! cluster is rolled back to ([`in_place`]).
+//! If a store has more than the survivor, that is restored instead ([`archived`]). The resolver decides this
+//! ([`stores`]). Without a survivor, a backup or salvaged data is restored into a new member ([`replacement`]). So is a
+//! backup that a running cluster is rolled back to ([`in_place`]).
 //!
 //! Invariants:
-//! - A cluster without quorum waits for at most `repair.after`. Then it has a plan, or a message with what is left to do.
+//! - A cluster without quorum waits for at most `repair.after`. Then it has a plan, or a message with what is left to
+//!   do.
 //! - A decision that has changed no data is withdrawn when the settings that it rests on change.
 //! - A decision that has changed a survivor gives way to another source only once that plan is decided.
 //! - An unreachable member is never counted as lost: silence proves nothing.
@@ -73,7 +74,8 @@ pub(crate) fn discard_partial_recoveries(state: &ClusterState) -> Option<Cluster
     Some(state)
 }
 
-/// Describes how to use the data of a survivor whose recovery was abandoned. No member starts on it, but it has all its keys.
+/// Describes how to use the data of a survivor whose recovery was abandoned. No member starts on it, but it has all its
+/// keys.
 fn abandoned_survivor(view: &ClusterView<'_>) -> Option<String> {
     let journal = &view.state.journal;
     let open = journal.recovery.as_ref().map(|decision| &decision.hash);
@@ -214,7 +216,8 @@ impl<'a> QuorumLoss<'a> {
             gone: Vec::new(),
             unreachable: Vec::new(),
         };
-        // A member that has started without a quorum serves no clients. Its silence shows a fault only if a quorum could have formed.
+        // A member that has started without a quorum serves no clients. Its silence shows a fault only if a quorum
+        // could have formed.
         let present = view.voters().filter(|listed| view.proof_of_loss(listed).is_none());
         let runs = |member: &&Member| {
             member.report.is_some() || (alive(member) && matches!(member.process, Process::Running { .. }))
@@ -244,7 +247,8 @@ impl<'a> QuorumLoss<'a> {
         loss
     }
 
-    /// Whether the data has to come from a backup or from salvage: the user requested it, or no member can restart on its own data.
+    /// Whether the data has to come from a backup or from salvage: the user requested it, or no member can restart on
+    /// its own data.
     fn needs_replacement(&self, view: &ClusterView<'_>) -> bool {
         let is_refused = |listed: &&ListedMember| {
             view.member_for(listed)

@@ -1,5 +1,5 @@
-//! Decides what is restored. Recoveries, rollbacks, bootstraps, the status, the history and the command line all ask it, and nothing
-//! else chooses data. Pure.
+//! Decides what is restored. Recoveries, rollbacks, bootstraps, the status, the history and the command line all ask
+//! it, and nothing else chooses data. Pure.
 //!
 //! ```text
 //! store       the stores of a cluster            inventory   what a store is asked, and what it reports
@@ -7,9 +7,10 @@
 //! outcome     plans and refusals                  history     the parts that cover a cluster's past
 //! ```
 //! Invariants:
-//! 1. Data belongs to a cluster only if parent links connect it to that cluster. Where a cluster without a record may mean either of two
-//!    incarnations, none is chosen.
-//! 2. The latest state is the newest one of the current branch, in whichever source it is. What is stored beyond it is a caveat.
+//! 1. Data belongs to a cluster only if parent links connect it to that cluster. Where a cluster without a record may
+//!    mean either of two incarnations, none is chosen.
+//! 2. The latest state is the newest one of the current branch, in whichever source it is. What is stored beyond it is
+//!    a caveat.
 //! 3. A store that was not read is never treated as empty. The result names it if it may hold a better choice.
 //! 4. A state that a rollback has discarded is reached only by its time, its revision or its backup.
 //! 5. A new cluster does not go back behind a descendant in its own stores without a caveat.
@@ -39,9 +40,9 @@ use graph::{Graph, Node, Share};
 /// Its name in earlier releases.
 pub use self::RefusalCause as Cause;
 
-/// How far a recovered or restored key space starts above the highest revision that was seen of it. Clients may have seen later
-/// revisions from members that are lost, or after the backup was taken. Revisions have 63 bits, so the margin costs nothing, and
-/// etcd's own advice is the same.
+/// How far a recovered or restored key space starts above the highest revision that was seen of it. Clients may have
+/// seen later revisions from members that are lost, or after the backup was taken. Revisions have 63 bits, so the
+/// margin costs nothing, and etcd's own advice is the same.
 pub const REVISION_MARGIN: i64 = 1_000_000_000;
 
 /// A list of choices must fit into a status.
@@ -84,8 +85,8 @@ pub enum Survivor {
     Observed { revision: i64 },
 }
 
-/// Returns the data that fulfils a request. A survivor is chosen only for the latest state. For a time, the observed revision shows
-/// whether the cluster has had writes that no store has.
+/// Returns the data that fulfils a request. A survivor is chosen only for the latest state. For a time, the observed
+/// revision shows whether the cluster has had writes that no store has.
 pub fn resolve(
     subject: &Subject,
     sources: &[Source<'_>],
@@ -114,7 +115,8 @@ struct Offer<'r> {
 }
 
 impl Offer<'_> {
-    /// Orders the routes of one branch. Among those to one revision, the newest snapshot has the most recent users and leases.
+    /// Orders the routes of one branch. Among those to one revision, the newest snapshot has the most recent users and
+    /// leases.
     fn merit(&self) -> impl Ord + use<> {
         let Route {
             revision,
@@ -260,7 +262,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Lists incarnations for a user to choose from, with those of the cluster's name and the most recently written ones first.
+    /// Lists incarnations for a user to choose from, with those of the cluster's name and the most recently written
+    /// ones first.
     fn describe(&self, mut tips: Vec<&Node<'a>>) -> Vec<String> {
         let name = self.sources.first().map(|source| source.store.cluster.as_str());
         tips.sort_by_key(|tip| Reverse((tip.directory() == name, tip.end_time())));
@@ -301,7 +304,8 @@ impl<'a> Resolver<'a> {
             };
             let mut newer_revision = None;
             if let Subject::Known(identity) = self.subject {
-                // The cluster has never written to the source of its bootstrap, so that has only the data from before its first link.
+                // The cluster has never written to the source of its bootstrap, so that has only the data from before
+                // its first link.
                 let first_link = identity.links.first().map(|link| link.parent.start);
                 let bound = if store.is_own {
                     store.revision_max
@@ -371,7 +375,8 @@ impl<'a> Resolver<'a> {
         Ok(best)
     }
 
-    /// The route to a target in an incarnation that the lineage has left behind. A cluster with a record never gets such data.
+    /// The route to a target in an incarnation that the lineage has left behind. A cluster with a record never gets
+    /// such data.
     fn abandoned_offer(&self, head: &Node<'a>, target: Target) -> Option<Offer<'_>> {
         let shares = self.graph.shares(head);
         if let Target::Time(time) = target {
@@ -410,7 +415,8 @@ impl<'a> Resolver<'a> {
         if let Some(offer) = offer {
             return Ok(self.fixed(offer, head));
         }
-        // A policy advertises its windows by the times in its own store. Those in another store must not take them back.
+        // A policy advertises its windows by the times in its own store. Those in another store must not take them
+        // back.
         if let Subject::Known(_) = self.subject
             && let Some(offer) = self.offer_in(&self.graph.possible_shares(head), head, target)?
         {
@@ -429,8 +435,8 @@ impl<'a> Resolver<'a> {
             return Ok(resolution);
         }
         let explanation = format!(
-            "{target} cannot be restored: the archive ends before it at revision {}, and the cluster has had writes up to revision \
-             {revision} at unknown times. Wait for the recorder, or restore a revision",
+            "{target} cannot be restored: the archive ends before it at revision {}, and the cluster has had writes \
+             up to revision {revision} at unknown times. Wait for the recorder, or restore a revision",
             plan.route.revision
         );
         Err(RefusalCause::OutsideWindows { target, explanation })
@@ -569,7 +575,8 @@ impl<'a> Resolver<'a> {
             relatives = self.graph.lineage(relative);
             plan.lineage = self.graph.label(relative);
         } else {
-            // A file has no identity but its address. Any cluster that was restored from a file may have had this one, or a copy of it.
+            // A file has no identity but its address. Any cluster that was restored from a file may have had this one,
+            // or a copy of it.
             let is_from_file = |node: &&Node<'a>| node.parent.is_some_and(|parent| parent.lineage.is_of_file());
             relatives.extend(self.graph.nodes().filter(is_from_file));
             relatives.sort_by_key(|node| node.rank());
@@ -592,7 +599,8 @@ impl<'a> Resolver<'a> {
                 earlier.iter().any(|share| share.id == node.id) && Some(node.rank()) <= restored.map(Node::rank);
             !is_earlier && node.parent.is_some() && node.last_revision > node.start()
         };
-        // A recorder may have stored segments before the operator could store their link. Only restored clusters have such revisions.
+        // A recorder may have stored segments before the operator could store their link. Only restored clusters have
+        // such revisions.
         let floor = restored.map_or(0, Node::rank).max(REVISION_MARGIN);
         let unlinked = self
             .graph
@@ -609,7 +617,8 @@ impl<'a> Resolver<'a> {
         })
     }
 
-    /// The unread stores that matter to a fixed target. They can only show that a new cluster has a descendant or a rival.
+    /// The unread stores that matter to a fixed target. They can only show that a new cluster has a descendant or a
+    /// rival.
     fn unread_own(&self) -> Vec<Unread> {
         let mut unread = self.unread(None);
         // A listing that is denied does not keep a store from providing a named backup.
@@ -675,7 +684,8 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Adds the caveats and the unread stores to the warning of a plan, so that the restored cluster keeps reporting them.
+    /// Adds the caveats and the unread stores to the warning of a plan, so that the restored cluster keeps reporting
+    /// them.
     fn conclude(&self, mut plan: RestorePlan, caveats: Vec<Caveat>, unread: Vec<Unread>) -> Resolution {
         let mut warnings = Vec::from_iter(plan.warning.take());
         warnings.extend(caveats.iter().map(ToString::to_string));

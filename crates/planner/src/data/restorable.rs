@@ -1,5 +1,5 @@
-//! What the resolver says about a running cluster: whether its latest state could be restored now, and whether its stores know of
-//! its last restore.
+//! What the resolver says about a running cluster: whether its latest state could be restored now, and whether its
+//! stores know of its last restore.
 //!
 //! Invariant: once a store has been read, only its content counts, and not what the status of its backups claims.
 
@@ -19,7 +19,8 @@ use core::time::Duration;
 const BLOCKED_MAX: Duration = Duration::from_secs(120);
 /// The same for a survey that runs.
 const RUNNING_MAX: Duration = Duration::from_secs(600);
-/// After an upgrade of the operator, each cluster starts its first survey in a window of this length, so that not all start at once.
+/// After an upgrade of the operator, each cluster starts its first survey in a window of this length, so that not all
+/// start at once.
 const FIRST_WINDOW: Duration = Duration::from_secs(120);
 /// The warning of a restore is part of the assessment for this long. It stays in `status.restored`.
 const RESTORE_WARNING_TIME: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -1,10 +1,11 @@
 //! Decides when the stores of a cluster are read, and passes the results to the [resolver](super::resolver).
 //!
-//! A *survey* is a job that asks one store one question. Its result is kept in the journal, so a restarted operator and a preview
-//! plan from the same facts.
+//! A *survey* is a job that asks one store one question. Its result is kept in the journal, so a restarted operator and
+//! a preview plan from the same facts.
 //!
 //! Invariants:
-//! - Data is never chosen from a result that answers another question, or from before the event that raised the question.
+//! - Data is never chosen from a result that answers another question, or from before the event that raised the
+//!   question.
 //! - When one store becomes readable, the others that have failed are asked again before data is chosen.
 //! - A survey that fails, cannot start or takes too long leaves its store unread. It never makes the store look empty.
 //! - An outage does not erase what a store has shown to a restore that waits for approval.
@@ -22,9 +23,11 @@ use crate::{Next, Reason, Timestamp};
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-/// A restore waits this long for a survey, and then counts its store as unread. A result that arrives later is still used.
+/// A restore waits this long for a survey, and then counts its store as unread. A result that arrives later is still
+/// used.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// An object that could not be restored, and that no check covers, is tried again after this long: it may have been repaired.
+/// An object that could not be restored, and that no check covers, is tried again after this long: it may have been
+/// repaired.
 pub(crate) const REJECTION_TIME: Duration = Duration::from_secs(3600);
 /// The newest backups whose keys a survey gets, in case it may not list the store.
 const KNOWN_KEYS_MAX: usize = 8;
@@ -227,7 +230,8 @@ impl KnownStore {
 impl Inquiry {
     fn question(&self, view: &ClusterView<'_>, store: &KnownStore) -> Question {
         let mut question = store.question(&self.subject, &self.request);
-        // A key means something only in the source of the bootstrap. The other stores are read for what they hold of the cluster.
+        // A key means something only in the source of the bootstrap. The other stores are read for what they hold of
+        // the cluster.
         if store.is_own
             && matches!(
                 self.request,
@@ -297,7 +301,8 @@ impl Inquiry {
         Some((&last.outcome, last.input_hash == self.input_hash(view, store)))
     }
 
-    /// Why the running survey of a store has no result, once that has lasted for `patience`. A blocked job is reported after `grace`.
+    /// Why the running survey of a store has no result, once that has lasted for `patience`. A blocked job is reported
+    /// after `grace`.
     pub fn obstacle<'v>(
         &self,
         view: &ClusterView<'v>,
@@ -320,7 +325,8 @@ impl Inquiry {
         let is_unedited = last.is_some_and(|last| last.version == store.version);
         match self.finding(view, journal, store) {
             Some((outcome, true)) => outcome.reading(),
-            // A store that has failed does not delay the restore again with each new question, unless its settings may be corrected.
+            // A store that has failed does not delay the restore again with each new question, unless its settings may
+            // be corrected.
             Some((outcome @ Outcome::Failed(_), false)) if is_unedited => outcome.reading(),
             Some((_, false)) | None => {
                 let patience = PATIENCE.min(view.spec.repair.after);
@@ -330,8 +336,8 @@ impl Inquiry {
         }
     }
 
-    /// Whether another store has just become readable since this one last failed. Both may have had one cause, such as a Secret or
-    /// the network, so this one is asked again before it counts as unread.
+    /// Whether another store has just become readable since this one last failed. Both may have had one cause, such as
+    /// a Secret or the network, so this one is asked again before it counts as unread.
     fn may_have_recovered(&self, view: &ClusterView<'_>, journal: &Journal, store: &KnownStore) -> bool {
         let failed = match self.survey(journal, store) {
             Some(survey) if survey.is_blocked => Some(survey.started),

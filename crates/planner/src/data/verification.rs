@@ -1,9 +1,9 @@
-//! Compares the data of members: regularly, before a learner is promoted, and before a live voter is removed. The runtime reports which
-//! members have equal data, and [`verdict`] determines which of them are damaged.
+//! Compares the data of members: regularly, before a learner is promoted, and before a live voter is removed. The
+//! runtime reports which members have equal data, and [`verdict`] determines which of them are damaged.
 //!
 //! Invariants:
-//! - A learner is promoted only after it was compared with two voters, so with one that it was not copied from. A cluster with one
-//!   intact voter has only that one.
+//! - A learner is promoted only after it was compared with two voters, so with one that it was not copied from. A
+//!   cluster with one intact voter has only that one.
 //! - While it is unknown whose data is correct, no member is added, promoted or removed.
 //! - While members differ, no live intact voter is removed, and no retired volume is deleted.
 
@@ -102,7 +102,8 @@ pub struct LastComparison {
 /// Listed members that have different data.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
-    /// When it was first found. The annotation `quorate.dev/trust` names this time, so that it cannot decide a later difference.
+    /// When it was first found. The annotation `quorate.dev/trust` names this time, so that it cannot decide a later
+    /// difference.
     pub since: Timestamp,
     /// At least two groups of members with equal data.
     pub groups: Vec<Vec<MemberId>>,
@@ -231,7 +232,8 @@ pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
     })
 }
 
-/// A comparison reads all data, and upstream etcd delays its commits meanwhile. Pauses grow with the size to limit that share of time.
+/// A comparison reads all data, and upstream etcd delays its commits meanwhile. Pauses grow with the size to limit that
+/// share of time.
 fn started_gibibytes(view: &ClusterView<'_>) -> u32 {
     let reports = view.state.members.iter().filter_map(|m| m.report.as_ref());
     let bytes = reports.map(|report| report.db_in_use_bytes).max().unwrap_or(0);
@@ -298,7 +300,8 @@ pub(crate) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
     })
 }
 
-/// The members' own vote counts copies too, so their alarm may name the only intact member. It would be replaced otherwise.
+/// The members' own vote counts copies too, so their alarm may name the only intact member. It would be replaced
+/// otherwise.
 pub(crate) fn disarm_wrong_alarm(view: &ClusterView<'_>) -> Option<Next> {
     let correct = view
         .verification

@@ -13,12 +13,14 @@ use core::time::Duration;
 
 /// The role that may do everything, and the user that must have it.
 pub const ROOT: &str = "root";
-/// Common names of the certificates in the namespace of the cluster: the operator's and those for users. They keep full access.
+/// Common names of the certificates in the namespace of the cluster: the operator's and those for users. They keep full
+/// access.
 pub const ADMINISTRATORS: [&str; 3] = [ROOT, "client", "kube-apiserver-etcd-client"];
 /// Prefix of the operator's roles. The rest is the name of the client.
 const ROLE_PREFIX: &str = "quorate:";
 
-/// A role without permissions. It marks the clients that have a password from the operator, which etcd does not show otherwise.
+/// A role without permissions. It marks the clients that have a password from the operator, which etcd does not show
+/// otherwise.
 const PASSWORD_ROLE: &str = "quorate-password";
 
 /// An entry of a Secret in the namespace of the cluster.
@@ -113,7 +115,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// The lifetime of its certificate and the remaining lifetime at which that is renewed, if they differ from the cluster's.
+    /// The lifetime of its certificate and the remaining lifetime at which that is renewed, if they differ from the
+    /// cluster's.
     pub fn certificate_lifetimes(&self) -> Option<(Duration, Duration)> {
         self.certificate_validity.map(|validity| (validity, validity / 2))
     }
@@ -127,7 +130,8 @@ pub struct Permission {
     pub range_end: Vec<u8>,
 }
 
-/// The first key with `prefix`, and the end of the range of such keys. In both, a single zero byte means that there is no bound.
+/// The first key with `prefix`, and the end of the range of such keys. In both, a single zero byte means that there is
+/// no bound.
 pub fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let from = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX);

@@ -147,8 +147,8 @@ impl Journal {
             .filter(|link| Some(link.cluster_id) == self.cluster_id)
     }
 
-    /// Whether the errors of a member with this template are evidence about its data. Settings that have never worked may
-    /// keep it from finding or reading intact data.
+    /// Whether the errors of a member with this template are evidence about its data. Settings that have never worked
+    /// may keep it from finding or reading intact data.
     pub fn trusts_errors_of(&self, template: Option<&str>) -> bool {
         self.updates
             .as_ref()
@@ -212,7 +212,8 @@ pub struct DoubtfulTail {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rejection {
-    /// The id of a store, a slash, and the key of an object in it. Earlier releases stored a checksum, which no store matches.
+    /// The id of a store, a slash, and the key of an object in it. Earlier releases stored a checksum, which no store
+    /// matches.
     pub subject: String,
     pub why: String,
     pub at: Timestamp,
@@ -281,7 +282,8 @@ impl RecoverySource {
 /// A backup or salvaged data, restored into a new member.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Replacement {
-    /// `None` if an earlier release has decided to restore a backup. Such a recovery is planned again, unless its data is in place.
+    /// `None` if an earlier release has decided to restore a backup. Such a recovery is planned again, unless its data
+    /// is in place.
     pub data: Option<RestoreData>,
     /// Name of the new member.
     pub member: String,
@@ -478,8 +480,8 @@ impl Journal {
         self.failures.iter().find(|failure| failure.step == step.key())
     }
 
-    /// Call after the data of a restore turned out to be unusable. Nothing was changed yet, so the resolver is asked again. The key of
-    /// the defect is empty if no single object is to blame.
+    /// Call after the data of a restore turned out to be unusable. Nothing was changed yet, so the resolver is asked
+    /// again. The key of the defect is empty if no single object is to blame.
     pub fn note_unusable(&mut self, data: &RestoreData, defect: &Defect, now: Timestamp) {
         let subject = match data {
             RestoreData::Backup(plan) => format!("{}/{}", plan.store, defect.key),

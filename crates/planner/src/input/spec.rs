@@ -36,7 +36,8 @@ pub struct ClusterSpec {
     pub engine: Engine,
     /// Version of an upstream etcd, such as `3.7.3`; decides which flags are set.
     pub version: Option<String>,
-    /// Member image; `None` is the operator's default. The local runtime runs none, but restarts members when it changes.
+    /// Member image; `None` is the operator's default. The local runtime runs none, but restarts members when it
+    /// changes.
     pub image: Option<String>,
     pub storage: Storage,
     pub tls: Tls,
@@ -78,7 +79,8 @@ pub struct ClusterSpec {
     /// The `quorate.dev/move-leader` annotation: a member name, optionally followed by a space and a token that makes
     /// the request unique. Each request is fulfilled once; later elections are not reverted.
     pub move_leader: Option<String>,
-    /// The `quorate.dev/trust` annotation: the member with the correct data, `@`, and the token of the difference that it decides.
+    /// The `quorate.dev/trust` annotation: the member with the correct data, `@`, and the token of the difference that
+    /// it decides.
     pub trust: Option<String>,
     /// A step or wait that takes longer is reported as stuck.
     pub progress_deadline: Duration,

@@ -137,7 +137,8 @@ pub struct Member {
     pub external_url: Option<String>,
     /// Why a member of the operator could not connect to its peer URL. Determined only before the first one joins.
     pub peer_problem: Option<PeerProblem>,
-    /// What a login at this external member returns. Determined for one of them, and only before the first member joins.
+    /// What a login at this external member returns. Determined for one of them, and only before the first member
+    /// joins.
     pub tokens: Option<Tokens>,
 }
 

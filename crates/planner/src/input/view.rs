@@ -125,7 +125,8 @@ impl<'a> ClusterView<'a> {
         backup::newest_verified(&self.state.backups, self.lineage())
     }
 
-    /// The members that deny access, if that may be why no quorum is confirmed. A cluster that is to stop needs no access.
+    /// The members that deny access, if that may be why no quorum is confirmed. A cluster that is to stop needs no
+    /// access.
     pub fn denying_members(&self) -> impl Iterator<Item = &'a Member> {
         let matters = !self.quorate && self.spec.replicas > 0;
         let was_removed = |m: &Member| m.id().is_some() && !self.list.is_empty() && self.listed_for(m).is_none();
@@ -280,7 +281,8 @@ impl<'a> ClusterView<'a> {
             self.note_provenance(&mut journal, report.cluster_id);
         }
         let before = core::mem::replace(&mut journal.members, self.known_members());
-        // The end of a silent leader's log is unknown, so the previous record proves more while the voters are the same.
+        // The end of a silent leader's log is unknown, so the previous record proves more while the voters are the
+        // same.
         let voters_before = before.iter().filter(|known| !known.learner).map(|known| known.id);
         let has_same_voters = voters_before.eq(self.voters().map(|listed| listed.id));
         let report = reports(self.state).find(|report| Some(report.member_id) == self.leader);

@@ -1,6 +1,7 @@
 //! A cluster whose members run, but cannot be called: a login, a certificate or a connection is rejected.
 //!
-//! Invariant: such a cluster may serve its clients, so it is not reported as without quorum, and no recovery is proposed for it.
+//! Invariant: such a cluster may serve its clients, so it is not reported as without quorum, and no recovery is
+//! proposed for it.
 
 use super::{bootstrap, processes};
 use crate::Next;

@@ -76,8 +76,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
         .or_else(|| start_next_change(view, &voter_set))
 }
 
-/// The voters that have to be replaced. A move may be given up, so it does not count. Unhealthy voters come first, because
-/// the quorum may need the others; then damaged ones, then requests. Of equal ones, the leader comes last.
+/// The voters that have to be replaced. A move may be given up, so it does not count. Unhealthy voters come first,
+/// because the quorum may need the others; then damaged ones, then requests. Of equal ones, the leader comes last.
 pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a ListedMember, ReplacementCause)> {
     let mut to_replace: Vec<(&ListedMember, ReplacementCause)> = view
         .voters()
@@ -101,7 +101,8 @@ pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a L
     to_replace
 }
 
-/// New and lagging members copy the leader's database. While no intact voter can take over, only an intact learner may be promoted.
+/// New and lagging members copy the leader's database. While no intact voter can take over, only an intact learner may
+/// be promoted.
 fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
     let is_damaged = |listed: &ListedMember| view.verification.is_damaged(listed.id);
     let leader = view.voters().find(|l| view.leader == Some(l.id) && is_damaged(l))?;
@@ -116,8 +117,8 @@ fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
     }
 }
 
-/// A new member of upstream etcd takes the member list from the first peer that answers, and exits if it is not in it. A voter
-/// whose disk hangs still answers, with an old list.
+/// A new member of upstream etcd takes the member list from the first peer that answers, and exits if it is not in it.
+/// A voter whose disk hangs still answers, with an old list.
 fn remove_hung_etcd_voter(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
     let (listed, cause) = voter_set.to_replace.first()?;
     let member = view.member_for(listed)?;
@@ -246,7 +247,8 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
         return remove(why);
     }
     let waits = matches!(member.process, Process::Pending { .. });
-    // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better node.
+    // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better
+    // node.
     let is_worth_waiting = waits && !placement::is_held_back_by_volume(view, member);
     if let Some(cause) =
         cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, ReplacementCause::Unreachable(_))))
@@ -501,8 +503,8 @@ pub(crate) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
         .filter(|(l, m)| m.healthy() && !view.verification.is_damaged(l.id))
         // A voter that is about to leave is still a better leader than a damaged one.
         .filter(|(l, _)| view.verification.is_damaged(from.id) || !migration::leaves(view, l))
-        // Prefer a member that stays and is up to date, so that leadership moves only once; then the one with the highest applied
-        // index, then the oldest.
+        // Prefer a member that stays and is up to date, so that leadership moves only once; then the one with the
+        // highest applied index, then the oldest.
         .max_by_key(|(l, m)| {
             let stays = cause(view, l).is_none() && !replacement::must_leave_node(view, m);
             let current = m.template.as_deref() == Some(&template);

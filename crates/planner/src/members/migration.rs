@@ -1,13 +1,14 @@
 //! Takes over an external cluster, or gives one away. Members of both sides form one cluster meanwhile.
 //!
-//! This module decides how many voters there should be, and which ones leave. The membership decider adds and removes them, one at a
-//! time, as always: new members join as learners, and a leader is the last to leave.
+//! This module decides how many voters there should be, and which ones leave. The membership decider adds and removes
+//! them, one at a time, as always: new members join as learners, and a leader is the last to leave.
 //!
 //! Invariants:
 //! - Nothing joins before all checks have passed.
-//! - Until the goal is `Replace`, the old members of an adopted cluster remain a quorum by themselves, unless the spec sets more voters.
-//! - External members are removed only once all of the operator's are healthy voters. The operator's members leave only if the external
-//!   ones keep a quorum.
+//! - Until the goal is `Replace`, the old members of an adopted cluster remain a quorum by themselves, unless the spec
+//!   sets more voters.
+//! - External members are removed only once all of the operator's are healthy voters. The operator's members leave only
+//!   if the external ones keep a quorum.
 //! - Once the operator's members have left in a handover, only the goal `Join` brings them back.
 //! - While both sides are members, no recovery starts without approval: the other side may still run.
 //! - Services select the side that stays before a member of the other side is removed.
@@ -80,7 +81,8 @@ fn is_canceled_too_late(view: &ClusterView<'_>) -> bool {
     is_canceled && !view.spec.adopts() && own.is_empty() && !external.is_empty()
 }
 
-/// Whether the operator's members leave because an adoption is undone or the cluster is deleted. Nothing may prevent that.
+/// Whether the operator's members leave because an adoption is undone or the cluster is deleted. Nothing may prevent
+/// that.
 pub(crate) fn is_undone(view: &ClusterView<'_>) -> bool {
     goal(view) == Some(Goal::Leave) && (view.spec.adopts() || view.spec.deleting.is_some())
 }
@@ -89,8 +91,8 @@ fn sides<'a>(view: &'a ClusterView<'_>) -> (Vec<&'a ListedMember>, Vec<&'a Liste
     view.voters().partition(|listed| !view.is_external(listed))
 }
 
-/// The spec without what would harm an adopted cluster: compaction that was not requested, and until the last old member is gone,
-/// automatic maintenance.
+/// The spec without what would harm an adopted cluster: compaction that was not requested, and until the last old
+/// member is gone, automatic maintenance.
 pub fn restrained<'a>(spec: &'a ClusterSpec, journal: &Journal) -> Cow<'a, ClusterSpec> {
     let mut spec = Cow::Borrowed(spec);
     let is_adopting = spec.adopts() && !journal.adopted;
@@ -144,8 +146,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
     if goal == Goal::Leave && own().next().is_none() {
         if is_canceled_too_late(view) && view.spec.deleting.is_none() {
-            let problem = "the operator's members have left, so Cancel would remove the members that clients use: annotate the \
-                           cluster with quorate.dev/handover=Leave, or with Join to take it back";
+            let problem = "the operator's members have left, so Cancel would remove the members that clients use: \
+                annotate the cluster with quorate.dev/handover=Leave, or with Join to take it back";
             return blocked(vec![problem.into()]);
         }
         return Some(Next::Settled);
@@ -226,8 +228,8 @@ pub(crate) fn point_service(view: &ClusterView<'_>, journal: &Journal) -> Option
     (is_adopting || failure_backoff(&step, journal, view.now).is_none()).then_some(Next::Take { step, reason })
 }
 
-/// Waits for a quorum. The members of the other side may run although they do not respond, so a recovery from the operator's members is
-/// offered only if these are meant to stay and no other member responds.
+/// Waits for a quorum. The members of the other side may run although they do not respond, so a recovery from the
+/// operator's members is offered only if these are meant to stay and no other member responds.
 pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
     let goal = goal(view)?;
     let (own, external) = sides(view);
@@ -259,9 +261,9 @@ pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
         "annotate the cluster with quorate.dev/handover=Cancel"
     };
     let problem = format!(
-        "{reason}. Bring the missing members back if you can. To continue with the operator's members alone, stop all others and \
-         {stay}: a recovery plan is then offered. To continue with the others alone, see \"One side is lost\" in \
-         docs/runbooks/move.md"
+        "{reason}. Bring the missing members back if you can. To continue with the operator's members alone, stop all \
+         others and {stay}: a recovery plan is then offered. To continue with the others alone, see \"One side is \
+         lost\" in docs/runbooks/move.md"
     );
     let reason = Reason::MigrationBlocked {
         problems: vec![problem],
@@ -364,7 +366,8 @@ fn joined_message(view: &ClusterView<'_>) -> String {
         _ => "move them to the new endpoints",
     };
     format!(
-        "{state}. If there are clients that do not use bootstrap.adopt.services, {others}. Then set bootstrap.adopt.goal to Replace"
+        "{state}. If there are clients that do not use bootstrap.adopt.services, {others}. Then set \
+         bootstrap.adopt.goal to Replace"
     )
 }
 

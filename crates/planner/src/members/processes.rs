@@ -56,8 +56,8 @@ pub(crate) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     }))
 }
 
-/// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member with the newest
-/// data does. A successor is offered the volume of the last one.
+/// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member
+/// with the newest data does. A successor is offered the volume of the last one.
 pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
     let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
     // A process on an unreachable node cannot be confirmed stopped: it must not delay the others.

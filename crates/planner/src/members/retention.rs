@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A volume with data is deleted only while the cluster is healthy, because any of them may be needed otherwise.
-//! - A volume from before a recovery or a restore may hold writes that the cluster lacks. It is kept for the whole retention.
+//! - A volume from before a recovery or a restore may hold writes that the cluster lacks. It is kept for the whole
+//!   retention.
 
 use crate::prelude::*;
 
@@ -13,14 +14,16 @@ use crate::input::spec::Reclaim;
 use crate::input::state::{Data, Member, RetiredVolume};
 use crate::input::view::ClusterView;
 
-/// At least this many retired volumes are kept during their retention, unless they fill a quota. Larger clusters keep one for each member.
+/// At least this many retired volumes are kept during their retention, unless they fill a quota. Larger clusters keep
+/// one for each member.
 const KEPT_MIN: usize = 3;
 
 fn is_stable(view: &ClusterView<'_>) -> bool {
     view.quorate && view.state.journal.recovery.is_none() && view.verification.difference.is_none() && !view.spec.paused
 }
 
-/// The copies from the recoveries of earlier releases. One is kept as long as a retired volume, unless its room is needed.
+/// The copies from the recoveries of earlier releases. One is kept as long as a retired volume, unless its room is
+/// needed.
 pub(crate) fn copies_to_remove(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
     // The copy may be what fills a disk, so such a member does not delay its removal.
     let has_data = |member: &&Member| member.healthy() || member.disk_full;

@@ -58,7 +58,8 @@ impl World {
         });
     }
 
-    /// Somebody else adds a learner, which starts as soon as etcd lets its version join. A known one gets another version.
+    /// Somebody else adds a learner, which starts as soon as etcd lets its version join. A known one gets another
+    /// version.
     pub(super) fn join_external(&mut self, name: &str, version: MinorVersion) -> Result<(), String> {
         if let Some(known) = self.members.iter_mut().find(|member| member.name == name) {
             known.server_version = version;
@@ -169,8 +170,8 @@ fn no_step_needs_a_process_or_a_volume() {
     }
 }
 
-/// Members of both sides fail, and the operator crashes. No acknowledged write is lost, and in the end only the side remains that was
-/// asked for.
+/// Members of both sides fail, and the operator crashes. No acknowledged write is lost, and in the end only the side
+/// remains that was asked for.
 #[test]
 fn adoption_survives_failures() {
     for seed in 8_000_000..8_000_040 {

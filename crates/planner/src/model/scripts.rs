@@ -6,14 +6,14 @@
 //!
 //! - `bootstrap N` creates a cluster of N members named a, b, c, ...; a leads
 //! - `set KEY [VALUE..]` edits the spec
-//! - `external`: from now on, the members are external, and the operator sees the cluster for the first time. `restart` starts
-//!   members that were killed
+//! - `external`: from now on, the members are external, and the operator sees the cluster for the first time. `restart`
+//!   starts members that were killed
 //! - `adopt`: the same, but the operator is about to take over the cluster; `adopt GOAL` changes the goal
-//! - `expel NAME..`: the owner of the external members removes these; `service NAME` adds a Service that selects the old members, or
-//!   points it back to them; `cluster-version VERSION` precedes the bootstrap of an older etcd;
-//!   `flags` prints the compaction flags that members are started with
-//! - `handover GOAL` gives the operator's own cluster away, and `handover off` removes the annotation; `join NAME [VERSION]` adds an
-//!   external learner
+//! - `expel NAME..`: the owner of the external members removes these; `service NAME` adds a Service that selects the
+//!   old members, or points it back to them; `cluster-version VERSION` precedes the bootstrap of an older etcd; `flags`
+//!   prints the compaction flags that members are started with
+//! - `handover GOAL` gives the operator's own cluster away, and `handover off` removes the annotation;
+//!   `join NAME [VERSION]` adds an external learner
 //! - `nodes NAME[@ZONE]..`: those that can run members; `placement` prints which do; `cordon MEMBER..` cordons their
 //!   nodes, and binds their volumes there
 //! - `predecessor volumes|running NAME..`, `predecessor restored on|off`: what is left of an earlier cluster
@@ -27,8 +27,8 @@
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - `unschedulable spec`: members with the settings of the current spec wait for a node
 //! - Switches, `on` or `off`: `unschedulable` (started members wait for a node), `stall-learners` (new learners never
-//!   catch up), `interrupt-recovery` (recoveries fail while they change data), `fail-restores`, `no-expansion` (of volumes),
-//!   `volumes-stay` (they do not grow)
+//!   catch up), `interrupt-recovery` (recoveries fail while they change data), `fail-restores`, `no-expansion` (of
+//!   volumes), `volumes-stay` (they do not grow)
 //! - [`super::updates`] has the commands for updates
 //! - `policy NAME` adds a backup policy without a schedule; `no-backups on` lets its backups fail
 //! - `volume-size GIB` sets the size of all volumes; `backup NAME REVISION` adds a verified backup; `acknowledge`
@@ -40,7 +40,8 @@
 //! - `reconcile N` reconciles N times without output
 //! - `run [SECONDS]` reconciles until nothing has changed for that long (default 60) and prints every step, wait and
 //!   block
-//! - `status` prints phase, members and the conditions that differ from a healthy cluster; `condition TYPE..` prints only these
+//! - `status` prints phase, members and the conditions that differ from a healthy cluster; `condition TYPE..` prints
+//!   only these
 //! - `leave-copy NAME..` adds the copy of an earlier release's recovery to volumes; `copies` prints which have one
 
 use crate::ClusterId;

@@ -96,12 +96,14 @@ mod tests {
     fn names_known_causes() {
         for (message, cause) in [
             (
-                "corrupt data: write-ahead log: /d/0.wal at byte 960: checksum 5139c900 of a record does not match; exited: exited with code 1",
+                "corrupt data: write-ahead log: /d/0.wal at byte 960: checksum 5139c900 of a record does not match; \
+                 exited: exited with code 1",
                 "damaged log",
             ),
             ("corrupt data: walpb: crc mismatch", "damaged log"),
             (
-                "exited with code 1; last log lines: fatal error, shutting down: database page 7 is corrupt: it does not match its checksum",
+                "exited with code 1; last log lines: fatal error, shutting down: database page 7 is corrupt: it does \
+                 not match its checksum",
                 "damaged database",
             ),
             (
@@ -109,7 +111,8 @@ mod tests {
                 "damaged database",
             ),
             (
-                "exited: exited with code 2; last log lines: flag provided but not defined: -enable-v2; its process is not running",
+                "exited: exited with code 2; last log lines: flag provided but not defined: -enable-v2; its process \
+                 is not running",
                 "unknown flag --enable-v2: remove it from spec.extraArgs",
             ),
             (
@@ -127,9 +130,9 @@ mod tests {
 
     #[test]
     fn admission_error_keeps_its_cause_and_remedy() {
-        let message = "pods \"db-a\" is forbidden: violates PodSecurity \"restricted:latest\": runAsUser=0 (pod must not \
-            set runAsUser=0), seccompProfile (pod or container \"etcd\" must set securityContext.seccompProfile.type to \
-            \"RuntimeDefault\" or \"Localhost\") (Forbidden)";
+        let message = "pods \"db-a\" is forbidden: violates PodSecurity \"restricted:latest\": runAsUser=0 (pod must \
+            not set runAsUser=0), seccompProfile (pod or container \"etcd\" must set \
+            securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\") (Forbidden)";
         assert_eq!(short(message), message);
         assert_eq!(
             truncate("a webhook denied the request:\n  label team is missing"),

@@ -309,8 +309,8 @@ fn quorum_healthy(view: &ClusterView<'_>) -> Draft {
     Draft::new(ConditionType::QuorumHealthy, on, reason, healthy_count(view))
 }
 
-/// Like [`Draft::planned`], but a stuck plan has the reason `DeadlineExceeded`, with its own reason in the message. A condition that is
-/// not true does not repeat the message.
+/// Like [`Draft::planned`], but a stuck plan has the reason `DeadlineExceeded`, with its own reason in the message. A
+/// condition that is not true does not repeat the message.
 fn progress(kind: ConditionType, on: bool, planned: Option<&Reason>, stuck: bool) -> Draft {
     let mut draft = Draft::planned(kind, on, planned, ConditionReason::Settled);
     if stuck {
@@ -625,8 +625,8 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
     let volumes = &view.state.predecessor.volumes;
     let message = || {
         format!(
-            "an earlier cluster of this name left volumes that this one does not use: delete them, or this EtcdCluster and create it \
-             again. {}",
+            "an earlier cluster of this name left volumes that this one does not use: delete them, or this \
+             EtcdCluster and create it again. {}",
             UseVolumes(volumes)
         )
     };
@@ -647,11 +647,16 @@ fn backups_left(view: &ClusterView<'_>) -> Option<Draft> {
         let completed = own.filter(|run| run.policy.as_ref() == Some(&policy.name) && run.completed.is_some());
         let found = completed.max_by_key(|run| run.scheduled)?.predecessor.as_ref()?;
         let message = format!(
-            "the store of {} holds backups of an earlier cluster of this name ({found}), and this cluster does not have that data: \
-             restore it with bootstrap.restore, or delete or move those backups",
+            "the store of {} holds backups of an earlier cluster of this name ({found}), and this cluster does not \
+             have that data: restore it with bootstrap.restore, or delete or move those backups",
             policy.name
         );
-        Some(Draft::new(ConditionType::BackupsLeft, true, ConditionReason::EarlierCluster, message))
+        Some(Draft::new(
+            ConditionType::BackupsLeft,
+            true,
+            ConditionReason::EarlierCluster,
+            message,
+        ))
     })
 }
 

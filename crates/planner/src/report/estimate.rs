@@ -1,7 +1,7 @@
 //! Estimates how long planned steps take, and describes what clients notice of them.
 //!
-//! The durations are typical for a small cluster on Kubernetes whose nodes have the images. A copy of the database takes longer with its
-//! size.
+//! The durations are typical for a small cluster on Kubernetes whose nodes have the images. A copy of the database
+//! takes longer with its size.
 
 use crate::input::spec::ClusterSpec;
 use crate::prelude::*;
@@ -82,8 +82,8 @@ pub fn effects<'a>(steps: impl Iterator<Item = &'a ExpectedStep>) -> Vec<String>
     }
     let moved = moves.then_some("writes pause for up to about a second during a leadership transfer");
     let disconnected = disconnects.then_some(
-        "clients of a member that restarts or leaves connect to another one: a call in progress may fail once, and a watch that \
-         resumes after its last revision misses nothing",
+        "clients of a member that restarts or leaves connect to another one: a call in progress may fail once, and a \
+         watch that resumes after its last revision misses nothing",
     );
     moved.into_iter().chain(disconnected).map(str::to_owned).collect()
 }
@@ -109,7 +109,9 @@ pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool)
     }
     if !spec.options.compaction_is_explicit {
         notes.push(
-            "the new members do not compact the history: set options.autoCompactionRetention unless a client compacts it".into(),
+            "the new members do not compact the history: set options.autoCompactionRetention unless a client \
+             compacts it"
+                .into(),
         );
     }
     if let (Some(client), Some(peer)) = (&spec.tls.client, &spec.tls.peer)
@@ -119,7 +121,8 @@ pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool)
         && !client.rotates_first_ca
     {
         notes.push(
-            "clients and peers share a CA, so client certificates are valid on the peer port: add Peer to bootstrap.adopt.rotateCAs"
+            "clients and peers share a CA, so client certificates are valid on the peer port: add Peer to \
+             bootstrap.adopt.rotateCAs"
                 .into(),
         );
     }

@@ -1,7 +1,7 @@
 //! Decides whether a cluster has missed its progress deadline.
 //!
-//! Invariant: while a cluster does not match its spec, only what brings it closer restarts the deadline. Retries, new learners and
-//! routine work such as comparisons do not.
+//! Invariant: while a cluster does not match its spec, only what brings it closer restarts the deadline. Retries, new
+//! learners and routine work such as comparisons do not.
 
 use mutant::Bug;
 
@@ -40,8 +40,8 @@ pub(crate) fn is_progress(step: &Step) -> bool {
     }
 }
 
-/// Starts or stops the deadline, and returns whether it has passed. In a cluster that matches its spec, it applies to each step or
-/// wait of the maintenance.
+/// Starts or stops the deadline, and returns whether it has passed. In a cluster that matches its spec, it applies to
+/// each step or wait of the maintenance.
 pub(crate) fn is_overdue(view: &ClusterView<'_>, journal: &mut Journal, next: &Next, matches_spec: bool) -> bool {
     let is_working = matches!(next, Next::Take { .. } | Next::Wait { .. }) && !next.is_idle();
     let generation = view.spec.generation;

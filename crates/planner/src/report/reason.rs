@@ -25,8 +25,8 @@ impl fmt::Display for UseVolumes<'_> {
         };
         write!(
             f,
-            "It starts empty, or with the data of one of the volumes {} if its spec contains bootstrap: {{restore: {{source: \
-             {{pvc: {{claimName: {first}, subPath: data/member/snap/db}}}}, skipHashCheck: true}}}}",
+            "It starts empty, or with the data of one of the volumes {} if its spec contains bootstrap: {{restore: \
+             {{source: {{pvc: {{claimName: {first}, subPath: data/member/snap/db}}}}, skipHashCheck: true}}}}",
             self.0.names.join(", ")
         )?;
         if self.0.is_first_newest {
@@ -136,7 +136,8 @@ pub enum Reason {
         member: String,
         found: String,
     },
-    /// A member that is down leaves before its successor has joined, because it holds the room that the successor needs.
+    /// A member that is down leaves before its successor has joined, because it holds the room that the successor
+    /// needs.
     MakingRoom {
         member: String,
     },
@@ -691,13 +692,13 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Reason::Paused => f.write_str("spec.paused is true: set it to false to resume reconciliation"),
-            Reason::Hibernating => {
-                f.write_str("spec.replicas is 0: the cluster hibernates and keeps its data; set an odd number to wake it")
-            }
+            Reason::Hibernating => f.write_str(
+                "spec.replicas is 0: the cluster hibernates and keeps its data; set an odd number to wake it",
+            ),
             Reason::VolumeDeleted { members } => write!(
                 f,
-                "the volumes of {} are being deleted, and would be lost if their members stopped: set spec.replicas to its \
-                 previous value until the operator has replaced them",
+                "the volumes of {} are being deleted, and would be lost if their members stopped: set spec.replicas \
+                 to its previous value until the operator has replaced them",
                 members.join(", ")
             ),
             Reason::HibernatedDataLost { losses, voters } => write!(
@@ -709,12 +710,12 @@ impl fmt::Display for Reason {
             ),
             Reason::Deleting => f.write_str("the cluster is being deleted"),
             Reason::FinalBackup { no_destination: false } => f.write_str(
-                "deletionPolicy SnapshotThenDelete: waiting for a final verified backup; to skip it, set deletionPolicy to \
-                 Retain or Delete",
+                "deletionPolicy SnapshotThenDelete: waiting for a final verified backup; to skip it, set \
+                 deletionPolicy to Retain or Delete",
             ),
             Reason::FinalBackup { no_destination: true } => f.write_str(
-                "deletionPolicy SnapshotThenDelete needs a destination for the final backup: create an EtcdBackup for this \
-                 cluster (with verify: Hash or Restore), or set deletionPolicy to Retain or Delete",
+                "deletionPolicy SnapshotThenDelete needs a destination for the final backup: create an EtcdBackup for \
+                 this cluster (with verify: Hash or Restore), or set deletionPolicy to Retain or Delete",
             ),
             Reason::Bootstrap => f.write_str("bootstrapping a new cluster"),
             Reason::Restore { backup } => write!(f, "restoring the cluster from {backup}"),
@@ -723,15 +724,18 @@ impl fmt::Display for Reason {
                 running,
                 volumes,
             } => {
-                write!(f, "a backup tool has restored an earlier cluster {cluster}, so no members are started")?;
+                write!(
+                    f,
+                    "a backup tool has restored an earlier cluster {cluster}, so no members are started"
+                )?;
                 if !running.is_empty() {
                     write!(f, " (running: {})", running.join(", "))?;
                 }
                 write!(
                     f,
                     ". Delete this EtcdCluster and the restored objects: kubectl delete \
-                     pod,service,secret,configmap,poddisruptionbudget,networkpolicy -l quorate.dev/cluster={cluster}. Then \
-                     create the EtcdCluster again. {}",
+                     pod,service,secret,configmap,poddisruptionbudget,networkpolicy -l quorate.dev/cluster={cluster}. \
+                     Then create the EtcdCluster again. {}",
                     UseVolumes(volumes)
                 )
             }
@@ -755,7 +759,10 @@ impl fmt::Display for Reason {
                 goal,
                 error,
                 count,
-            } => write!(f, "could not {step} ({count} times): {error}; retrying soon. Purpose: {goal}"),
+            } => write!(
+                f,
+                "could not {step} ({count} times): {error}; retrying soon. Purpose: {goal}"
+            ),
             Reason::ScaleOut { from, to } => write!(f, "scaling out from {from} to {to} voters"),
             Reason::ScaleIn { from, to } => write!(f, "scaling in from {from} to {to} voters"),
             Reason::Replace { member, cause } => write!(f, "replacing {member}: {cause}"),
@@ -773,8 +780,8 @@ impl fmt::Display for Reason {
             ),
             Reason::ForeignData { member, found } => write!(
                 f,
-                "the volume of {member} holds the data of {found}, which is neither used nor deleted: restore the member's own \
-                 data, or request a replacement with quorate.dev/replace-member={member}"
+                "the volume of {member} holds the data of {found}, which is neither used nor deleted: restore the \
+                 member's own data, or request a replacement with quorate.dev/replace-member={member}"
             ),
             Reason::LearnerCatchingUp { member, lag } => {
                 write!(f, "learner {member} is catching up, {lag} entries behind")
@@ -788,17 +795,22 @@ impl fmt::Display for Reason {
             Reason::Requested { member } => write!(f, "requested by annotation for {member}"),
             Reason::NoSuchVoter { member } => write!(
                 f,
-                "quorate.dev/move-leader names {member}, which is not a voter of this cluster: name a voter, or remove the \
-                 annotation"
+                "quorate.dev/move-leader names {member}, which is not a voter of this cluster: name a voter, or \
+                 remove the annotation"
             ),
             Reason::QuorumAtRisk {
                 member,
                 healthy,
                 quorum,
-            } => write!(f, "without {member}, only {healthy} healthy voters would remain; quorum is {quorum}"),
+            } => write!(
+                f,
+                "without {member}, only {healthy} healthy voters would remain; quorum is {quorum}"
+            ),
             Reason::OtherUnhealthy { member, detail } if detail.is_empty() => write!(f, "{member} is unhealthy"),
             Reason::OtherUnhealthy { member, detail } => write!(f, "{member} is unhealthy ({})", short(detail)),
-            Reason::NotInService { causes } if causes.is_empty() => f.write_str("no pod is ready, so clients cannot connect"),
+            Reason::NotInService { causes } if causes.is_empty() => {
+                f.write_str("no pod is ready, so clients cannot connect")
+            }
             Reason::NotInService { causes } => write!(f, "clients cannot connect: {}", causes.join("; ")),
             Reason::SettlingDown { member } => write!(f, "{member} has only just become healthy"),
             Reason::FarBehind { member, lag } => write!(f, "{member} is {lag} entries behind the leader"),
@@ -816,13 +828,13 @@ impl fmt::Display for Reason {
             Reason::Comparing { problem: None } => f.write_str("comparing the data of the members"),
             Reason::Comparing { problem: Some(problem) } => write!(
                 f,
-                "comparing the data of the members again, because the last attempt failed: {problem}. To continue without \
-                 comparisons, set spec.maintenance.compareInterval to 0s"
+                "comparing the data of the members again, because the last attempt failed: {problem}. To continue \
+                 without comparisons, set spec.maintenance.compareInterval to 0s"
             ),
             Reason::MembersDisagree { difference, token } => write!(
                 f,
-                "{difference}. No independent member can decide, so none is replaced: read the keys from each member, then name \
-                 a correct one in the annotation quorate.dev/trust=MEMBER@{token}"
+                "{difference}. No independent member can decide, so none is replaced: read the keys from each member, \
+                 then name a correct one in the annotation quorate.dev/trust=MEMBER@{token}"
             ),
             Reason::DataDamaged { difference, remedy } => write!(f, "{difference}: {remedy}"),
             Reason::QuorumLost { alive, quorum, missing } => write!(
@@ -830,13 +842,22 @@ impl fmt::Display for Reason {
                 "quorum is lost: {alive} of {quorum} required voters are available; missing: {}",
                 missing.join(", ")
             ),
-            Reason::AccessDenied { rejected, members, detail, remedy } => {
+            Reason::AccessDenied {
+                rejected,
+                members,
+                detail,
+                remedy,
+            } => {
                 let what = match rejected {
                     Rejected::Login => "the operator's login is rejected by",
                     Rejected::Certificate => "the TLS handshake fails with",
-Rejected::Connection => "the operator cannot connect to the ready pods of",
+                    Rejected::Connection => "the operator cannot connect to the ready pods of",
                 };
-                write!(f, "{what} {} ({detail}), so the cluster's state is unknown: {remedy}", members.join(", "))
+                write!(
+                    f,
+                    "{what} {} ({detail}), so the cluster's state is unknown: {remedy}",
+                    members.join(", ")
+                )
             }
             Reason::ClusterUnreachable => f.write_str("no member responds, and no member list was ever confirmed"),
             Reason::RecoveryRequired {
@@ -856,36 +877,52 @@ Rejected::Connection => "the operator cannot connect to the ready pods of",
                     Occasion::Bootstrap => "bootstrap.restore may not restore the newest data",
                 }
             ),
-            Reason::ReadingStores { stores } => write!(f, "reading {}, to decide what is restored", stores.join(" and ")),
-            Reason::RestoreUnresolved { source, why } => {
-                write!(f, "the cluster cannot be restored from {source}. Correct this, or choose another backup: {why}")
+            Reason::ReadingStores { stores } => {
+                write!(f, "reading {}, to decide what is restored", stores.join(" and "))
             }
-            Reason::QuorumStuck { cause, cluster, members } => write!(
+            Reason::RestoreUnresolved { source, why } => {
+                write!(
+                    f,
+                    "the cluster cannot be restored from {source}. Correct this, or choose another backup: {why}"
+                )
+            }
+            Reason::QuorumStuck {
+                cause,
+                cluster,
+                members,
+            } => write!(
                 f,
-                "{cause}. What is left: {}. To bring the members back with their data, uncordon their nodes, restart those that hang, revert an \
-                 edit with which they fail, and look for the cause with kubectl quorate doctor {cluster}. Only if their volumes \
-                 are unusable, set spec.recovery.from to Backup: a plan with its data loss is then offered",
+                "{cause}. What is left: {}. To bring the members back with their data, uncordon their nodes, restart \
+                 those that hang, revert an edit with which they fail, and look for the cause with kubectl quorate \
+                 doctor {cluster}. Only if their volumes are unusable, set spec.recovery.from to Backup: a plan with \
+                 its data loss is then offered",
                 members.join("; ")
             ),
-            Reason::BackupBeforeRestore { backup, problem: None } => write!(f, "the restore waits for backup {backup} of the current state"),
-            Reason::BackupBeforeRestore { backup, problem: Some(problem) } => write!(
+            Reason::BackupBeforeRestore { backup, problem: None } => {
+                write!(f, "the restore waits for backup {backup} of the current state")
+            }
+            Reason::BackupBeforeRestore {
+                backup,
+                problem: Some(problem),
+            } => write!(
                 f,
-                "the restore waits for backup {backup} of the current state. Request the restore again to retry, or with --no-backup. \
-                 The backup reports: {problem}"
+                "the restore waits for backup {backup} of the current state. Request the restore again to retry, or \
+                 with --no-backup. The backup reports: {problem}"
             ),
             Reason::RestoreRefused { why } => write!(f, "correct or remove the annotation quorate.dev/restore: {why}"),
             Reason::SpecRefused { why } => write!(f, "the last accepted spec remains in effect, because {why}"),
-// The plan and its loss bound are in status.recovery and in the event of the decision.
+            // The plan and its loss bound are in status.recovery and in the event of the decision.
             Reason::Recovering { hash, .. } => write!(f, "recovery {hash} is in progress"),
             Reason::AllMembersLost { unusable } => {
                 f.write_str(
                     "no member has usable data, and no usable verified backup is found in the destinations of the \
-                     cluster's EtcdBackups: add an EtcdBackup whose destination holds one, or create a new cluster with \
-                     bootstrap.restore from another backup; this cluster will not be re-bootstrapped automatically",
+                     cluster's EtcdBackups: add an EtcdBackup whose destination holds one, or create a new cluster \
+                     with bootstrap.restore from another backup; this cluster will not be re-bootstrapped \
+                     automatically",
                 )?;
                 unusable.iter().try_for_each(|why| write!(f, ". {why}"))
             }
-Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"),
+            Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"),
             Reason::Outdated {
                 member,
                 change: Some(change),
@@ -896,8 +933,8 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             ),
             Reason::DowngradeBackup { to, policy } => write!(
                 f,
-                "the downgrade to etcd {to} waits for a verified backup of EtcdBackup {policy}. If it fails, its status has the \
-                 cause. To continue without one, set suspend: true there"
+                "the downgrade to etcd {to} waits for a verified backup of EtcdBackup {policy}. If it fails, its \
+                 status has the cause. To continue without one, set suspend: true there"
             ),
             Reason::Revoking { detail } => write!(f, "to revoke the earlier credentials, {detail}"),
             Reason::DowngradeUnwanted { to } => write!(f, "the spec no longer requests etcd {to}"),
@@ -905,17 +942,22 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::ChangeUnfinished { program } => write!(f, "all members have to run {program} first"),
             Reason::VersionTooFar { from, to } if next_to(*from, *to) => write!(
                 f,
-                "etcd cannot be downgraded to {to}: set spec.version to {from}, or restore a backup into a new EtcdCluster"
+                "etcd cannot be downgraded to {to}: set spec.version to {from}, or restore a backup into a new \
+                 EtcdCluster"
             ),
             Reason::VersionTooFar { from, to } => write!(
                 f,
-                "the members' data has version {from}, and etcd moves by one minor version at a time: change to a version \
-                 between it and {to} first"
+                "the members' data has version {from}, and etcd moves by one minor version at a time: change to a \
+                 version between it and {to} first"
             ),
             Reason::UpdateHeld(hold) => hold.fmt(f),
             Reason::VolumeTooSmall { member } => write!(f, "the volume of {member} is smaller than spec.storage.size"),
             Reason::WritesStalled { error, unhealthy } => {
-                let members = if unhealthy.is_empty() { "the members".to_owned() } else { unhealthy.join(", ") };
+                let members = if unhealthy.is_empty() {
+                    "the members".to_owned()
+                } else {
+                    unhealthy.join(", ")
+                };
                 write!(f, "writes do not commit ({error}): check the disks of {members}")
             }
             Reason::DiskFull { member } => write!(
@@ -925,16 +967,17 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             ),
             Reason::VolumeNotGrown { member, size, quota } => write!(
                 f,
-                "{member} keeps its previous settings: its volume expansion was requested, but it still has {}, too little for a quota of {}. \
-                 kubectl describe pvc {member} shows why. If it cannot grow while in use, set storage.expansion: Replace, or set \
-                 storage.size back to status.volumeSize",
+                "{member} keeps its previous settings: its volume expansion was requested, but it still has {}, too \
+                 little for a quota of {}. kubectl describe pvc {member} shows why. If it cannot grow while in use, \
+                 set storage.expansion: Replace, or set storage.size back to status.volumeSize",
                 in_units(*size),
                 in_units(*quota)
             ),
             Reason::QuotaTooSmall { member, size, quota } => write!(
                 f,
-                "{member} keeps its previous settings: its database has {}, and writes would be refused with a quota of {}. Raise \
-                 options.quotaBackendBytes (and storage.size), or delete keys and run kubectl quorate defrag",
+                "{member} keeps its previous settings: its database has {}, and writes would be refused with a quota \
+                 of {}. Raise options.quotaBackendBytes (and storage.size), or delete keys and run kubectl \
+                 quorate defrag",
                 in_units(*size),
                 in_units(*quota)
             ),
@@ -942,7 +985,10 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::NearlyFull { member, percent } => {
                 write!(f, "{member} uses {percent}% of its quota: compacting to avoid NOSPACE")
             }
-            Reason::NoSpaceStillFull { obstacle: Some(obstacle), .. } => {
+            Reason::NoSpaceStillFull {
+                obstacle: Some(obstacle),
+                ..
+            } => {
                 write!(f, "alarm NOSPACE persists, so writes are refused: {obstacle}")
             }
             Reason::NoSpaceStillFull {
@@ -952,18 +998,21 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
                 ..
             } => {
                 let quota = if *external {
-"--quota-backend-bytes of the members"
-} else {
-"options.quotaBackendBytes (and storage.size)"
-};
+                    "--quota-backend-bytes of the members"
+                } else {
+                    "options.quotaBackendBytes (and storage.size)"
+                };
                 write!(
                     f,
-                    "alarm NOSPACE persists: {member} uses {percent}% of its quota after compaction and defragmentation; \
-                     delete keys, or raise {quota}"
+                    "alarm NOSPACE persists: {member} uses {percent}% of its quota after compaction and \
+                     defragmentation; delete keys, or raise {quota}"
                 )
             }
             Reason::AlarmReported { member, kind } => {
-                write!(f, "alarm {kind:?} of {member}: maintenance.alarms is set to report only")
+                write!(
+                    f,
+                    "alarm {kind:?} of {member}: maintenance.alarms is set to report only"
+                )
             }
             Reason::CorruptMajority { members } => write!(
                 f,
@@ -973,8 +1022,11 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             Reason::Fragmented { member, reclaim } => write!(f, "{member} can free {reclaim} bytes by defragmentation"),
             Reason::DefragDue { member } => write!(f, "defragmentation of {member} is due"),
             Reason::Settle => f.write_str("waiting before defragmenting the next member"),
-            Reason::RecorderBehind { policy, revision } => write!(f, "the compaction waits until EtcdBackup {policy} has archived revision {revision}"),
- Reason::HistoryDue => f.write_str("history older than external.compactionRetention is deleted"),
+            Reason::RecorderBehind { policy, revision } => write!(
+                f,
+                "the compaction waits until EtcdBackup {policy} has archived revision {revision}"
+            ),
+            Reason::HistoryDue => f.write_str("history older than external.compactionRetention is deleted"),
             Reason::MigrationBlocked { problems } => write!(f, "the migration waits: {}", problems.join("; ")),
             Reason::Adopting => f.write_str("the operator's members take over the cluster"),
             Reason::HandingOver => f.write_str("the other members take over the cluster"),
@@ -987,13 +1039,14 @@ Reason::Outdated { member, change: None } => write!(f, "{member} is out of date"
             }
             Reason::ExternalUnreachable { details } => write!(
                 f,
-                "no quorum of the external cluster responds ({}): check external.endpoints, external.clientTLSSecretRef and the \
-                 members; the operator cannot start them",
+                "no quorum of the external cluster responds ({}): check external.endpoints, \
+                 external.clientTLSSecretRef and the members; the operator cannot start them",
                 details.join("; ")
             ),
             Reason::RepairElsewhere { member, detail } => write!(
                 f,
-                "{member} is unhealthy ({detail}): repair or replace it where it runs, because the operator only maintains this cluster"
+                "{member} is unhealthy ({detail}): repair or replace it where it runs, because the operator only \
+                 maintains this cluster"
             ),
         }
     }

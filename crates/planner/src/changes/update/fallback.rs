@@ -71,8 +71,8 @@ impl Candidate {
             return false;
         }
 
-        // Where the working settings have proven better, one voter's trouble does not bring the candidate back. A halted
-        // operator upgrade returns only to a cluster that stays down without it.
+        // Where the working settings have proven better, one voter's trouble does not bring the candidate back. A
+        // halted operator upgrade returns only to a cluster that stays down without it.
         let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
         let is_needed = match self.origin {
             Some(_) => urgency::is_down_for(view, view.spec.repair.after),

@@ -83,7 +83,8 @@ impl fmt::Display for Hold {
             Hold::Undone { fields, why, retry_at } => {
                 write!(
                     f,
-                    "the change of {fields} is not in effect, because {why}. Members start with the last settings that worked. "
+                    "the change of {fields} is not in effect, because {why}. Members start with the last settings \
+                     that worked. "
                 )?;
                 retry_at.map_or(Ok(()), |at| write!(f, "The next attempt is at {at}. "))?;
                 f.write_str("Correct the spec, or try again with a new value of the annotation quorate.dev/restart")

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Only a member with the new settings can fail the change. A node that is lost or reboots only delays the result.
-//! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice the soak time.
+//! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice
+//!   the soak time.
 
 use crate::prelude::*;
 use core::time::Duration;

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!           settings differ             window and turn            trial has passed              all voters serve
-//! Nothing -------------------> Waiting -----------------> Admitted -----------------> candidate -----------------> working
+//! Nothing -------------------> Waiting -----------------> Admitted -----------------> candidate ----------------->
+//! working
 //! ```
 //! An operator upgrade also gets a [`Probation`] when it is admitted.
 
@@ -221,7 +222,8 @@ impl Updates {
         });
     }
 
-    /// Turns the working settings into a failed candidate again if members keep crashing soon after an operator upgrade.
+    /// Turns the working settings into a failed candidate again if members keep crashing soon after an operator
+    /// upgrade.
     fn watch(&mut self, view: &ClusterView<'_>) {
         // Earlier releases have also recorded a deadline for edits.
         let watched = self

@@ -1,9 +1,10 @@
-//! Adds to a recovery from a survivor what only the stores have. A survivor that was cut off lacks the writes that the others have
-//! acknowledged and a recorder has archived.
+//! Adds to a recovery from a survivor what only the stores have. A survivor that was cut off lacks the writes that the
+//! others have acknowledged and a recorder has archived.
 //!
 //! Invariants:
 //! - The survivor is compared with the stores after its whole log was applied, because only then is its revision known.
-//! - The uncommitted writes of a deposed leader never outweigh stored ones: its successor may have used the same revisions.
+//! - The uncommitted writes of a deposed leader never outweigh stored ones: its successor may have used the same
+//!   revisions.
 //! - The comparison is recorded before the survivor is started. Once it may have served, nothing replaces its data.
 
 use super::execution::take;
@@ -35,8 +36,9 @@ pub(super) struct Addition {
     pub revision: i64,
 }
 
-/// The uncommitted entries of a survivor whose log was read, unless they are those of a follower of the last known leader. A leader
-/// knows what it has committed, so a store can have more than that only from a successor, or if a crash has lost its commit index.
+/// The uncommitted entries of a survivor whose log was read, unless they are those of a follower of the last known
+/// leader. A leader knows what it has committed, so a store can have more than that only from a successor, or if a
+/// crash has lost its commit index.
 pub(super) fn doubtful_tail(
     view: &ClusterView<'_>,
     journal: &Journal,
@@ -73,8 +75,8 @@ pub(super) fn applied_index(view: &ClusterView<'_>, survivor: &Member) -> Option
     })
 }
 
-/// The part of a survivor at `revision` that is known to be the cluster's history. An entry adds at most one revision. Only a `decision`
-/// has facts from the survivor's log.
+/// The part of a survivor at `revision` that is known to be the cluster's history. An entry adds at most one revision.
+/// Only a `decision` has facts from the survivor's log.
 pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, decision: Option<&RecoveryDecision>) -> Survivor {
     let tail = decision.and_then(|decision| decision.doubtful_tail);
     // It has committed nothing since it reported without a quorum.
@@ -183,8 +185,8 @@ pub(super) fn record(journal: &mut Journal, decision: &RecoveryDecision, check: 
     take(Step::Record { what }, &decision)
 }
 
-/// Compares a recovered survivor with the stores. `accepted` are the concerns of the plan that was decided. `None` if there is nothing
-/// to compare.
+/// Compares a recovered survivor with the stores. `accepted` are the concerns of the plan that was decided. `None` if
+/// there is nothing to compare.
 pub(super) fn compare(
     view: &ClusterView<'_>,
     journal: &mut Journal,
@@ -232,7 +234,8 @@ pub(super) fn compare(
     let what = format!("a store has more than {}: {plan}", recovered.name);
     let decision = RecoveryDecision {
         plan: format!(
-            "{plan}. If that restore cannot finish, set spec.recovery.acknowledge to {} to continue without those writes",
+            "{plan}. If that restore cannot finish, set spec.recovery.acknowledge to {} to continue without \
+             those writes",
             waiver(decision)
         ),
         loss_bound,

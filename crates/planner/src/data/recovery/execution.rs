@@ -136,8 +136,8 @@ fn resume_with_survivor(
     Some(take(step, decision))
 }
 
-/// Proposes the source that the user has chosen in place of a changed survivor. The current decision stays until that plan
-/// is decided, so the user can still return to the survivor, for example if no backup is usable.
+/// Proposes the source that the user has chosen in place of a changed survivor. The current decision stays until that
+/// plan is decided, so the user can still return to the survivor, for example if no backup is usable.
 fn propose_other_source(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     let is_chosen = view.spec.recovery.from != RecoveryPreference::Survivor;
     is_chosen.then(|| proposal::propose(view, journal, &QuorumLoss::new(view)))
@@ -285,8 +285,8 @@ pub(super) fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDe
         .find(|m| m.volume.recovered.as_ref() == Some(&decision.hash))
 }
 
-/// Stops the next process other than that of `except`. Those on an unreachable node cannot be stopped, nor can those that hang on
-/// their disk; the recovered cluster rejects them later.
+/// Stops the next process other than that of `except`. Those on an unreachable node cannot be stopped, nor can those
+/// that hang on their disk; the recovered cluster rejects them later.
 fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecision, except: &str) -> Option<Step> {
     let running = view
         .state

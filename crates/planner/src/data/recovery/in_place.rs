@@ -2,8 +2,10 @@
 //!
 //! Invariants:
 //! - A request that is not approved delays no repair and no automatic recovery.
-//! - The plan's hash covers the cluster id, which the restore changes. So an approval is used once, even if the journal is lost.
-//! - The approval of a plan that backs up the present state does not hold without quorum, when that backup cannot be taken.
+//! - The plan's hash covers the cluster id, which the restore changes. So an approval is used once, even if the journal
+//!   is lost.
+//! - The approval of a plan that backs up the present state does not hold without quorum, when that backup cannot be
+//!   taken.
 
 use super::proposal::{self, Proposal};
 use super::{GRACE_PROVEN, QuorumLoss, lost_for, stores};
@@ -144,8 +146,8 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     })
 }
 
-/// The backup before a rollback from `store`. It has the settings of a policy if there is one, because those of an old backup may lack
-/// the current encryption key.
+/// The backup before a rollback from `store`. It has the settings of a policy if there is one, because those of an old
+/// backup may lack the current encryption key.
 fn backup_of_present(view: &ClusterView<'_>, store: &str, hash: &str) -> Option<Request> {
     let (policies, stores) = (&view.spec.backups, &view.state.stores.known);
     let store = stores.iter().find(|known| known.id == store)?;

@@ -13,8 +13,8 @@ use crate::prelude::*;
 use crate::report::reason::{Occasion, Reason, rounded};
 
 /// Why a recovery is not automatic after the journal was lost.
-pub(super) const UNCONFIRMED: &str = "the member list is not confirmed: the operator's journal was lost, and a single member may \
-                           not know of later changes";
+pub(super) const UNCONFIRMED: &str = "the member list is not confirmed: the operator's journal was lost, and a single \
+    member may not know of later changes";
 
 /// Publishes a recovery plan, and decides it if that is allowed.
 pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &QuorumLoss<'_>) -> Next {
@@ -59,8 +59,8 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         .find(|member| member.volume.deleted && member.report.is_some());
     let deletion = last_user.map(|member| {
         format!(
-            "the volume of {0} is being deleted, and its data is lost when the recovery stops it: run etcdctl snapshot save \
-             against {0} first",
+            "the volume of {0} is being deleted, and its data is lost when the recovery stops it: run etcdctl \
+             snapshot save against {0} first",
             member.name
         )
     });
@@ -180,7 +180,10 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     let approval_reason = if !view.spec.recovery.automatic {
         Some("recovery.mode is Manual".into())
     } else if !has_intact {
-        Some("the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup".into())
+        Some(
+            "the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup"
+                .into(),
+        )
     } else if journal.members.is_empty() {
         Some(UNCONFIRMED.into())
     } else if loss.unreachable.is_empty() || (complete && !loss.may_return(view)) {
@@ -209,9 +212,9 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     ))
 }
 
-/// The survivor led, or had caught up with a leader, after the lost members were gone, and the other voters cannot form a quorum without
-/// it: it took part in every later commit. Only this project's server qualifies, because `--force-new-cluster` of
-/// upstream etcd drops the end of the log.
+/// The survivor led, or had caught up with a leader, after the lost members were gone, and the other voters cannot form
+/// a quorum without it: it took part in every later commit. Only this project's server qualifies, because
+/// `--force-new-cluster` of upstream etcd drops the end of the log.
 fn proven_complete(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>, survivor: &ListedMember) -> bool {
     let known = |id| journal.members.iter().find(|known| known.id == id);
     let has_caught_up = |led: &LastLeader| {

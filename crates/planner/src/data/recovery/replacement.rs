@@ -1,7 +1,9 @@
-//! Proposes the data that replaces that of the members: what the stores hold, or what can be salvaged from a damaged member.
+//! Proposes the data that replaces that of the members: what the stores hold, or what can be salvaged from a damaged
+//! member.
 //!
 //! Invariants:
-//! - The plan's hash covers the state that is restored, so an approval is valid for that state only, from whichever store it comes.
+//! - The plan's hash covers the state that is restored, so an approval is valid for that state only, from whichever
+//!   store it comes.
 //! - Only the latest state of this very cluster is ever restored without approval.
 
 use super::proposal::{Proposal, UNCONFIRMED, hash};
@@ -106,7 +108,8 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
     Ok(proposal)
 }
 
-/// Why there is no plan. `unusable` describes the damaged members. The data is reported as lost only if every source was read.
+/// Why there is no plan. `unusable` describes the damaged members. The data is reported as lost only if every source
+/// was read.
 fn without_data(
     view: &ClusterView<'_>,
     loss: &QuorumLoss<'_>,

@@ -159,7 +159,8 @@ fn latest_state(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
     ))
 }
 
-/// The snapshot of a plan without its archive, and the newest other backup. `field` is the parent of `target` and `backupRef`.
+/// The snapshot of a plan without its archive, and the newest other backup. `field` is the parent of `target` and
+/// `backupRef`.
 fn earlier_states(view: &ClusterView<'_>, data: &RestoreData, field: &str) -> Vec<String> {
     let RestoreData::Backup(plan) = data else {
         return Vec::new();

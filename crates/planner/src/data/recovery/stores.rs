@@ -28,7 +28,8 @@ pub(super) fn request(view: &ClusterView<'_>) -> Request {
     }
 }
 
-/// The question of the current quorum loss. A decision asks again, because a recorder may have uploaded more in the meantime.
+/// The question of the current quorum loss. A decision asks again, because a recorder may have uploaded more in the
+/// meantime.
 fn current(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
     let decision = view.state.journal.recovery.as_ref().map(|decision| decision.at);
     Some(Inquiry {
@@ -118,8 +119,8 @@ pub(super) fn replacement(view: &ClusterView<'_>, data: RestoreData, hash: &str)
     })
 }
 
-/// What an approval accepts besides the data itself. It is empty if there is nothing to accept, and has no detail that changes while the
-/// cluster waits.
+/// What an approval accepts besides the data itself. It is empty if there is nothing to accept, and has no detail that
+/// changes while the cluster waits.
 pub(crate) fn concerns(resolution: &Resolution) -> String {
     let caveats = resolution.caveats.iter().map(|caveat| match caveat {
         Caveat::Unreachable { revision, .. } | Caveat::ParentMissing { revision, .. } => {
@@ -198,7 +199,8 @@ pub(super) fn loss_bound(view: &ClusterView<'_>, journal: &Journal, plan: &Resto
     };
     if plan.cluster_id != view.cluster_id() {
         return format!(
-            "all writes after revision {revision} {origin}, including all since the last restore (the highest observed revision is {high})"
+            "all writes after revision {revision} {origin}, including all since the last restore (the highest \
+             observed revision is {high})"
         );
     }
     let known = high.saturating_sub(revision).max(0);

@@ -1,8 +1,8 @@
 //! Joins the branches of all stores, and says which of them belong to a cluster.
 //!
-//! Every restore and every recovery gives a cluster a new id, and so starts a *branch*. The branches of one EtcdCluster are an
-//! *incarnation*. Each continues above the revisions of the one before, so revisions order them. Incarnations that parent links connect
-//! are a *lineage*.
+//! Every restore and every recovery gives a cluster a new id, and so starts a *branch*. The branches of one EtcdCluster
+//! are an *incarnation*. Each continues above the revisions of the one before, so revisions order them. Incarnations
+//! that parent links connect are a *lineage*.
 //!
 //! Invariant: a name or a time can only prevent a choice, by showing that two clusters may have run at once.
 
@@ -119,7 +119,8 @@ impl Cut {
     }
 }
 
-/// The part of a branch that belongs to a cluster. An earlier incarnation may have continued beside it, as the origin of a drill does.
+/// The part of a branch that belongs to a cluster. An earlier incarnation may have continued beside it, as the origin
+/// of a drill does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     pub id: ClusterId,
@@ -298,7 +299,8 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// The link of a branch. Earlier releases repeated the previous link after a recovery from a survivor, and such a link is ignored.
+    /// The link of a branch. Earlier releases repeated the previous link after a recovery from a survivor, and such a
+    /// link is ignored.
     pub fn link(&self, node: &Node<'a>) -> Option<&'a Parent> {
         let parent = node.parent?;
         let is_repeated = node.previous.is_some_and(|id| self.nodes[&id].rank() >= parent.start);
@@ -339,7 +341,8 @@ impl<'a> Graph<'a> {
         }
     }
 
-    /// The incarnation that a link leads to. If its branch has expired, that is the one from which the whole lineage descends.
+    /// The incarnation that a link leads to. If its branch has expired, that is the one from which the whole lineage
+    /// descends.
     fn parent_incarnation(&self, node: &Node<'a>, parent: &Parent) -> Option<usize> {
         if let Some(known) = parent.cluster_id.and_then(|id| self.nodes.get(&id)) {
             return Some(known.incarnation);
@@ -353,8 +356,8 @@ impl<'a> Graph<'a> {
         relatives.find(|index| self.branches(*index).any(is_root))
     }
 
-    /// Everything that belongs to the cluster of a branch, oldest first: its own branches, including those that a rollback has
-    /// discarded, and what the incarnations that it descends from had written when it was restored.
+    /// Everything that belongs to the cluster of a branch, oldest first: its own branches, including those that a
+    /// rollback has discarded, and what the incarnations that it descends from had written when it was restored.
     pub fn shares(&self, head: &Node<'a>) -> Vec<Share> {
         self.shares_by(head, |earlier, parent, start| {
             // If it has kept running, some of its revisions below the known one may be from after the restore.
@@ -374,7 +377,8 @@ impl<'a> Graph<'a> {
         self.shares_by(head, |_, parent, _| parent.known_revision())
     }
 
-    /// `inherited` gives the last shared revision of an earlier incarnation, from the link to it and the time of the restore.
+    /// `inherited` gives the last shared revision of an earlier incarnation, from the link to it and the time of the
+    /// restore.
     fn shares_by(&self, head: &Node<'a>, inherited: impl Fn(usize, &Parent, Timestamp) -> i64) -> Vec<Share> {
         let mut limits = BTreeMap::from([(head.incarnation, (i64::MAX, Timestamp(u64::MAX)))]);
         let mut open = vec![head.incarnation];
@@ -416,8 +420,9 @@ impl<'a> Graph<'a> {
         shares
     }
 
-    /// Whether an incarnation has taken the place of another: it was restored when all of the other's data was known, and the
-    /// other has shown no sign of life since. A cluster leaves such a sign only if it finds the later one in its own directory.
+    /// Whether an incarnation has taken the place of another: it was restored when all of the other's data was known,
+    /// and the other has shown no sign of life since. A cluster leaves such a sign only if it finds the later one in
+    /// its own directory.
     fn replaces(&self, later: usize, earlier: usize) -> bool {
         let (first, last) = (self.first(later), self.last(earlier));
         let Some(parent) = first.parent else { return false };
@@ -459,7 +464,8 @@ impl<'a> Graph<'a> {
     pub fn tips(&self, counts: impl Fn(&Node<'a>) -> bool) -> Vec<&Node<'a>> {
         let counted: Vec<&Node<'a>> = self.nodes().filter(|node| counts(node)).collect();
         let highest = counted.iter().max_by_key(|node| node.rank());
-        // Segments alone do not name their EtcdCluster and cannot be restored. They matter only if nothing has followed them.
+        // Segments alone do not name their EtcdCluster and cannot be restored. They matter only if nothing has followed
+        // them.
         let is_followed = |node: &Node<'a>| {
             highest.is_some_and(|highest| {
                 let has_run_beside = highest.span.is_some_and(|(from, _)| node.end_time() > from);
@@ -471,7 +477,8 @@ impl<'a> Graph<'a> {
         self.unreplaced(&candidates.map(|node| node.incarnation).collect())
     }
 
-    /// The heads that a branch leads to through all its rollbacks and rebuilds. A clone that has run beside it is not among them.
+    /// The heads that a branch leads to through all its rollbacks and rebuilds. A clone that has run beside it is not
+    /// among them.
     pub fn successors(&self, anchor: &Node<'a>, counts: impl Fn(&Node<'a>) -> bool) -> Vec<&Node<'a>> {
         let mut children: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
         for child in self.relatives(anchor.incarnation).iter().copied() {

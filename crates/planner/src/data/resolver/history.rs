@@ -35,7 +35,8 @@ struct Owned<'a> {
     nearest: &'a [Window],
 }
 
-/// The state at a target. If that is not stored, the nearest earlier state is returned with a note. `observed` is the running cluster.
+/// The state at a target. If that is not stored, the nearest earlier state is returned with a note. `observed` is the
+/// running cluster.
 pub fn state(
     subject: &Subject,
     sources: &[Source<'_>],

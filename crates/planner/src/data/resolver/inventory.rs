@@ -1,4 +1,5 @@
-//! The input of the resolver: what a store is asked, and the facts that it reports. Both are passed to and from pods as JSON.
+//! The input of the resolver: what a store is asked, and the facts that it reports. Both are passed to and from pods as
+//! JSON.
 //!
 //! Invariant: an inventory describes each branch separately. It never says which branch is the right one.
 
@@ -159,7 +160,8 @@ pub struct Inventory {
     /// Why objects were not used, for refusals.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remarks: Vec<String>,
-    /// The highest revision of the unencrypted objects that were ignored, because anyone who can write to the store can forge them.
+    /// The highest revision of the unencrypted objects that were ignored, because anyone who can write to the store can
+    /// forge them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unencrypted_revision: Option<i64>,
     /// Why the links of the subject could not be stored.
@@ -202,8 +204,8 @@ pub struct Branch {
     /// Describes the newest verified snapshot, for a list of choices.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub newest: Option<Summary>,
-    /// The ways to what was requested. For the latest state, they lead to the end of the branch, and as close as possible to each
-    /// revision at which another branch has left it.
+    /// The ways to what was requested. For the latest state, they lead to the end of the branch, and as close as
+    /// possible to each revision at which another branch has left it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
     /// The windows next to a time or a revision that the branch does not have.
@@ -261,7 +263,8 @@ pub struct Snapshot {
 #[serde(default, rename_all = "camelCase")]
 pub struct Route {
     pub snapshot: Snapshot,
-    /// The directory of the segments between the snapshot and the revision. Merges rename segments, so they are not listed.
+    /// The directory of the segments between the snapshot and the revision. Merges rename segments, so they are not
+    /// listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeline: Option<String>,
     pub revision: i64,

@@ -49,8 +49,8 @@ impl<'a> Resolver<'a> {
                 let caveat = caveat.clone();
                 return Err(RefusalCause::Incomplete { caveat, reached });
             }
-            // Among the incarnations in the origin, the choice is already made. But a cluster id may be left in a manifest from a move,
-            // whose result has outlived the cluster with that id.
+            // Among the incarnations in the origin, the choice is already made. But a cluster id may be left in a
+            // manifest from a move, whose result has outlived the cluster with that id.
             let mut relatives = self.graph.lineage(head);
             relatives.retain(|node| {
                 let is_rejected = self.graph.incarnation(node).any(|branch| self.is_in_origin(branch));

@@ -160,13 +160,13 @@ impl fmt::Display for Caveat {
             }
             Caveat::ParentMissing { revision, reached } => write!(
                 f,
-                "the cluster continued from revision {revision} and has had no verified snapshot since, but only revision \
-                 {reached} can be reached"
+                "the cluster continued from revision {revision} and has had no verified snapshot since, but only \
+                 revision {reached} can be reached"
             ),
             Caveat::UnknownCut { cluster_id } => write!(
                 f,
-                "the cluster has had no verified snapshot since it had the id {cluster_id}, and a rollback may have discarded \
-                 that state"
+                "the cluster has had no verified snapshot since it had the id {cluster_id}, and a rollback may have \
+                 discarded that state"
             ),
             Caveat::NewerManifestDamaged { cause } => {
                 write!(
@@ -182,14 +182,14 @@ impl fmt::Display for Caveat {
             ),
             Caveat::WrongClock { revision, time } => write!(
                 f,
-                "the backup of revision {revision} has the time {}, which is later than that of higher revisions: synchronize \
-                 the clocks of the nodes",
+                "the backup of revision {revision} has the time {}, which is later than that of higher revisions: \
+                 synchronize the clocks of the nodes",
                 time.exact()
             ),
             Caveat::Disproved { from, to } => write!(
                 f,
-                "the archive contradicts the snapshot of revision {to}, and no second member has confirmed the data, so it may be \
-                 corrupt after revision {from}"
+                "the archive contradicts the snapshot of revision {to}, and no second member has confirmed the data, \
+                 so it may be corrupt after revision {from}"
             ),
             Caveat::Untrusted { revision } => write!(
                 f,
@@ -205,12 +205,13 @@ impl fmt::Display for Caveat {
                 store,
             } => write!(
                 f,
-                "a cluster was restored from this data before, and {store} has its later writes, up to revision {revision} of \
-                 cluster id {cluster_id}"
+                "a cluster was restored from this data before, and {store} has its later writes, up to revision \
+                 {revision} of cluster id {cluster_id}"
             ),
             Caveat::Foreign => f.write_str("the backup was taken from another cluster with this name"),
             Caveat::OriginContinued => f.write_str(
-                "the target is from the cluster that this one was restored from, and may have been written after that restore",
+                "the target is from the cluster that this one was restored from, and may have been written after \
+                 that restore",
             ),
         }
     }
@@ -278,13 +279,13 @@ impl fmt::Display for RefusalCause {
             RefusalCause::NoUsableBackup => f.write_str("there is no usable verified backup"),
             RefusalCause::OnlyOtherClusters { choices } => write!(
                 f,
-                "there is no usable verified backup of this cluster. Those of other clusters with its name are restored only if you \
-                 name one: {}",
+                "there is no usable verified backup of this cluster. Those of other clusters with its name are \
+                 restored only if you name one: {}",
                 choices.join("; ")
             ),
             RefusalCause::OnlyInOwnStores => f.write_str(
-                "the source has no backup, but the cluster's own stores hold data: name its own policy in restore.backupRef, or \
-                 delete that data",
+                "the source has no backup, but the cluster's own stores hold data: name its own policy in \
+                 restore.backupRef, or delete that data",
             ),
             RefusalCause::UnknownClusterId { id, choices } => {
                 write!(f, "no matching verified backup was found for cluster id {id}")?;
@@ -292,14 +293,14 @@ impl fmt::Display for RefusalCause {
             }
             RefusalCause::SeveralClusters { count, choices } => write!(
                 f,
-                "there are backups of several clusters ({count}). Choose one with restore.clusterID or --cluster-id, or name its \
-                 key or path: {}",
+                "there are backups of several clusters ({count}). Choose one with restore.clusterID or --cluster-id, \
+                 or name its key or path: {}",
                 choices.join("; ")
             ),
             RefusalCause::Forked { sides } => write!(
                 f,
-                "the lineage has forked, because several clusters have continued it. Choose one with restore.clusterID or \
-                 --cluster-id: {}",
+                "the lineage has forked, because several clusters have continued it. Choose one with \
+                 restore.clusterID or --cluster-id: {}",
                 sides.join("; ")
             ),
             RefusalCause::NoSuchBackup { name } => write!(f, "no usable backup {name} of this cluster was found"),
@@ -308,20 +309,28 @@ impl fmt::Display for RefusalCause {
                 "several backups have the name {name}. Choose one with restore.clusterID, or name its key or path: {}",
                 choices.join("; ")
             ),
-            RefusalCause::Incomplete { caveat: caveat @ Caveat::WentBack { .. }, reached } => write!(
+            RefusalCause::Incomplete {
+                caveat: caveat @ Caveat::WentBack { .. },
+                reached,
+            } => write!(
                 f,
                 "{caveat}: set a time as the target, name a backup, or set the target to revision {reached}"
             ),
-            RefusalCause::Incomplete { caveat: caveat @ Caveat::Disproved { from, .. }, reached } => write!(
+            RefusalCause::Incomplete {
+                caveat: caveat @ Caveat::Disproved { from, .. },
+                reached,
+            } => write!(
                 f,
-                "{caveat}. Set the target to revision {from}, or to revision {reached} to accept the data of the snapshot"
+                "{caveat}. Set the target to revision {from}, or to revision {reached} to accept the data of the \
+                 snapshot"
             ),
             RefusalCause::Incomplete { caveat, reached } => {
                 write!(f, "{caveat}. To accept that loss, set the target to revision {reached}")
             }
             RefusalCause::AmbiguousTime { target, revisions } => write!(
                 f,
-                "{target} was recorded more than once, because a recorder's clock was wrong. Set the target to revision {}",
+                "{target} was recorded more than once, because a recorder's clock was wrong. Set the target to \
+                 revision {}",
                 Vec::from_iter(revisions.iter().map(ToString::to_string)).join(" or ")
             ),
             RefusalCause::OutsideWindows { explanation, .. } => f.write_str(explanation),

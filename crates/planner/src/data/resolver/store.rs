@@ -53,7 +53,8 @@ pub struct StoredBackup {
 }
 
 impl KnownStore {
-    /// The newest snapshots that a check has found unusable. A restore that reaches an older one finds its defect itself.
+    /// The newest snapshots that a check has found unusable. A restore that reaches an older one finds its defect
+    /// itself.
     pub fn defects(&self) -> impl Iterator<Item = Defect> {
         let unusable = self
             .backups
@@ -84,8 +85,9 @@ impl KnownStore {
             .max()
     }
 
-    /// The inventory that the status suggests. It serves previews, and the status until the store has been read. Nothing is restored
-    /// from it. A route to a time has the last revision of its window, because only the store knows the exact one.
+    /// The inventory that the status suggests. It serves previews, and the status until the store has been read.
+    /// Nothing is restored from it. A route to a time has the last revision of its window, because only the store knows
+    /// the exact one.
     pub fn claims(&self, request: &Request) -> Inventory {
         let mut branches: BTreeMap<ClusterId, Branch> = BTreeMap::new();
         let mut windows = self.windows.clone();
@@ -132,7 +134,8 @@ impl KnownStore {
         }
     }
 
-    /// Starts from the newest usable snapshot before the target. After a rebuild, no object describes the base of a window.
+    /// Starts from the newest usable snapshot before the target. After a rebuild, no object describes the base of a
+    /// window.
     fn claimed_route(&self, window: &Window, target: Target) -> Option<Route> {
         let revision = match target {
             Target::Revision(revision) => revision,

@@ -1,9 +1,10 @@
 //! Determines from a comparison whose data is correct.
 //!
 //! Invariants:
-//! - Only independent members vote: initial members, and those that have agreed with another member before. Any other member may have
-//!   inherited damage from its source.
-//! - A difference is forgotten only if its members agree again or have left the cluster. One that does not respond changes nothing.
+//! - Only independent members vote: initial members, and those that have agreed with another member before. Any other
+//!   member may have inherited damage from its source.
+//! - A difference is forgotten only if its members agree again or have left the cluster. One that does not respond
+//!   changes nothing.
 
 use crate::prelude::*;
 use core::cmp::Reverse;

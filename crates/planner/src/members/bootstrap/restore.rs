@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A cluster starts empty only if every store was read, and none holds anything of it.
-//! - A manifest that was applied before does not go back behind the cluster that came from it, unless that plan is approved.
+//! - A manifest that was applied before does not go back behind the cluster that came from it, unless that plan is
+//!   approved.
 //! - The result is recorded, so that a store that keeps growing does not restart the restore.
 
 use crate::Next;
@@ -128,7 +129,8 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
             },
         ) if !view.state.stores.has_object(name) => {
             format!(
-                "there is no EtcdBackup {name}: create it with the destination that holds the backup, or set bootstrap.restore.source"
+                "there is no EtcdBackup {name}: create it with the destination that holds the backup, or set \
+                 bootstrap.restore.source"
             )
         }
         _ => String::new(),
@@ -179,8 +181,8 @@ fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, 
     let (loss_bound, approval_reason) = match (descendant, resolution.unread.first()) {
         (Some((id, revision)), _) => (
             format!("all writes of cluster id {id}, up to revision {revision}"),
-            "this manifest may be left from an earlier restore. To get the newest data instead, set bootstrap.restore to \
-             backupRef with the cluster's own policy, without target and clusterID"
+            "this manifest may be left from an earlier restore. To get the newest data instead, set bootstrap.restore \
+             to backupRef with the cluster's own policy, without target and clusterID"
                 .to_owned(),
         ),
         (None, Some(unread)) => {
@@ -188,7 +190,10 @@ fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, 
             let left = view.spec.repair.after.checked_sub(waited)?;
             (
                 format!("the writes that only {} has", unread.store),
-                format!("that store is waited for until repair.after has passed ({} left)", rounded(left)),
+                format!(
+                    "that store is waited for until repair.after has passed ({} left)",
+                    rounded(left)
+                ),
             )
         }
         (None, None) => return None,

@@ -1,4 +1,5 @@
-//! Alarms during a migration. An alarm of one member stops the writes of both sides, and stays when that member is removed.
+//! Alarms during a migration. An alarm of one member stops the writes of both sides, and stays when that member is
+//! removed.
 //!
 //! Invariant: while a cluster is being adopted, its history is never compacted to clear an alarm.
 
@@ -51,8 +52,8 @@ pub(super) fn nospace(view: &ClusterView<'_>) -> Option<Next> {
         return Some(disarm(alarm, Reason::NoSpace));
     }
     let problem = format!(
-        "{name} has exceeded its quota, so all members refuse writes: raise options.quotaBackendBytes (and storage.size), or set \
-         bootstrap.adopt.goal to Leave. Both clear the alarm"
+        "{name} has exceeded its quota, so all members refuse writes: raise options.quotaBackendBytes (and \
+         storage.size), or set bootstrap.adopt.goal to Leave. Both clear the alarm"
     );
     let reason = Reason::MigrationBlocked {
         problems: vec![problem],

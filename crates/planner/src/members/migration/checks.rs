@@ -134,7 +134,8 @@ fn versions(view: &ClusterView<'_>, old: &[&Member]) -> Option<String> {
             "the old members run {version}: set spec.version to a version of that minor, and downgrade later"
         )),
         Some(_) | None => Some(format!(
-            "the old members run {version}: upgrade them to 3.5 first, or add a version of their minor to bootstrap.adopt.via"
+            "the old members run {version}: upgrade them to 3.5 first, or add a version of their minor to \
+             bootstrap.adopt.via"
         )),
     }
 }
@@ -195,8 +196,8 @@ fn peer_tls(old: &[&Member], all_listed: bool) -> Outcome {
     }
 }
 
-/// A login at a member with signed tokens has no random part, so upstream members with simple tokens store a guessable one for it
-/// (etcd server/auth/simple_token.go, assign).
+/// A login at a member with signed tokens has no random part, so upstream members with simple tokens store a guessable
+/// one for it (etcd server/auth/simple_token.go, assign).
 fn tokens(view: &ClusterView<'_>, old: &[&Member]) -> Outcome {
     let failed = |has: &str, remedy: &str| {
         Outcome::Failed(format!(

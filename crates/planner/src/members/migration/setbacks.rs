@@ -1,7 +1,8 @@
 //! Detects that an adoption is being undone, by the owner of the old members or by the network, and stops it.
 //!
 //! Invariants:
-//! - A removal is recorded before it is executed, so a member that is missing without a record was removed by somebody else.
+//! - A removal is recorded before it is executed, so a member that is missing without a record was removed by somebody
+//!   else.
 //! - A stopped adoption continues only when `bootstrap.adopt.attempt` changes.
 
 use crate::actions::step::Step;
@@ -46,9 +47,9 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
     }
     if !missing.is_empty() && setbacks.stopped.is_none() {
         setbacks.stopped = Some(format!(
-            "another client removed {} from the cluster. Disable whatever manages the old members' membership: for Bitnami's chart \
-             the upgrade hook (preUpgradeJob.enabled: false), for Cluster API the control plane's controller (annotation \
-             cluster.x-k8s.io/paused)",
+            "another client removed {} from the cluster. Disable whatever manages the old members' membership: for \
+             Bitnami's chart the upgrade hook (preUpgradeJob.enabled: false), for Cluster API the control plane's \
+             controller (annotation cluster.x-k8s.io/paused)",
             missing.join(", ")
         ));
     }
@@ -62,16 +63,18 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
         setbacks.returns += 1;
         if setbacks.returns > RETURNS_MAX && setbacks.stopped.is_none() {
             setbacks.stopped = Some(format!(
-                "old members are added again after their removal, most recently {}. Stop what restarts that member: for \
-                 Bitnami's chart, scale the StatefulSet down by one pod at a time while a majority of all members keeps running",
+                "old members are added again after their removal, most recently {}. Stop what restarts that member: \
+                 for Bitnami's chart, scale the StatefulSet down by one pod at a time while a majority of all members \
+                 keeps running",
                 added.peer_urls.join(", ")
             ));
         }
     }
     if setbacks.failed_learners.len() >= FAILED_LEARNERS_MAX && setbacks.stopped.is_none() {
         setbacks.stopped = Some(format!(
-            "{FAILED_LEARNERS_MAX} new members in a row did not catch up. The old members must resolve and reach their peer URLs, \
-             and accept their certificates from the address that they connect from: the old leader's log shows the cause"
+            "{FAILED_LEARNERS_MAX} new members in a row did not catch up. The old members must resolve and reach \
+             their peer URLs, and accept their certificates from the address that they connect from: the old leader's \
+             log shows the cause"
         ));
     }
 }

@@ -1,7 +1,7 @@
 //! The types and reasons of conditions. docs/conditions.md has their meaning.
 //!
-//! Invariant: the names of the variants are their wire format. Objects store them as text, so that a value from a later release does
-//! not make an object unreadable. That text can be compared with a variant.
+//! Invariant: the names of the variants are their wire format. Objects store them as text, so that a value from a later
+//! release does not make an object unreadable. That text can be compared with a variant.
 
 use super::values::ConditionStatus;
 use alloc::string::String;
