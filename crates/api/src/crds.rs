@@ -44,6 +44,7 @@ fn normalize(schema: &mut JSONSchemaProps, path: &str) {
         schema.minimum.get_or_insert(i32::MIN.into());
         schema.maximum.get_or_insert(i32::MAX.into());
     }
+
     if let Some(values) = &mut schema.enum_ {
         values.retain(|value| !value.0.is_null());
         for value in values.iter_mut() {
@@ -53,6 +54,7 @@ fn normalize(schema: &mut JSONSchemaProps, path: &str) {
         }
         values.extend(spelling::others(path).map(|other| JSON(other.into())));
     }
+
     if let Some(text) = &mut schema.description {
         let paragraphs: Vec<String> = text
             .split("\n\n")
@@ -65,6 +67,7 @@ fn normalize(schema: &mut JSONSchemaProps, path: &str) {
             text.push_str(&format!(" Default: {}.", spelling::documented(path, &default)));
         }
     }
+
     for (name, field) in schema.properties.iter_mut().flatten() {
         normalize(field, format!("{path}.{name}").trim_start_matches('.'));
     }

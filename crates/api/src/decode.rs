@@ -76,6 +76,8 @@ fn decode<K: Resource + DeserializeOwned>(mut value: Value) -> serde_json::Resul
             Ok(object) => break object,
             Err(error) => error,
         };
+
+        // Drop the field that failed and try again, so that the object is never mistaken for a deleted one.
         let depth = if errors.len() < PRECISE_ERRORS_MAX {
             usize::MAX
         } else {
@@ -100,6 +102,7 @@ fn decode<K: Resource + DeserializeOwned>(mut value: Value) -> serde_json::Resul
             return Err(error.into_inner());
         }
     };
+
     clear_errors(&mut object);
     if !errors.is_empty() {
         object

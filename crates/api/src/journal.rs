@@ -687,6 +687,7 @@ impl From<&RecoveryDecision> for RecoveryRecord {
             Some(_) => (Some(d.from.backup().unwrap_or_default()), None, None),
             None => (None, None, None),
         };
+
         RecoveryRecord {
             hash: d.hash.clone(),
             survivor,
@@ -725,6 +726,7 @@ impl From<&RecoveryRecord> for RecoveryDecision {
                 stores: StoreCheck::default(),
             },
         };
+
         RecoveryDecision {
             hash: t.hash.clone(),
             from,

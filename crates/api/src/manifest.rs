@@ -112,6 +112,7 @@ pub fn read(text: &str) -> Result<Vec<Document>, Vec<ManifestError>> {
                 continue;
             }
         };
+
         for (prefix, value) in objects {
             at.prefix = prefix;
             match at.read(value) {
@@ -132,6 +133,7 @@ pub fn read(text: &str) -> Result<Vec<Document>, Vec<ManifestError>> {
             }
         }
     }
+
     if errors.is_empty() { Ok(documents) } else { Err(errors) }
 }
 
@@ -218,6 +220,7 @@ impl Part<'_> {
         })?;
         let value: Value = serde_json::to_value(&value)
             .map_err(|error| self.error("", format!("has keys that are not strings: {error}")))?;
+
         let is_list = value
             .get("kind")
             .and_then(Value::as_str)
@@ -241,7 +244,7 @@ impl Part<'_> {
         let (api_version, kind) = (text("apiVersion"), text("kind"));
         if !KINDS.contains(&kind.as_str()) {
             let name = value.pointer("/metadata/name").and_then(Value::as_str);
-            // With a similar name it is a mistake.
+            // A kind whose name resembles one of ours is a typing mistake, not another object.
             if let Some(name) = name
                 && hint(&kind, &KINDS).is_empty()
                 && !kind.is_empty()
@@ -256,11 +259,13 @@ impl Part<'_> {
             );
             return Err(vec![self.error("kind", problem)]);
         }
+
         let expected = if kind == "Secret" { "v1" } else { API_VERSION };
         if api_version != expected {
             let problem = format!("{api_version:?} is not the version of {kind}: use {expected}");
             return Err(vec![self.error("apiVersion", problem)]);
         }
+
         match kind.as_str() {
             "EtcdCluster" => {
                 self.structure(&value, &kind)?;
@@ -291,6 +296,7 @@ impl Part<'_> {
     /// Checks the structure like the API server, without the CEL rules.
     fn structure(&self, value: &Value, kind: &str) -> Result<(), Vec<ManifestError>> {
         self.name(value)?;
+
         let mut found = Vec::new();
         for key in value.as_object().into_iter().flat_map(|o| o.keys()) {
             let top = ["apiVersion", "kind", "metadata", "spec", "status"];
@@ -311,12 +317,14 @@ impl Part<'_> {
                 ));
             }
         }
+
         let schema = SCHEMAS.get(kind).and_then(|schema| schema.pointer("/properties/spec"));
         match (value.get("spec"), schema) {
             (Some(spec), Some(schema)) => walk(spec, schema, "spec", &mut found),
             (None, _) => found.push(("spec".into(), "is required; for the defaults, use spec: {}".into())),
             (Some(_), None) => {}
         }
+
         if found.is_empty() {
             Ok(())
         } else {
@@ -342,6 +350,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
     if value.is_null() {
         return;
     }
+
     let mut wrong = |problem: String| found.push((path.to_string(), problem));
     if schema.get("x-kubernetes-int-or-string").is_some() {
         if !(value.is_u64() || value.is_string()) {
@@ -357,6 +366,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
         let close = value.as_str().map(|v| hint(v, &names)).unwrap_or_default();
         return wrong(format!("{value} is not one of {}{close}", names.join(", ")));
     }
+
     match schema.get("type").and_then(Value::as_str) {
         Some("object") => object(value, schema, path, found),
         Some("array") => match value.as_array() {
@@ -440,6 +450,7 @@ fn object(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, St
         found.push((path.into(), format!("must be an object with fields{fields}")));
         return;
     };
+
     let others = schema.get("additionalProperties");
     let open = schema
         .get("x-kubernetes-preserve-unknown-fields")
@@ -469,6 +480,7 @@ fn object(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, St
             }
         }
     }
+
     for required in schema
         .get("required")
         .and_then(Value::as_array)
@@ -519,6 +531,7 @@ fn line_of(text: &str, field: &str) -> usize {
             Some((key, rest)) => (key, rest.trim_end_matches(']').parse::<usize>().ok()),
             None => (segment, None),
         };
+
         let found = (from..lines.len()).find(|n| {
             let trimmed = lines[*n].trim_start().trim_start_matches("- ").trim_start();
             let depth = lines[*n].len() - trimmed.len();
@@ -529,6 +542,7 @@ fn line_of(text: &str, field: &str) -> usize {
         best = line;
         indent = Some(lines[line].len() - lines[line].trim_start().trim_start_matches("- ").trim_start().len());
         from = line + 1;
+
         if let Some(index) = index {
             let mut items = (from..lines.len()).filter(|n| lines[*n].trim_start().starts_with('-'));
             if let Some(line) = items.nth(index) {

@@ -39,6 +39,7 @@ impl Schedule {
             text: text.to_string(),
             why,
         };
+
         let fields = text.split_whitespace().count();
         if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
             return Err(bad("the time zone belongs in the field timeZone".into()));
@@ -49,7 +50,8 @@ impl Schedule {
         if fields != 5 && !text.starts_with('@') {
             return Err(bad(format!("it has {fields} instead of 5 fields")));
         }
-        // The parser does not know this name of CronJobs.
+
+        // CronJobs accept @midnight, which the parser does not know.
         let pattern = if text == "@midnight" { "@daily" } else { text };
         let parser = CronParser::builder()
             .seconds(Seconds::Disallowed)
@@ -62,6 +64,7 @@ impl Schedule {
             None => TimeZone::UTC,
             Some(name) => TimeZone::get(name).map_err(|_| ScheduleError::Zone(name.to_string()))?,
         };
+
         let schedule = Schedule { cron, zone };
         match schedule.next(Timestamp::default()) {
             Some(_) => Ok(schedule),

@@ -330,6 +330,7 @@ impl From<&Plan> for EtcdClusterStatus {
         let positive = |n: i64| (n > 0).then_some(n);
         let size = |n: u64| positive(i64::try_from(n).unwrap_or(i64::MAX));
         let generation = Some(status.observed_generation);
+
         EtcdClusterStatus {
             observed_generation: generation,
             phase: Some(status.phase.to_string()),

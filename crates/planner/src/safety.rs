@@ -91,6 +91,7 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
     if mutant::planted(Bug::RollBeforeLastRecovered) {
         return None;
     }
+
     for listed in &view.list {
         let member = view.member_for(listed);
         if member.is_some_and(|m| m.name == next.name) {
@@ -103,6 +104,7 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
                 detail: "no volume".into(),
             });
         };
+
         if !member.healthy() {
             let detail = match (&member.process, view.state.journal.start_failure(&member.name)) {
                 (Process::Pending { .. } | Process::Exited { .. }, _) => bootstrap::detail(member),
@@ -113,6 +115,8 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
             };
             return Some(Reason::OtherUnhealthy { member: name, detail });
         }
+
+        // Waiting for the previous member lets a bad change stop there, before it reaches the next one.
         if !has_settled(view, member, settled_for) {
             return Some(Reason::SettlingDown { member: name });
         }
@@ -121,6 +125,7 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
             return Some(Reason::FarBehind { member: name, lag });
         }
     }
+
     if let Some(alarm) = view
         .alarms()
         .find(|a| a.kind == AlarmKind::Corrupt && view.listed_for(next).is_none_or(|l| l.id != a.member))
@@ -131,6 +136,7 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
             detail: "alarm CORRUPT".into(),
         });
     }
+
     reason_unsafe_to_stop_member(view, next)
 }
 

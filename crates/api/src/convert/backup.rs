@@ -12,11 +12,12 @@ use crate::etcd_backup::{EtcdBackup, EtcdBackupSpec, Verify};
 use crate::schedule::{Schedule, parse_rfc3339};
 use planner::{Timestamp, backup};
 
-/// All errors in a backup.
+/// Returns all errors in a backup.
 pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
     let mut check = Checker::of(backup);
     let spec = &backup.spec;
     let name = backup.name_any();
+
     check.require(
         spec.cluster_ref.is_some() != spec.endpoints.is_some(),
         "spec",
@@ -37,6 +38,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
         "spec.user",
         crate::external::USER_MESSAGE,
     );
+
     store(&mut check, "spec.destination", &spec.destination);
     let timeout = check.duration("spec.timeout", &spec.timeout);
     check.require(
@@ -44,6 +46,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
         "spec.timeout",
         "must be at least 1s: use e.g. 15m",
     );
+
     for endpoint in spec.endpoints.iter().flatten() {
         let secure = endpoint.starts_with("https://");
         check.require(
@@ -52,6 +55,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
             "endpoints must be client URLs: start each with https://, or with http:// and no clientTLSSecretRef",
         );
     }
+
     pod_template(&mut check, spec.pod_template.as_ref());
     if let Some(continuous) = &spec.continuous {
         check.require(
@@ -66,6 +70,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
             INTERVAL_MESSAGE,
         );
     }
+
     match &spec.schedule {
         Some(schedule) => {
             check.schedule("spec", schedule, spec.time_zone.as_deref());
@@ -101,6 +106,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
             }
         }
     }
+
     if let Some(retention) = &spec.retention {
         check.require(retention.min_keep >= 1, "spec.retention.minKeep", "must be at least 1");
         check.require(
@@ -121,9 +127,11 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
     let schedule = Schedule::parse(spec.schedule.as_deref()?, spec.time_zone.as_deref()).ok()?;
     let created = created(object)?;
     let retention = spec.retention.clone().unwrap_or_default();
+
     let last = schedule.last(now);
     let before = last.and_then(|last| schedule.last(Timestamp(last.0.saturating_sub(1))));
     let ticks = before.into_iter().chain(last).filter(|tick| *tick >= created).collect();
+
     Some(backup::Policy {
         name: object.name_any(),
         created,
@@ -154,6 +162,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
     if object.spec.schedule.is_some() || object.annotation(PRUNE).is_some() {
         return None;
     }
+
     let status = object.status.clone().unwrap_or_default();
     let entry = |key: &str| object.artifact()?.store.get(key);
     let tick = object
@@ -166,6 +175,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         .condition(ConditionType::Verified)
         .filter(|verified| verified.is_false());
     let dispute = dispute.map(|verified| format!("the members disagree on its data: {}", verified.message));
+
     Some(backup::Run {
         name: object.name_any(),
         policy: object.labels().get(SCHEDULED_BY_LABEL).cloned(),

@@ -11,6 +11,7 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
     let mut check = Checker::default();
     let restores = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.restore.is_some());
     let adopts = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.adopt.is_some());
+
     // An optional restore concerns the next cluster that is created from this manifest.
     let restore = new.bootstrap.as_ref().and_then(|b| b.restore.as_ref());
     let is_harmless = created
@@ -33,6 +34,7 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
         "bootstrap cannot change between an empty key space, a backup and a running cluster: create a new \
          EtcdCluster instead",
     );
+
     check.require(
         old.external.is_some() == new.external.is_some(),
         "spec.external",
@@ -50,6 +52,7 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
         "clusterDomain cannot be changed, because members are registered under it: restore the previous value, or \
          create a new EtcdCluster and restore a backup into it",
     );
+
     check.require(
         old.version == new.version || is_next_minor(&version(old), &version(new)),
         "spec.version",

@@ -29,6 +29,7 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             &format!("{path}.name"),
             "is used by another client: choose another one",
         );
+
         check.require(
             client.password.is_some() || has_client_certificates(spec),
             &format!("{path}.password"),
@@ -39,6 +40,7 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             &format!("{path}.password"),
             api::PASSWORD_MESSAGE,
         );
+
         let kamaji = client.secret.format == SecretFormat::Kamaji;
         check.require(
             client.permissions.is_empty() == (kamaji || !limited),
@@ -51,18 +53,21 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             &format!("{path}.secret.format"),
             "Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned",
         );
+
         let secret = secret(client);
         check.require(
             secrets.insert((secret.namespace.clone(), secret.name.clone())),
             &format!("{path}.secret"),
             "is the Secret of another client: choose another name or namespace",
         );
+
         let certificate_validity = client.certificate_validity.as_ref().map(|validity| {
             let path = format!("{path}.certificateValidity");
             let validity = check.duration(&path, validity);
             check.require(validity.as_secs() >= 60, &path, "must be at least 1m: increase it");
             validity
         });
+
         converted.push(access::Client {
             certificate_validity,
             limits: limits(check, &format!("{path}.limits"), spec, client),
@@ -265,6 +270,7 @@ fn external_address(text: &str) -> Option<ExternalAddress> {
             port,
         })
     };
+
     if let Some(rest) = text.strip_prefix('[') {
         let (host, port) = rest.split_once(']')?;
         return match port.strip_prefix(':') {
@@ -276,6 +282,7 @@ fn external_address(text: &str) -> Option<ExternalAddress> {
     if text.parse::<IpAddr>().is_ok() {
         return address(text, None);
     }
+
     let (host, port) = match text.split_once(':') {
         Some((host, port)) => (host, Some(parse_port(port)?)),
         None => (text, None),
@@ -283,6 +290,7 @@ fn external_address(text: &str) -> Option<ExternalAddress> {
     if host.parse::<IpAddr>().is_ok() {
         return address(host, port);
     }
+
     let label = |label: &str| {
         let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
         (1..=63).contains(&label.len()) && label.chars().all(plain) && !label.starts_with('-') && !label.ends_with('-')

@@ -36,9 +36,11 @@ pub fn cluster_spec<'a>(
     let name = cluster.name_any();
     cluster_name(&mut check, &name);
     let mut result = convert_spec(&mut check, &cluster.spec);
+
     result.namespace = cluster.namespace().unwrap_or_else(|| "default".into());
     result.uid = cluster.uid().unwrap_or_default();
     result.generation = cluster.metadata.generation.unwrap_or(1);
+
     let annotation = |key: &str| cluster.annotations().get(key).cloned();
     result.restart_token = annotation(RESTART_ANNOTATION).unwrap_or_default();
     result.defrag_token = annotation(DEFRAG_ANNOTATION).unwrap_or_default();
@@ -49,6 +51,7 @@ pub fn cluster_spec<'a>(
     result.restore = annotation(RESTORE_ANNOTATION)
         .filter(|text| !text.is_empty())
         .map(plan::RestoreRequest);
+
     result.update.window = window(&mut check, &cluster.spec.update_strategy, now);
     result.update.stage = update_stage(cluster).ok().flatten().unwrap_or(u32::MAX);
     result.created = lineage_start(cluster);
@@ -57,6 +60,7 @@ pub fn cluster_spec<'a>(
         handover(&mut check, &goal, &mut result);
     }
     result.paused |= annotation(PAUSE_ANNOTATION).as_deref() == Some("true");
+
     result.deleting = cluster
         .metadata
         .deletion_timestamp
@@ -68,6 +72,7 @@ pub fn cluster_spec<'a>(
         .filter_map(|b| policy(b, now))
         .collect();
     result.name = name;
+
     check.finish(format!("EtcdCluster {}", result.name), result)
 }
 
@@ -140,6 +145,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         );
         check.reject("spec.storage.size", problem);
     }
+
     extra_args(check, &spec.extra_args);
     pod_template(check, spec.pod_template.as_ref());
     limits(check, spec);
@@ -151,6 +157,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
             "clusterDomain must be a DNS name without a trailing dot: use a value such as cluster.local",
         );
     }
+
     let repair_manual = spec.repair.mode == spec::RepairMode::Manual;
     check.require(
         !repair_manual || spec.recovery.mode == spec::RecoveryMode::Manual,
@@ -160,6 +167,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
     );
     let progress: u64 = check.count("spec.progressDeadlineSeconds", spec.progress_deadline_seconds);
     check.require(progress >= 60, "spec.progressDeadlineSeconds", "must be at least 60");
+
     let mut converted = plan::ClusterSpec {
         namespace: String::new(),
         name: String::new(),
@@ -216,6 +224,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
 
         mode: plan::Mode::Managed,
     };
+
     external(check, spec, &mut converted);
     adopt(check, spec, &mut converted);
     converted
@@ -340,6 +349,7 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
         "spec.service.client.trafficDistribution",
         "trafficDistribution must be PreferSameZone, PreferSameNode or PreferClose: use one of them, or remove it",
     );
+
     plan::ClientService {
         kind: match service.kind {
             ServiceKind::ClusterIP => "ClusterIP",
@@ -403,6 +413,7 @@ fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::
                     return plan::Bootstrap::New;
                 }
             };
+
             let cluster_id = restore.cluster_id.as_deref().map(planner::ClusterId::parse);
             check.require(
                 cluster_id != Some(None),
@@ -471,6 +482,7 @@ fn recovery(check: &mut Checker, recovery: &spec::Recovery) -> plan::Recovery {
             "use the hash from status.recovery.hash: 16 hexadecimal digits",
         );
     }
+
     plan::Recovery {
         automatic: recovery.mode == spec::RecoveryMode::Automatic,
         acknowledged: recovery.acknowledge.iter().cloned().collect(),
@@ -500,6 +512,7 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
         check.require(window.as_secs() >= 60, &path, spec::WINDOW_MESSAGE);
         check.require(defrag.schedule.is_some(), &path, "is valid only with defrag.schedule");
     }
+
     let percent = defrag
         .rule
         .quota_usage_above
@@ -512,10 +525,12 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
             "use a percentage, e.g. \"80%\"",
         );
     }
+
     let compare_interval = match &maintenance.compare_interval {
         Some(interval) => check.duration("spec.maintenance.compareInterval", interval),
         None => std::time::Duration::from_secs(3600),
     };
+
     plan::Maintenance {
         defrag: plan::Defrag {
             free_above_bytes: check.bytes(&format!("{path}.rule.freeSpaceAbove"), &defrag.rule.free_space_above),

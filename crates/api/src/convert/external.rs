@@ -40,6 +40,7 @@ pub(super) fn external(check: &mut Checker, spec: &EtcdClusterSpec, converted: &
         "spec.external.endpoints",
         ENDPOINTS_MESSAGE,
     );
+
     let retention = external.compaction_retention.as_ref().map(|retention| {
         let keep = check.duration("spec.external.compactionRetention", retention);
         check.require(
@@ -54,6 +55,7 @@ pub(super) fn external(check: &mut Checker, spec: &EtcdClusterSpec, converted: &
         check.bytes("spec.external.quotaBackendBytes", quota)
     });
     converted.options.auto_compaction = retention.map_or(plan::AutoCompaction::Off, plan::AutoCompaction::Periodic);
+
     // Any etcd may run there, so the leadership is transferred before its leader is defragmented.
     converted.engine = plan::Engine::Etcd;
     converted.maintenance.corrupt_replace = false;
@@ -62,6 +64,7 @@ pub(super) fn external(check: &mut Checker, spec: &EtcdClusterSpec, converted: &
         peer: None,
         client_cert_auth: false,
     };
+
     let password = external.password_secret_ref.as_ref();
     check.require(
         external.user.is_none() || password.is_some(),
@@ -83,6 +86,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
     let Some(adopt) = spec.bootstrap.as_ref().and_then(|bootstrap| bootstrap.adopt.as_ref()) else {
         return;
     };
+
     let path = "spec.bootstrap.adopt";
     endpoints(
         check,
@@ -92,6 +96,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
         ADOPT_ENDPOINTS_MESSAGE,
     );
     ca_bundle(check, adopt, &mut converted.tls);
+
     converted.client_service.adopted.clone_from(&adopt.services);
     let is_name = |name: &String| {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -102,6 +107,7 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
         &format!("{path}.services"),
         "must be names of Services in this namespace: list them without a domain or port, e.g. app-etcd",
     );
+
     converted.mode = plan::Mode::Migrating(plan::Migration {
         goal: match adopt.goal {
             AdoptGoal::Join => plan::Goal::Join,
@@ -142,6 +148,7 @@ fn ca_bundle(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
             "has no effect with tls.insecure: remove one of them",
         );
     }
+
     for (kind, side, secret) in [
         (AdoptedCa::Client, &mut tls.client, client),
         (AdoptedCa::Peer, &mut tls.peer, peer.or(client)),

@@ -90,12 +90,14 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
         5 * h
     );
     check.require(e >= 5 * h, "spec.options.electionTimeout", &problem);
+
     let snapshot_count: u64 = check.count("spec.options.snapshotCount", options.snapshot_count);
     check.require(
         snapshot_count >= 100,
         "spec.options.snapshotCount",
         "must be at least 100",
     );
+
     let quota_bytes = check.bytes("spec.options.quotaBackendBytes", &spec.quota());
     let (field, problem) = match options.quota_backend_bytes {
         Some(_) => ("spec.options.quotaBackendBytes", "must be more than 0, e.g. 8Gi"),
@@ -111,6 +113,7 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
         "spec.options.maxRequestBytes",
         "must be more than 0 and less than options.quotaBackendBytes: use e.g. 1536Ki",
     );
+
     plan::Options {
         quota_bytes,
         auto_compaction: auto_compaction(check, options),

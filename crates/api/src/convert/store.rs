@@ -20,6 +20,7 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
         path,
         "set exactly one of s3, gcs, azure, pvc and directory",
     );
+
     if let Some(names) = store.object_names() {
         let path = format!("{path}.{}", names.field);
         check.require(
@@ -35,6 +36,7 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
             );
         }
     }
+
     if let Some(gcs) = &store.gcs {
         endpoint(check, &format!("{path}.gcs"), gcs.endpoint.as_deref(), gcs.allow_http);
         check.require(
@@ -43,6 +45,7 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
             GCS_BUCKET_MESSAGE,
         );
     }
+
     if let Some(azure) = &store.azure {
         endpoint(
             check,
@@ -61,6 +64,7 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
             AZURE_CONTAINER_MESSAGE,
         );
     }
+
     if let Some(s3) = &store.s3 {
         endpoint(check, &format!("{path}.s3"), s3.endpoint.as_deref(), s3.allow_http);
         check.require(
@@ -80,6 +84,7 @@ pub(super) fn store(check: &mut Checker, path: &str, store: &Store) {
             "kmsKeyID is valid only with sse: aws:kms: set that too, or remove kmsKeyID",
         );
     }
+
     if let Some(sub_path) = store.pvc.as_ref().and_then(|pvc| pvc.sub_path.as_ref()) {
         check.require(
             !sub_path.starts_with('/') && sub_path.split('/').all(|part| part != ".."),

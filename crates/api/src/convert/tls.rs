@@ -18,6 +18,7 @@ pub(super) fn tls(check: &mut Checker, tls: &spec::Tls) -> plan::Tls {
             client_cert_auth: false,
         };
     }
+
     let default = || spec::TlsSide {
         client_cert_auth: true,
         ..spec::TlsSide::default()
@@ -29,6 +30,7 @@ pub(super) fn tls(check: &mut Checker, tls: &spec::Tls) -> plan::Tls {
         "spec.tls.peer.clientSecretRef",
         "is valid only in tls.client: only members connect to the peer port",
     );
+
     plan::Tls {
         client_cert_auth: client.client_cert_auth,
         client: Some(tls_side(check, "spec.tls.client", &client)),
@@ -66,6 +68,7 @@ fn tls_side(check: &mut Checker, path: &str, side: &spec::TlsSide) -> plan::TlsS
         &format!("{path}.clientSecretRef"),
         "is valid only with secretRef: remove it, or name the members' own certificate as well",
     );
+
     let mut span = |field: &str, value: &Duration| check.duration(&format!("{path}.rotation.{field}"), value);
     let rotation = &side.rotation;
     let validity = span("validity", &rotation.validity);
@@ -87,6 +90,7 @@ fn tls_side(check: &mut Checker, path: &str, side: &spec::TlsSide) -> plan::TlsS
         &format!("{path}.rotation.validity"),
         "must be at least 1m and no longer than rotation.caValidity",
     );
+
     plan::TlsSide {
         issuer,
         validity,

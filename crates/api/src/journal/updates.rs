@@ -122,6 +122,7 @@ impl From<Updates> for UpdatesRecord {
             Pending::Waiting { since } => (Some(since), None),
             Pending::Admitted { since, template } => (Some(since), Some(template)),
         };
+
         UpdatesRecord {
             started: target.template,
             image: target.program.image,
@@ -161,6 +162,7 @@ impl From<UpdatesRecord> for Updates {
             },
             ..SettingsRecord::default()
         });
+
         Updates {
             working: settings.working,
             candidate: settings.candidate.map(Into::into),

@@ -98,6 +98,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     if spec.deleting.is_some() && spec.deletion_policy != DeletionPolicy::SnapshotThenDelete {
         return Vec::new();
     }
+
     let own_members = || state.members.iter().filter(|m| m.external_url.is_none());
     let mut all = vec![
         Ensure::Certificates {
@@ -115,6 +116,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
             members: membership::initial_cluster(view),
         }));
     }
+
     // An adopted Service with the cluster's name serves as its client Service.
     if state.services.iter().all(|service| service.name != spec.name) {
         all.push(Ensure::ClientService(spec.client_service.clone()));
@@ -125,6 +127,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     } else if !spec.has_external_members(journal) {
         all.push(Ensure::OrdinalNames);
     }
+
     all.extend(spec.passwords.clone().map(Ensure::Login));
     // A change of users or passwords would end the sessions of an adopted cluster's clients, and could not be undone.
     let is_adopting = spec.adopts() && spec.has_external_members(journal);
@@ -141,6 +144,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         });
     }
     all.push(Ensure::ClientSecrets(spec.clients.clone()));
+
     if spec.disruption_budget {
         let budget = evictions::budget(view, journal);
         all.push(Ensure::DisruptionBudget {
@@ -190,6 +194,7 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
     if let Some(stored) = &spec.stored_settings {
         return stored.flags.clone();
     }
+
     let options = &spec.options;
     let mut flags: Vec<(String, String)> = spec.extra_args.iter().map(|(k, v)| (k.clone(), v.clone())).collect();
     let mut set = |flag: &str, value: String| flags.push((flag.to_string(), value));
@@ -205,6 +210,7 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
     if options.extensive_metrics {
         set("metrics", "extensive".into());
     }
+
     // During an adoption, members may run upstream etcd first.
     if let Some(prefixes) = spec.audit_log.as_ref()
         && spec.engine == Engine::Quorate
@@ -219,6 +225,7 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
             }
         }
     }
+
     match &options.auto_compaction {
         AutoCompaction::Off => {}
         AutoCompaction::Periodic(keep) => {
@@ -230,12 +237,14 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
             set("auto-compaction-retention", keep.to_string());
         }
     }
+
     // The server's own check refuses a learner while one of three voters is down, because it counts the learner as a
     // future voter (etcd 3.7: server/etcdserver/util.go, isConnectedToQuorumAfterAddingNewMemberSince). That forbids
     // adding the replacement first. The planner's safety checks are stricter where it matters: nothing is removed or
     // promoted unless the healthy voters remain a quorum.
     set("strict-reconfig-check", "false".into());
     enable_corruption_check(spec, &mut flags);
+
     flags.sort();
     flags
 }
@@ -265,6 +274,7 @@ pub fn template(spec: &ClusterSpec) -> String {
     if let Some(stored) = &spec.stored_settings {
         return stored.template.clone();
     }
+
     let engine = match spec.engine {
         Engine::Quorate => "quorate",
         Engine::Etcd => "etcd",
@@ -284,11 +294,13 @@ pub fn template(spec: &ClusterSpec) -> String {
         let key = tokens.key.as_ref().map(|key| format!("{}/{}", key.name, key.key));
         text.push_str(&format!("{}\n", tokens.flag(&key.unwrap_or_default())));
     }
+
     text.push_str(&spec.pod.resources);
     text.push('\n');
     text.push_str(&spec.pod.template);
     text.push_str(&spec.pod.pull_policy);
     text.push_str(&spec.pod.pull_secrets);
+
     short_hash(&text)
 }
 

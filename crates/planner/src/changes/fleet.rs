@@ -92,17 +92,21 @@ impl RolloutStatus {
 pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> Turn {
     let known = || others.iter().filter_map(|(_, rollout_status)| *rollout_status);
     let has_room = known().filter(|other| other.is_restarting).count() < RESTARTING_MAX;
+
+    // An edit of the cluster's own spec needs only room among the clusters that restart.
     let (change, part) = match &own.change {
         Some(change) if !own.has_edit => change,
         _ if has_room => return Turn::Edit,
         _ => return Turn::Wait,
     };
+
     if let Some((name, _)) = others
         .iter()
         .find(|(_, other)| other.and_then(RolloutStatus::phase) == Some(RolloutPhase::Failed))
     {
         return Turn::Halted((*name).to_owned());
     }
+
     let unfinished = || {
         known().filter(|other| {
             matches!(
@@ -118,6 +122,7 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
     {
         return Turn::WaitForStage(stage);
     }
+
     let has_proven =
         |other: &&RolloutStatus| matches!(&other.change, Some((same, RolloutPhase::Proven)) if same == change);
     let proven = known()
@@ -127,14 +132,18 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
     let exposed = known()
         .filter(|other| other.phase() == Some(RolloutPhase::Exposed))
         .count();
-    // Once one has shown that the change works, a closed window of another cluster is no reason to wait.
+
+    // Once a cluster has shown that the change works, the closed window of another one is no reason to wait.
     let comes_first = |other: &RolloutStatus| {
         let is_better_witness = *part == RolloutPhase::Follower || (other.is_tolerant && !own.is_tolerant);
         other.stage == own.stage && is_better_witness && (proven == 0 || other.phase() != Some(RolloutPhase::Later))
     };
     let lacks_witness =
         *part == RolloutPhase::Follower && unfinished().next().is_some() && !known().any(|other| has_proven(&other));
+    // One more cluster may be exposed to the change than have proven it. A cluster that has not been observed yet may
+    // be exposed or have failed, so all must be known.
     let is_next = known().count() == others.len() && exposed <= proven && !unfinished().any(comes_first);
+
     if is_next && has_room && !lacks_witness && *part != RolloutPhase::Later {
         Turn::Change(change.clone())
     } else {

@@ -63,6 +63,7 @@ impl Revocation {
 pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     let token = &view.spec.revoke_token;
     if !token.is_empty() && journal.revocation.as_ref().is_none_or(|last| last.token != *token) {
+        // A request that is older than the cluster's journal revokes nothing.
         let is_new_cluster = view.state.journal.conditions.is_empty();
         journal.revocation = Some(Revocation {
             token: token.clone(),
@@ -78,14 +79,18 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     let Some(revocation) = &mut journal.revocation else {
         return;
     };
+
     let running = view.state.members.iter().filter(|member| member.may_run());
     let running: BTreeSet<String> = running.map(|member| member.name.clone()).collect();
     revocation.restarts.retain(|name| running.contains(name));
+
+    // A restore brings back old passwords, so connections are ended again where a password suffices.
     let is_restored = view.cluster_id().filter(|_| view.quorate).is_some_and(|id| {
         let before = revocation.cluster.replace(id.to_string());
         before.is_some() && before != revocation.cluster
     });
     let password_suffices = view.spec.passwords.is_some() && !view.spec.tls.client_cert_auth;
+
     match (revocation.stage, view.state.credentials.revoked_cas) {
         (Stage::EndingConnections | Stage::Done, _) if is_restored && password_suffices => {
             revocation.stage = Stage::ResettingPasswords;
@@ -185,7 +190,7 @@ pub fn user_managed_fields(spec: &ClusterSpec) -> Vec<String> {
     fields
 }
 
-/// Only after a request. The message starts with its token.
+/// Returns the condition if a revocation was requested. The message starts with the request's token.
 pub(crate) fn condition(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
     let revocation = journal
         .revocation
@@ -196,6 +201,7 @@ pub(crate) fn condition(view: &ClusterView<'_>, journal: &Journal) -> Option<Dra
         let message = format!("{token}: earlier credentials may still work, because {detail}");
         return Some(Draft::new(kind, false, ConditionReason::Revoking, message));
     }
+
     let kept = user_managed_fields(view.spec);
     let (reason, result) = if !kept.is_empty() {
         let result = format!("but only you can replace the credentials in {}", kept.join(", "));

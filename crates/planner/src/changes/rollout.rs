@@ -53,6 +53,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
         let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some() || went_back_in_vain;
         let has_failed = went_back_in_vain || !has_working_settings(view, member);
         let is_urgent = !view.quorate || (has_failed && is_voter(view, member));
+
         // A recovery decides which of the other members run.
         let may_run = journal.recovery.as_ref().is_none_or(|recovery| {
             member.volume.recovered.as_ref() == Some(&recovery.hash)
@@ -60,10 +61,11 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
         });
         is_outdated && is_allowed && is_urgent && may_run && is_down(view, member)
     };
+
     view.state.members.iter().filter(is_stuck).find_map(|member| {
         let step = match member.data {
             Data::Present => restart(view, member),
-            // The bootstrap starts it again.
+            // The bootstrap starts the member again.
             Data::Fresh | Data::Unknown if !view.quorate && member.may_run() => Step::StopMember {
                 member: view.member_ref(member),
             },

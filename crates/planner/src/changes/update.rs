@@ -245,13 +245,14 @@ fn voters<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
     own_members(view).filter(|member| view.listed_for(member).is_some_and(|listed| !listed.learner))
 }
 
-/// The recorded state. Settings that it lacks are taken from the members.
+/// Returns the recorded state. Settings that it lacks are taken from the members.
 fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
     let journal = &view.state.journal;
     let mut updates = journal.updates.clone().unwrap_or_default();
     if updates.has_settings() {
         return updates;
     }
+
     let recorded = MemberSettings::of(&view.spec.with_program(journal.program.as_ref().unwrap_or(selected)));
     let started = core::mem::take(&mut updates.working);
     updates.working = match &view.state.running_settings {
@@ -261,6 +262,7 @@ fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
     if updates.working.template == started.template {
         updates.working.restart_token = started.restart_token;
     }
+
     // If a member has the settings of the spec, their rollout is under way.
     let mut requested = [MemberSettings::of(&view.spec.with_program(selected)), recorded].into_iter();
     let under_way = requested.find(|new| {
@@ -281,6 +283,7 @@ fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
         });
         candidate
     });
+
     if journal.updates.is_none() {
         updates.requested.template = updates.started().template.clone();
     }
@@ -454,6 +457,7 @@ impl Decision {
                 && updates.failed_candidate().is_none()
                 && view.spec.update.rolling
                 && !is_complete(view, updates));
+
         // A corrected edit that waits has replaced the failed one in the spec.
         if let Some(failed) = updates.failed_candidate()
             && let Some(failure) = &failed.attempt.failure
@@ -471,6 +475,7 @@ impl Decision {
             };
             self.hold = self.hold.take().filter(|other| !other.is_idle()).or(Some(hold));
         }
+
         let Some(probation) = &updates.probation else { return };
         let is_obstructed = matches!(self.hold, Some(Hold::Unusable { .. }));
         let phase = probation
@@ -479,6 +484,7 @@ impl Decision {
         if self.rollout_status.change.is_none() || phase == Some(RolloutPhase::Failed) {
             self.rollout_status.change = phase.map(|phase| (probation.origin.clone(), phase));
         }
+
         if let Verdict::Failed(why) = &probation.verdict
             && probation.template == updates.working.template
             && updates.candidate.is_none()

@@ -351,6 +351,7 @@ pub fn plan(policy: &Policy, runs: &[Run], cluster_created: Option<Timestamp>, n
         ScheduleState::Due(tick) => Some(Request::new(policy, tick)),
         _ => None,
     };
+
     let mut mine: Vec<&Run> = runs
         .iter()
         .filter(|run| run.policy.as_deref() == Some(&policy.name))
@@ -366,10 +367,12 @@ pub fn plan(policy: &Policy, runs: &[Run], cluster_created: Option<Timestamp>, n
         cluster_id: newest.cluster_id,
         since: cluster_created,
     };
+
     // A cluster that is created again with the same flags has the same id, but its revisions start again.
     let (own, inherited): (Vec<&Run>, Vec<&Run>) = mine
         .into_iter()
         .partition(|run| lineage.owns(run) && run.stored.revision <= newest.revision);
+
     Due {
         state,
         create,
@@ -382,6 +385,7 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
     if policy.suspended {
         return ScheduleState::Suspended;
     }
+
     let mine = || runs.iter().filter(|run| run.policy.as_deref() == Some(&policy.name));
     let newest_done = mine()
         .filter(|run| !run.is_from_the_future(now))
@@ -398,6 +402,7 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
     let Some(tick) = tick else {
         return ScheduleState::Waiting(policy.next_tick);
     };
+
     if policy
         .starting_deadline
         .is_some_and(|deadline| now.since(tick) > deadline)
@@ -416,18 +421,21 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
 fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
     let mut stored = runs.to_vec();
     stored.retain(|run| matches!(run.phase, Phase::Completed | Phase::Unusable));
+    // Revisions decide which backup is the last one, because a clock may have been wrong.
     stored.sort_by_key(|run| Reverse(run.stored.revision));
+
     let verified = || {
         stored
             .iter()
             .filter(|run| run.phase == Phase::Completed && run.verified)
     };
-    // The newest one records that its tick was handled.
+    // The newest run records that its tick was handled.
     let protected = [runs.first(), verified().next(), verified().find(|run| run.keys > 0)];
     let mut protected: Vec<&Run> = protected.into_iter().flatten().copied().collect();
     if let Some(continuous) = &policy.continuous {
         protected.extend(continuous.bases(&verified().copied().collect::<Vec<_>>(), now));
     }
+
     let (retention, mut oldest_kept, mut gone) = (&policy.retention, None, Vec::new());
     let (mut good, mut doubtful) = (0, 0);
     for run in &stored {
@@ -442,11 +450,13 @@ fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
         good += u32::from(is_good);
         doubtful += u32::from(!is_good);
     }
+
     for (newer, run) in runs.iter().filter(|run| run.phase == Phase::Failed).enumerate() {
         if !protected.contains(run) && (newer >= FAILED_MAX || Some(run.scheduled) < oldest_kept) {
             gone.push(run);
         }
     }
+
     gone.sort_by_key(|run| (run.scheduled, &run.name));
     gone.into_iter().map(|run| run.name.clone()).collect()
 }

@@ -211,6 +211,7 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
         .into_iter()
         .collect();
     nearest.extend(after.map(|window| point(window, window.first, window.from)));
+
     let why = match (untimed, before, after) {
         (Some(window), ..) => format!(
             "the recorder was behind then, so the writes have no timestamps. Each revision from {} to {} can be \
@@ -222,6 +223,7 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
         (None, _, None) => "it is later than the last restorable point".to_owned(),
         (None, ..) => "it is in a gap of the backups".to_owned(),
     };
+
     if nearest.is_empty() {
         format!("{target} cannot be restored: {why}")
     } else {

@@ -84,6 +84,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
             },
         });
     }
+
     let first = alarms.first()?;
     let reason = if view.spec.is_external() {
         Reason::RepairElsewhere {
@@ -113,6 +114,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         };
         return Some(Next::Blocked { reason });
     }
+
     let reason = Reason::NoSpace;
     let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
     let is_recent = |(compacted, at): &(i64, Timestamp)| {
@@ -127,6 +129,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let (fullest, used) = reports(view)
         .map(|(m, a)| (m, percent(a.db_bytes, quota(view.spec, a))))
         .max_by_key(|(m, used)| (*used, m.name.clone()))?;
+
     // Compaction removes only history, never current values. Skip it if it cannot help.
     let Some(round) = round else {
         if used < DISARM_BELOW_PERCENT || revision < 1 {
@@ -140,6 +143,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         }
         return Some(compact(view, revision, reason));
     };
+
     // Defragment each member once per compaction, and again while it has enough free space to fall below the threshold:
     // compaction runs in the background, and the first defragmentation may have come too early.
     let todo = |m: &Member, a: &MemberReport| {
@@ -156,6 +160,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     if let Some(member) = next_member(view, todo) {
         return Some(defragment_member(view, member, reason, Duration::ZERO));
     }
+
     if used < DISARM_BELOW_PERCENT {
         return Some(Next::Take {
             step: Step::DisarmAlarm {
@@ -226,6 +231,7 @@ fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
     let Some(((recorded, at), policy)) = recorders.filter(|((recorded, _), _)| *recorded < revision).min() else {
         return take(revision, reason);
     };
+
     let limit = match reason {
         // Under load the recorder never has the latest revision.
         Reason::NearlyFull { .. } if view.now.since(at) < RECORDER_WAIT_FULL => return take(recorded, reason),
@@ -290,6 +296,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             .defrag_tick
             .is_some_and(|t| t >= m.volume.created && last(m).is_none_or(|d| d.at < t))
     };
+
     let used = |a: &MemberReport| percent(a.db_bytes, quota(view.spec, a));
     let full = |a: &MemberReport| view.spec.maintenance.nospace_auto && used(a) >= NEARLY_FULL_PERCENT;
     let worth = |a: &MemberReport| {
@@ -297,6 +304,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         free >= rule.free_above_bytes
             || ((used(a) >= rule.quota_above_percent || full(a)) && free >= rule.min_reclaim_bytes)
     };
+
     // With a schedule, the thresholds are checked only at its ticks, unless writes are about to be refused. Without
     // one, limit the rate for members that did not shrink as expected. Near the quota, space that was freed since does
     // not wait: NOSPACE is disarmed as soon as writes fit, which can be before all members have shrunk.
@@ -312,6 +320,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
                 worth(a) && last(m).is_none_or(|d| rested(d, a) && has_changed(d, a))
             }
     };
+
     let member = next_member(view, due)?;
     let reclaim = member
         .report
@@ -323,6 +332,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     } else {
         Reason::Fragmented { member: name, reclaim }
     };
+
     let newest = journal.defragmented.iter().map(|d| d.at).max();
     // The pause limits the impact of members that block, and a user is waiting for the result.
     let settle = if requested(member) && !blocks_while_defragmented(view, member) {
@@ -339,6 +349,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             requeue_after: pause,
         });
     }
+
     Some(defragment_member(view, member, reason, view.spec.update.min_ready))
 }
 
@@ -348,12 +359,14 @@ fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Nex
     if journal.leader_moved.as_ref() == Some(request) {
         return None;
     }
+
     let name = request.split_whitespace().next().unwrap_or_default();
     // Names are never reused, so a request for a member that has left can never be fulfilled.
     if view.state.retired.iter().any(|retired| retired.name == name) {
         journal.leader_moved = Some(request.clone());
         return None;
     }
+
     let found = view.member(name);
     let Some((member, listed)) = found.and_then(|m| view.listed_for(m).filter(|l| !l.learner).map(|l| (m, l))) else {
         let reason = Reason::NoSuchVoter { member: name.into() };
@@ -363,7 +376,8 @@ fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Nex
         journal.leader_moved = Some(request.clone());
         return None;
     }
-    // No leader: an election is in progress.
+
+    // Without a leader, an election is in progress.
     let from = view.leader?;
     if let Some(reason) = safety::reason_unsafe_to_lead(view, member) {
         return Some(Next::Wait {
@@ -400,6 +414,7 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
             requeue_after: Duration::from_secs(5),
         };
     }
+
     let blocking = blocks_while_defragmented(view, member) && view.spec.maintenance.defrag.move_leader;
     if blocking
         && view.voters().count() > 1
@@ -407,6 +422,7 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
     {
         return membership::move_leader(view, listed, reason);
     }
+
     let token = view.spec.defrag_token.clone();
     Next::Take {
         step: Step::Defragment {

@@ -115,14 +115,17 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if let Some(reason) = split_brain(view) {
         return Some(Next::Blocked { reason });
     }
+
     // Act only on a decision that was read back.
     if let Some(mut decision) = view.state.journal.recovery.clone() {
+        // Decisions of earlier releases have no input hash.
         if decision.input_hash.is_empty() {
             decision.input_hash = input_hash(view, &decision.hash);
             journal.recovery = Some(decision.clone());
         }
         return execution::resume(view, journal, &decision);
     }
+
     if view.quorate {
         if view
             .spec
@@ -134,10 +137,14 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         }
         return None;
     }
+
     if let Some(rollback) = in_place::decide(view, journal) {
         return Some(rollback);
     }
+
     let loss = QuorumLoss::new(view);
+    // Enough members for a quorum get until `repair.after` to form it. Then there must be a plan, or a message with
+    // what is left to do.
     if loss.voters == 0 || loss.alive.len() >= view.quorum() {
         match wait_for_members(view, &loss) {
             Next::Wait { reason, .. }
@@ -150,6 +157,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             next => return Some(next),
         }
     }
+
     let grace = if loss.may_return(view) {
         GRACE_SILENT
     } else {
@@ -216,6 +224,7 @@ impl<'a> QuorumLoss<'a> {
             gone: Vec::new(),
             unreachable: Vec::new(),
         };
+
         // A member that has started without a quorum serves no clients. Its silence shows a fault only if a quorum
         // could have formed.
         let present = view.voters().filter(|listed| view.proof_of_loss(listed).is_none());
@@ -231,6 +240,7 @@ impl<'a> QuorumLoss<'a> {
             let awaits_quorum = !could_form_quorum && matches!(member.process, Process::Running { .. });
             alive(member) && (awaits_quorum || !is_hung(view, member))
         };
+
         for listed in view.voters() {
             loss.voters += 1;
             let member = view.member_for(listed);
@@ -410,6 +420,7 @@ fn wait_for_members(view: &ClusterView<'_>, loss: &QuorumLoss<'_>) -> Next {
             },
         };
     }
+
     let looping = view.state.members.iter().find_map(|m| match &m.process {
         Process::Exited { restarts, message, .. } if *restarts > 1 => Some(Reason::CrashLoop {
             member: m.name.clone(),
@@ -429,6 +440,7 @@ fn wait_for_members(view: &ClusterView<'_>, loss: &QuorumLoss<'_>) -> Next {
             detail: bootstrap::detail(m),
         })
     };
+
     let reason = looping.unwrap_or_else(|| match loss.voters {
         0 => starting().unwrap_or(Reason::ClusterUnreachable),
         // No member is missing: report what the starting member is waiting for.

@@ -197,6 +197,7 @@ impl<'a> Resolver<'a> {
             Subject::New { anchor: Some(id) } => *id,
             Subject::New { anchor: None } => return Ok(None),
         };
+
         // The branch itself may have expired, while its descendants still name it.
         let is_child = |node: &&Node<'a>| {
             node.parent
@@ -205,6 +206,7 @@ impl<'a> Resolver<'a> {
         if let Some(node) = self.graph.node(id) {
             return Ok(Some(node));
         }
+
         let children: Vec<&Node<'a>> = self.graph.nodes().filter(is_child).collect();
         // A lineage is named after its first EtcdCluster, so such a child is the same cluster, and not a copy of it.
         let is_same_cluster = |node: &&Node<'a>| {
@@ -213,6 +215,8 @@ impl<'a> Resolver<'a> {
         if let Some(node) = children.iter().copied().find(is_same_cluster) {
             return Ok(Some(node));
         }
+
+        // The remaining children are copies, such as drills. If several of them have continued, the user must choose.
         let Some(first) = children.iter().copied().min_by_key(|node| node.rank()) else {
             let choices = self.describe(self.graph.tips(|node| self.is_in_origin(node)));
             return Err(RefusalCause::UnknownClusterId { id, choices });
@@ -302,6 +306,7 @@ impl<'a> Resolver<'a> {
                 }) => Some(cause.clone()),
                 Reading::Read(_) => continue,
             };
+
             let mut newer_revision = None;
             if let Subject::Known(identity) = self.subject {
                 // The cluster has never written to the source of its bootstrap, so that has only the data from before
@@ -319,6 +324,7 @@ impl<'a> Resolver<'a> {
                     .claimed_revision(identity.cluster_id)
                     .filter(|claimed| Some(*claimed) > reached);
             }
+
             unread.push(Unread {
                 store: store.name.clone(),
                 cause,
@@ -473,9 +479,11 @@ impl<'a> Resolver<'a> {
                 }
             }
         }
+
         let Some(offer) = offers.iter().copied().max_by_key(Offer::merit) else {
             return self.unlisted(backup, replay);
         };
+        // Backups with one name and different data leave it open which one is meant.
         if offers
             .iter()
             .any(|other| other.route.snapshot.fingerprint != offer.route.snapshot.fingerprint)
@@ -497,6 +505,7 @@ impl<'a> Resolver<'a> {
         if let Some(target) = replay {
             check_clocks(&offers, target)?;
         }
+
         if let (Subject::Known(_), Some(current)) = (self.subject, self.anchor().ok().flatten()) {
             let mut resolution = self.fixed(offer, current);
             let shares = self.graph.shares(current);
@@ -508,6 +517,7 @@ impl<'a> Resolver<'a> {
             }
             return Ok(resolution);
         }
+
         let (reached, revision) = (offer.route.revision, offer.node.verified_revision);
         if replay == Some(Target::Latest) && reached < revision {
             let causes = self.remarks();
@@ -518,6 +528,7 @@ impl<'a> Resolver<'a> {
             };
             return Err(RefusalCause::Incomplete { caveat, reached });
         }
+
         let head = match self.graph.successors(offer.node, |node| self.is_in_origin(node))[..] {
             [only] => only,
             _ => self.graph.head(offer.node),
@@ -547,6 +558,7 @@ impl<'a> Resolver<'a> {
                 },
             });
         };
+
         if let Some(target @ (Target::Revision(_) | Target::Time(_))) = replay {
             let explanation = format!(
                 "{target} cannot be restored: {} has no manifest, so it has no archive",
@@ -554,6 +566,7 @@ impl<'a> Resolver<'a> {
             );
             return Err(RefusalCause::OutsideWindows { target, explanation });
         }
+
         let cluster_id = file.fingerprint.as_ref().and_then(|fingerprint| fingerprint.cluster_id);
         let route = Route::to_snapshot(file.clone());
         let mut plan = RestorePlan {
@@ -567,6 +580,7 @@ impl<'a> Resolver<'a> {
             },
             ..RestorePlan::default()
         };
+
         let is_relative = |node: &&Node<'a>| {
             Some(node.id) == cluster_id || node.parent.is_some_and(|parent| parent.lineage == plan.lineage)
         };
@@ -581,6 +595,7 @@ impl<'a> Resolver<'a> {
             relatives.extend(self.graph.nodes().filter(is_from_file));
             relatives.sort_by_key(|node| node.rank());
         }
+
         plan.highest_revision = relatives.last().map_or(0, |node| node.rank());
         let caveats = Vec::from_iter(self.descendant(&relatives, cluster_id.and_then(|id| self.graph.node(id))));
         Ok(self.conclude(plan, caveats, self.unread_own()))

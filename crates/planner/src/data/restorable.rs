@@ -124,7 +124,7 @@ pub(crate) fn unrecorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Ve
     Some(lacking.map(describe).collect())
 }
 
-/// When a store is read for the status. `None` if it is not.
+/// Decides when a store is read for the status. Returns `None` if it is not read at all.
 pub(crate) fn schedule(
     view: &ClusterView<'_>,
     journal: &Journal,
@@ -135,6 +135,7 @@ pub(crate) fn schedule(
     if spec.is_external() || journal.has_only_external_members() {
         return None;
     }
+
     if !view.quorate || journal.recovery.is_some() {
         return Some(Schedule::Keep);
     }
@@ -144,11 +145,13 @@ pub(crate) fn schedule(
     if store.policies.is_empty() {
         return None;
     }
+
     match inquiry.finding(view, journal, store) {
         Some((Outcome::Read(inventory), _)) if inventory.incomplete.is_none() => Some(Schedule::Routine),
         Some(_) => Some(Schedule::Retry),
         None if journal.surveys.iter().any(|survey| survey.store == store.id) => Some(Schedule::Routine),
         None => {
+            // The uid spreads the first surveys over the interval, so that not all clusters start one at once.
             let routine = view.state.stores.intervals.routine;
             let is_fresh = view.now.since(store.backups.last()?.snapshot.taken) < FIRST_WINDOW;
             let phase = u64::from_str_radix(&short_hash(&spec.uid)[..8], 16).unwrap_or(0);
@@ -177,6 +180,7 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
             (None, Some((outcome, is_current))) => (Cow::Borrowed(outcome), is_current),
             (None, None) => (Cow::Owned(Outcome::Read(store.claims(&Request::LATEST))), false),
         };
+
         // What was stored after the survey is not missing from it.
         let mut store = store.clone();
         store.windows.clear();
@@ -193,6 +197,7 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
             reading: outcome.reading(),
         })
         .collect();
+
     let list = |unread: &[Unread]| unread.iter().map(ToString::to_string).collect::<Vec<_>>();
     let is_recent = |link: &&Link| link.at.is_some_and(|at| view.now.since(at) < RESTORE_WARNING_TIME);
     let restored = journal
@@ -201,6 +206,7 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
         .and(journal.provenance.as_ref());
     let warning = restored.and_then(|restored| restored.warning.as_ref());
     let mut warnings = Vec::from_iter(warning.map(|warning| format!("at the last restore, {warning}")));
+
     let latest = match resolver::resolve(&inquiry.subject, &sources, None, &Request::LATEST) {
         Ok(resolution) => {
             let (serious, minor): (Vec<_>, Vec<_>) = resolution.caveats.into_iter().partition(Caveat::is_serious);

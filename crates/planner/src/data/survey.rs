@@ -247,6 +247,7 @@ impl Inquiry {
             };
         }
         question.records_links = self.purpose == Purpose::Status && store.key.is_none();
+
         for rejection in &view.state.journal.rejected {
             let Some(key) = rejection.key_in(&store.id) else {
                 continue;
@@ -366,6 +367,7 @@ impl Inquiry {
             revision: journal.revision_high_water,
         };
         let resolved = resolver::resolve(&self.subject, &sources, survivor.or(Some(observed)), &self.request);
+
         // A store that has failed for an earlier question is being asked again, and may be the only one with the data.
         let is_asked_again = |store: &KnownStore| resolved.is_err() && self.is_asked_again(view, journal, store);
         let is_pending = |source: &&Source<'_>| {
@@ -378,9 +380,11 @@ impl Inquiry {
             .filter(is_pending)
             .map(|source| source.store.name.clone())
             .collect();
+        // For the latest state of a known cluster, only a store that may hold a better choice is worth waiting for.
         if let (Ok(resolution), Subject::Known(_), &Request::LATEST) = (&resolved, &self.subject, &self.request) {
             pending.retain(|name| resolution.unread.iter().any(|unread| unread.store == *name));
         }
+
         match resolved {
             _ if !pending.is_empty() => Answer::Waiting(pending),
             Ok(resolution) => Answer::Resolved(resolution),
@@ -410,12 +414,16 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
         if core::mem::replace(&mut survey.is_blocked, is_blocked) && !is_blocked {
             survey.recovered = Some(view.now);
         }
+
         if let Some(Progress::Ended(outcome)) = progress {
             survey.is_running = false;
             if survey.failed_at().is_some() && matches!(outcome, Outcome::Read(_)) {
                 survey.recovered = Some(view.now);
             }
-            // If a restore job fails, the failure of its store must count, so that another store can be chosen.
+
+            // An outage must not erase what the store has shown, or a plan that waits for approval would start by
+            // itself. But if a restore job fails, the failure of its store must count, so that another store can be
+            // chosen.
             let is_waiting = survey.purpose != Purpose::Status && journal.failures.is_empty();
             if is_waiting
                 && !outcome.is_complete()
@@ -426,6 +434,7 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
                 last.at = view.now;
                 continue;
             }
+
             survey.last = Some(Finding {
                 input_hash: survey.input_hash.clone(),
                 version: survey.version.clone(),
@@ -465,6 +474,7 @@ pub(crate) fn advance(
             }));
             continue;
         }
+
         let input_hash = inquiry.input_hash(view, store);
         let recovered = known.as_ref().and_then(|known| known.recovered);
         let start = |count, last| Survey {
@@ -479,6 +489,7 @@ pub(crate) fn advance(
             last,
             recovered,
         };
+
         let survey = match known {
             None => start(1, None),
             Some(known) if known.is_running && known.input_hash == input_hash => known,
@@ -506,6 +517,7 @@ pub(crate) fn advance(
                 }
             }
         };
+
         if survey.is_running {
             jobs.push(SurveyJob {
                 id: survey.id(),
@@ -516,6 +528,7 @@ pub(crate) fn advance(
         }
         surveys.push(survey);
     }
+
     journal.surveys = surveys;
     jobs
 }

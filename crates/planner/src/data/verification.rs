@@ -195,7 +195,7 @@ fn unexamined_backup<'a>(view: &'a ClusterView<'_>) -> Option<&'a Run> {
     backups.find(|run| run.members_differed && run.completed > compared && view.lineage().owns(run))
 }
 
-/// The comparison that is due.
+/// Returns the comparison that is due.
 pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask> {
     let spec = view.spec;
     let interval = spec.maintenance.compare_interval?;
@@ -207,10 +207,12 @@ pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
         Next::Wait { reason, .. } => matches!(reason, Reason::Comparing { .. }),
         Next::Settled | Next::Blocked { .. } => false,
     };
+
     let known = &view.verification;
     let with_learners = is_awaited || known.difference.is_some();
     let listed = view.list.iter().filter(|l| with_learners || !l.learner);
     let listed: Vec<_> = listed.filter(|l| is_healthy(view, l)).collect();
+
     let is_due = known.last.as_ref().is_none_or(|last| {
         let was_asked = |l: &&ListedMember| last.compared.contains(&l.id) || last.failed.contains(&l.id);
         let pause = if !listed.iter().all(was_asked) || (is_awaited && last.failed.is_empty()) {
@@ -224,6 +226,7 @@ pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
         };
         view.now.since(last.at) >= pause.saturating_mul(started_gibibytes(view))
     });
+
     let members = listed
         .iter()
         .filter_map(|l| Some((view.member_for(l)?.name.clone(), l.id)));
@@ -255,6 +258,7 @@ pub(crate) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
         .as_ref()
         .map(|keys| format!(" in {keys}"))
         .unwrap_or_default();
+
     let (first, others) = found.groups.split_first()?;
     if !found.is_decided {
         let others: Vec<String> = others.iter().map(|group| names(group)).collect();
@@ -273,6 +277,7 @@ pub(crate) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
             token: found.token(),
         });
     }
+
     let damaged = others.concat();
     let is_external = view.list.iter().any(|l| damaged.contains(&l.id) && view.is_external(l));
     let is_live = |l: &ListedMember| first.contains(&l.id) && is_healthy(view, l);
@@ -353,6 +358,7 @@ pub(crate) fn summary(view: &ClusterView<'_>) -> Summary {
     let known = &view.verification;
     let is_verified = |l: &ListedMember| is_healthy(view, l) && known.verified_at(l.id).is_some();
     let is_complete = view.quorate && view.voters().all(is_verified);
+
     if view.voters().count() == 1 {
         let has_scrubbed = |l: &ListedMember| view.member_for(l)?.report.as_ref()?.scrubbed;
         return match view.voters().find_map(has_scrubbed) {
@@ -363,6 +369,7 @@ pub(crate) fn summary(view: &ClusterView<'_>) -> Summary {
             ),
         };
     }
+
     if view.spec.maintenance.compare_interval.is_none() {
         return unknown(
             ConditionReason::ComparisonDisabled,
@@ -373,6 +380,7 @@ pub(crate) fn summary(view: &ClusterView<'_>) -> Summary {
         let message = format!("the members had different hashes during the backup {}", run.name);
         return unknown(ConditionReason::NotCompared, &message);
     }
+
     match known.last.as_ref().and_then(|last| last.problem.as_ref()) {
         Some(problem) => unknown(
             ConditionReason::ComparisonFailed,

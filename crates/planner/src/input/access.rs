@@ -251,6 +251,7 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
     if has_passwords && !state.roles.contains_key(PASSWORD_ROLE) {
         changes.push(AccessChange::AddRole(PASSWORD_ROLE.to_owned()));
     }
+
     for client in clients {
         let role = role_of(&client.name);
         let existing = state.roles.get(&role);
@@ -258,6 +259,8 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
             changes.push(AccessChange::AddRole(role.clone()));
         }
         let existing = existing.map(Vec::as_slice).unwrap_or_default();
+
+        // Grants come before revocations, so that a client never loses a key that it keeps.
         for permission in client.permissions.iter().filter(|desired| !existing.contains(desired)) {
             changes.push(AccessChange::Grant {
                 role: role.clone(),
@@ -275,6 +278,7 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
             }
         }
     }
+
     for (user, roles) in users(clients, with_certificates) {
         let mut existing = state.users.get(&user);
         let password = state.passwords.get(&user).copied();
@@ -290,6 +294,7 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
         } else if matches!(password, Some(PasswordState::Outdated | PasswordState::Unknown)) {
             changes.push(AccessChange::SetPassword(user.clone()));
         }
+
         let existing = existing.map(Vec::as_slice).unwrap_or_default();
         for role in roles.iter().filter(|role| !existing.contains(role)) {
             changes.push(AccessChange::GrantRole {
@@ -305,7 +310,10 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
             });
         }
     }
+
+    // Authentication is enabled only now that root, which the operator itself is, can do everything.
     changes.push(AccessChange::Enable);
+
     for role in state.roles.keys() {
         let client = role.strip_prefix(ROLE_PREFIX);
         let Some(gone) = client.filter(|name| !clients.iter().any(|client| client.name == **name)) else {

@@ -382,6 +382,7 @@ impl Journal {
         if crate::report::progress::is_progress(step) {
             self.note_progress(now);
         }
+
         match step {
             Step::Compact { revision } => self.compacted = Some((*revision, now)),
             Step::Defragment { member, token, content } => {

@@ -251,20 +251,24 @@ impl<'a> ClusterView<'a> {
         journal.verification = self.verification.clone();
         journal.updates = self.update.updates.clone();
         journal.replacements = self.replacements.clone();
+
         let revision = reports(self.state).map(|a| a.revision).max().unwrap_or(0);
         journal.revision_high_water = journal.revision_high_water.max(revision);
         // Without quorum, a member does not know what others acknowledge.
         if self.quorate && revision > 0 {
             journal.revision_seen = Some(self.now);
         }
+
         if journal.bootstrap.is_none() {
             journal.bootstrap = self.bootstrap_from_volumes();
         }
+
         if !self.quorate {
             // A member may know a later change than the last confirmed list, and may stop before it is recorded.
             if !journal.members.is_empty() {
                 journal.members = self.known_members();
             }
+            // A cluster that rejects the operator may still serve its clients, so it does not count as without quorum.
             if self.denying_members().next().is_some() {
                 journal.quorum_lost_since = None;
             } else if self.cluster_id().is_some() && self.spec.replicas > 0 {
@@ -272,6 +276,7 @@ impl<'a> ClusterView<'a> {
             }
             return journal;
         }
+
         journal.quorum_lost_since = None;
         if let Some(report) = self.confirmed {
             journal.cluster_id = Some(report.cluster_id);
@@ -280,6 +285,7 @@ impl<'a> ClusterView<'a> {
             }
             self.note_provenance(&mut journal, report.cluster_id);
         }
+
         let before = core::mem::replace(&mut journal.members, self.known_members());
         // The end of a silent leader's log is unknown, so the previous record proves more while the voters are the
         // same.
@@ -300,6 +306,7 @@ impl<'a> ClusterView<'a> {
                 gone,
             });
         }
+
         self.note_learner_progress(&mut journal);
         let members = &self.state.members;
         journal
@@ -349,6 +356,7 @@ impl<'a> ClusterView<'a> {
                 .filter(|url| !url.is_empty());
             observed.or_else(|| known?.external_url.clone()).unwrap_or_default()
         });
+
         match (report, known) {
             (Some(a), _) => KnownMember {
                 id: listed.id,
@@ -398,7 +406,7 @@ impl<'a> ClusterView<'a> {
         })
     }
 
-    /// Proof that a listed member can never return under its id, or `None` if it may (§5.2).
+    /// Returns proof that a listed member can never return under its id, or `None` if it may return.
     pub fn proof_of_loss(&self, listed: &ListedMember) -> Option<String> {
         let Some(member) = self.member_for(listed) else {
             let name = self.name_of(listed.id);
@@ -411,6 +419,7 @@ impl<'a> ClusterView<'a> {
                 .any(|r| r.member_id == Some(listed.id))
                 .then(|| format!("{name}: its volume is retired"));
         };
+
         let name = &member.name;
         match (&member.data, member.node.state) {
             // A running process may still serve from unlinked files.
@@ -427,6 +436,7 @@ impl<'a> ClusterView<'a> {
             }
             _ => {}
         }
+
         let no_process = !member.may_run() && !matches!(member.process, Process::Unknown { .. });
         (member.volume.deleted && no_process)
             .then(|| format!("{name}: its volume is deleted and no process is running"))
@@ -446,6 +456,7 @@ fn last_known_members(state: &ClusterState) -> Vec<ListedMember> {
     {
         return report.members.clone();
     }
+
     if confirmed_at.is_some() {
         let url = |name: &str| {
             state
@@ -462,6 +473,7 @@ fn last_known_members(state: &ClusterState) -> Vec<ListedMember> {
         };
         return state.journal.members.iter().map(entry).collect();
     }
+
     let entry = |m: &Member| {
         Some(ListedMember {
             id: m.volume.member_id?,

@@ -32,6 +32,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if view.quorate || view.state.journal.cluster_id.is_some() || journal.recovery.is_some() {
         return None;
     }
+
     // Act only on a decision that was read back, not on one made in this plan.
     let Some(decision) = view
         .state
@@ -43,11 +44,13 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         // Members without a decision: it was lost with the journal and the initial volumes, but the cluster exists.
         return view.state.members.is_empty().then(|| record(view, journal));
     };
+
     // Membership has changed since the bootstrap: the cluster exists, only the recorded id was lost with the journal.
     let later = |m: &Member| !decision.members.contains(&m.name);
     if view.state.members.iter().any(later) || !view.state.retired.is_empty() {
         return None;
     }
+
     let reason = reason(view);
     let any_started = view.state.members.iter().any(|m| m.volume.started);
     if let Some(name) = decision.members.iter().find(|name| view.member(name).is_none()) {
@@ -56,6 +59,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             return Some(create(view, journal, &decision, name));
         }
     }
+
     let initial = || view.state.members.iter().filter(|m| decision.members.contains(&m.name));
     let urls: Vec<(String, String)> = initial().map(|m| (m.name.clone(), m.peer_url.clone())).collect();
     let startable = |m: &&Member| {
@@ -63,6 +67,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             && matches!(m.volume.origin, Origin::Initial { .. })
             && processes::start_backoff(m, view).is_some_and(|p| p.is_zero())
     };
+    // All initial members start with the same member list, so none starts before all are created.
     if urls.len() == decision.members.len()
         && let Some(member) = initial().find(startable)
     {
@@ -78,9 +83,12 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             reason,
         });
     }
+
+    // A member that already has data is restarted by `processes::start`.
     if initial().any(|m| m.data == Data::Present && processes::start_backoff(m, view).is_some()) {
         return None;
     }
+
     let alive = initial()
         .filter(|m| !matches!(m.data, Data::Lost | Data::Corrupt { .. } | Data::Foreign { .. }))
         .count();
@@ -91,6 +99,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             reason: stuck(view, &decision),
         });
     }
+
     let slow = initial().find(|m| !m.healthy());
     let reason = slow.map_or(reason, |m| Reason::Starting {
         member: m.name.clone(),
@@ -113,11 +122,14 @@ fn reason(view: &ClusterView<'_>) -> Reason {
 
 /// Decides on the initial members. Nothing else happens in this plan, because the decision has to be read back first.
 fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
+    // A retired volume shows that the cluster has existed, and a cluster is bootstrapped only once.
     if !view.state.retired.is_empty() {
         return Next::Blocked {
             reason: Reason::AllMembersLost { unusable: Vec::new() },
         };
     }
+
+    // Nothing is started beside an earlier cluster with this name that a backup tool has restored.
     let earlier = &view.state.predecessor;
     let expected = view.spec.bootstrap == Bootstrap::New && earlier.restored && !earlier.volumes.names.is_empty();
     if expected || !earlier.running.is_empty() {
@@ -129,6 +141,7 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
             },
         };
     }
+
     let count = match view.spec.bootstrap {
         Bootstrap::New => view.spec.replicas as usize,
         // A backup is restored into one member; the others join as learners.
@@ -145,6 +158,7 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
             reason: Reason::NoFreshName,
         };
     };
+
     let members = members.to_vec();
     let what = format!("the initial members {}", members.join(", "));
     journal.bootstrap = Some(BootstrapDecision {

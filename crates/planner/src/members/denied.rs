@@ -40,6 +40,7 @@ pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
     let message = &first.health.message;
     let rejected = first.access_denied?;
     let is_external = first.external_url.is_some();
+
     let remedy = match (rejected, view.spec.is_external()) {
         (Rejected::Connection, _) => {
             "check the NetworkPolicies, the service mesh and the firewall between the operator and port 2379: \
@@ -57,6 +58,7 @@ pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
         }
         (Rejected::Certificate, false) => "check the certificates that tls.client names, and their expiry",
     };
+
     Some(Reason::AccessDenied {
         rejected,
         members: denying.iter().map(|m| m.name.clone()).collect(),

@@ -30,7 +30,7 @@ pub(crate) struct Budget {
 
 pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
     let members = &view.state.members;
-    // Those of this observation: the recorded ones may lack a member that was promoted right before a crash.
+    // Count the voters of this observation. The recorded ones may lack a member that was promoted right before a crash.
     let voters = journal
         .members
         .iter()
@@ -38,6 +38,8 @@ pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
         .count()
         .max(view.spec.replicas as usize);
     let quorum = safety::quorum_of(voters) - usize::from(mutant::planted(Bug::AllowOneDisruptionTooMany));
+
+    // An eviction may destroy a node-local volume, because a node provisioner deletes the disk with the node.
     let guards_data = members.iter().any(|member| may_lose_data(view, member)) && !mutant::planted(Bug::EvictLastCopy);
     // An eviction would complete the deletion of such a volume before its member is replaced.
     let is_losing_volume = members.iter().any(|m| m.volume.deleted && m.may_run());
@@ -51,7 +53,8 @@ pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
         // Otherwise the node of a single voter could never be drained.
         0
     };
-    // External members are no pods of this budget.
+
+    // External members have no pods that this budget covers.
     let external = members.iter().filter(|m| m.external_url.is_some()).count();
     let min_available = needed.saturating_sub(external);
     Budget {
@@ -123,6 +126,7 @@ fn awaited(view: &ClusterView<'_>, member: &Member) -> String {
     if view.spec.paused {
         return "set spec.paused to false, so that it can be replaced".into();
     }
+
     let Some(record) = &view.replacements.current else {
         return if view.spec.repair.automatic || view.healthy_voters() < view.voters().count() {
             "the other members must be ready first".into()
@@ -133,6 +137,7 @@ fn awaited(view: &ClusterView<'_>, member: &Member) -> String {
             )
         };
     };
+
     match (
         &record.stage,
         record.new_member(view),

@@ -58,14 +58,16 @@ fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         let reason = Reason::SplitBrain { found, expected: None };
         return Some(Next::Blocked { reason });
     }
+
     if view.quorate {
         return None;
     }
+
     let members = view.state.members.iter().filter(|m| !m.healthy());
     let mut details: Vec<String> = members.map(|m| format!("{}: {}", m.name, m.health.message)).collect();
     details.extend(view.state.problems.iter().cloned());
     let reason = Reason::ExternalUnreachable { details };
-    // An election or a short outage needs nobody.
+    // An election or a short outage needs no action from the owner.
     let lost_for = journal.quorum_lost_since.map(|since| view.now.since(since));
     Some(if lost_for.is_some_and(|time| time < view.spec.repair.after) {
         Next::Wait {

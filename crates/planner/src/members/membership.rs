@@ -237,6 +237,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
         };
         Some(Next::Take { step, reason })
     };
+
     let Some(member) = view.member_for(listed) else {
         return remove("it has no volume");
     };
@@ -246,6 +247,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
     {
         return remove(why);
     }
+
     let waits = matches!(member.process, Process::Pending { .. });
     // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better
     // node.
@@ -255,6 +257,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
     {
         return remove(&cause.to_string());
     }
+
     // The rollout restarts only members with data, and the current settings may let a new learner start.
     let has_failed = view
         .update
@@ -273,6 +276,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
     {
         return remove("it does not start, and its settings are outdated");
     }
+
     if waits && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Cordoned {
         return remove(&ReplacementCause::NodeCordoned(member.node.name.clone()).to_string());
     }
@@ -282,6 +286,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
     if !voter_set.needs_member() {
         return remove("it is no longer needed");
     }
+
     if voter_set.keeps_learner && safety::reason_not_caught_up(view, member).is_none() {
         return None;
     }
@@ -315,6 +320,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
             });
         }
     }
+
     // The learner is ready: remove the voter that it replaces, then promote it immediately. A single voter cannot be
     // removed first: the cluster has two voters for a moment, and then scales in.
     if view.voters().count() >= voter_set.desired.max(2)
@@ -414,6 +420,7 @@ fn start_next_change(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option
     if voter_set.is_on_hold || voter_set.is_resting(view) {
         return None;
     }
+
     let voters = view.voters().count();
     if voters > voter_set.desired
         && let Some((leaving, reason)) = migration::next_to_leave(view)
@@ -433,6 +440,7 @@ fn start_next_change(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option
         };
         return remove_voter(view, scale_in_candidate(view)?, reason);
     }
+
     if voter_set.needs_member() {
         let reason = voter_set.addition_reason(view);
         return Some(match view.state.fresh_names.first() {
@@ -517,6 +525,7 @@ pub(crate) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
                 core::cmp::Reverse(m.name.clone()),
             )
         });
+
     match best {
         Some((_, to)) => {
             let reason = Reason::LeaderFirst {
@@ -550,6 +559,7 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     if !view.quorate {
         return None;
     }
+
     for listed in &view.list {
         let name = view.name_of(listed.id);
         if let Some(cause) = cause(view, listed)
@@ -560,6 +570,7 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
                 reason: Reason::RepairIsManual { member: name, cause },
             });
         }
+
         let Some(member) = view.member_for(listed).filter(|m| !m.healthy()) else {
             continue;
         };
@@ -576,6 +587,7 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
                 reason: Reason::DiskFull { member: name },
             });
         }
+
         if let Process::Exited { restarts, message, .. } = &member.process
             && *restarts > 1
         {
@@ -597,6 +609,7 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
                 requeue_after: REQUEUE,
             });
         }
+
         let since = unreachable_for(view, member).unwrap_or_default();
         let after = view.spec.repair.after;
         let reason = match &member.process {

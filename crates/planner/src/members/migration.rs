@@ -126,6 +126,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         let reason = Reason::MigrationBlocked { problems };
         Some(Next::Blocked { reason })
     };
+
     if view.spec.adopts() {
         journal.keeps_history = true;
         let Some(adoption) = adoption(view) else {
@@ -135,6 +136,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         };
         setbacks::observe(view, journal, goal, adoption.attempt);
     }
+
     if let Some(next) = alarms::disarm_leftover(view) {
         return Some(next);
     }
@@ -143,6 +145,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     {
         return Some(next);
     }
+
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
     if goal == Goal::Leave && own().next().is_none() {
         if is_canceled_too_late(view) && view.spec.deleting.is_none() {
@@ -152,6 +155,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         }
         return Some(Next::Settled);
     }
+
     if view.spec.replicas == 0 && view.spec.deleting.is_none() {
         return blocked(vec!["spec.replicas is 0: set the number of members".into()]);
     }
@@ -162,6 +166,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         }
         return None;
     }
+
+    // The checks guard only the start of an adoption, until the first of the operator's members has joined.
     let has_joined = view.list.iter().any(|listed| !view.is_external(listed)) || own().any(|m| m.id().is_some());
     if !view.spec.adopts() || has_joined {
         return None;
@@ -237,6 +243,7 @@ pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
     if view.quorate || external.is_empty() || journal.recovery.is_some() {
         return None;
     }
+
     let responds = |listed: &&ListedMember| view.member_for(listed).is_some_and(|m| m.report.is_some());
     let missing = view.voters().filter(|listed| !responds(listed));
     let missing: Vec<String> = missing.map(|listed| view.name_of(listed.id)).collect();
@@ -245,6 +252,7 @@ pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
         quorum: view.quorum(),
         missing,
     };
+
     let lost_for = journal.quorum_lost_since.map(|since| view.now.since(since));
     if own.is_empty() || lost_for.is_none_or(|time| time < view.spec.repair.after) {
         return Some(Next::Wait {
@@ -255,6 +263,7 @@ pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
     if goal == Goal::Replace && !external.iter().any(responds) {
         return None;
     }
+
     let stay = if view.spec.adopts() {
         "set bootstrap.adopt.goal to Replace"
     } else {
@@ -422,7 +431,7 @@ pub(crate) fn must_leave_first(view: &ClusterView<'_>) -> bool {
 
 /// The published progress; `None` without a migration, and once it is finished.
 pub(crate) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<MigrationStatus> {
-    // It may have finished just now.
+    // The migration may have finished just now.
     if !view.spec.has_external_members(journal) {
         return None;
     }
@@ -432,6 +441,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
     let replicas = joined_voters(view);
     let mut learners = view.learner_members();
     let has_learner = learners.any(|learner| safety::reason_not_caught_up(view, learner).is_none());
+
     let adopts = view.spec.adopts();
     let leave = if adopts {
         "to undo the adoption, set bootstrap.adopt.goal to Leave"
@@ -467,6 +477,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
             format!("{} external members are voters; {leave}", external.len()),
         ),
     };
+
     Some(MigrationStatus {
         kind: if adopts {
             MigrationKind::Adoption

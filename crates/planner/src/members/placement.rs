@@ -136,10 +136,12 @@ pub(crate) fn judge(view: &ClusterView<'_>) -> Spread {
         layout.voters.retain(|member| member.name != replacement.old);
         voters -= 1;
     }
+
     let holds_quorum = |domain: &Domain| voters > 2 && domain.voters.len() * 2 >= voters;
     if let Some(node) = layout.fullest(|node| Some(&node.name)).filter(holds_quorum) {
         return Spread::NodeHoldsQuorum(node);
     }
+
     let best = layout
         .voters
         .iter()
@@ -156,5 +158,6 @@ pub(crate) fn judge(view: &ClusterView<'_>) -> Spread {
             return Spread::ZoneHoldsQuorum(zone);
         }
     }
+
     best.map_or(Spread::Best, |_| Spread::Uneven)
 }

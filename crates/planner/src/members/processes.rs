@@ -100,6 +100,7 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     if journal.recovery.is_some() {
         return None;
     }
+
     // A process that has lost its files and does not respond cannot recover; while it runs, it only hides the loss.
     // One that keeps exiting holds room on its node and in a quota, which a voter may need to restore the quorum.
     let lacks_node = view.voter_members().any(|member| member.awaits_node_since().is_some());
@@ -126,6 +127,7 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             reason,
         });
     }
+
     let (now, held_back): (Vec<_>, Vec<_>) =
         startable(view).partition(|(step, _)| failure_backoff(step, journal, view.now).is_none());
     // With quorum, a member that cannot start (for example because its port is in use) does not delay the others.

@@ -80,12 +80,13 @@ impl Replacements {
     }
 }
 
-/// The records after this observation.
+/// Returns the records after this observation.
 pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
     let mut records = view.state.journal.replacements.clone();
     if !is_active(view) {
         return records;
     }
+
     let known = records.current.take();
     if let Some(arrival) = known.as_ref().and_then(|known| known.arrival(view)) {
         records
@@ -93,6 +94,7 @@ pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
             .drain(..records.arrivals.len().saturating_sub(ARRIVALS_MAX - 1));
         records.arrivals.push(arrival);
     }
+
     let required = membership::required_replacements(view).into_iter().next();
     let required = required.map(|(listed, cause)| (view.name_of(listed.id), cause));
     let next = required.or_else(|| moves::next(view, known.as_ref()));
@@ -100,6 +102,7 @@ pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
         next.as_ref()
             .is_some_and(|(old, cause)| known.old == *old && discriminant(&known.cause) == discriminant(cause))
     };
+
     // The requirements of a move may keep its learner pending, so other work does not inherit that learner.
     if let Some(mut ended) = known.clone().filter(|known| known.cause.is_move() && !is_next(known))
         && ended.new_member(view).and_then(Member::awaits_node_since).is_some()
@@ -108,6 +111,7 @@ pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
         records.current = Some(ended);
         return records;
     }
+
     let known = known.filter(is_next);
     let Some((old, cause)) = next else {
         return records;

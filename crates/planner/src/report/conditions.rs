@@ -94,10 +94,12 @@ pub(crate) fn conditions(
         && (!changes_class || view.spec.paused || view.spec.replicas == 0)
         && (upgrading.on == Some(false) || is_deferred)
         && journal.recovery.is_none();
+
     let matches_spec = ready && membership::required_replacements(view).is_empty();
     let stuck = progress::is_overdue(view, journal, next, matches_spec);
     let advice = stall::advice(view, journal).filter(|_| in_progress(next));
     let is_stalled = needs_action(next) || (stuck && !matches_spec) || advice.is_some();
+
     let available = available(view, planned);
     let started = started(view, available.on == Some(true));
     let mut drafts = vec![
@@ -123,6 +125,7 @@ pub(crate) fn conditions(
         credentials::certificates_valid(view),
         started,
     ];
+
     drafts.extend(credentials::clients_must_reload(view, journal));
     drafts.extend(credentials::authentication_enabled(view));
     drafts.extend(revocation::condition(view, journal));
@@ -153,7 +156,8 @@ pub(crate) fn conditions(
     drafts.extend(hibernation::volumes_protected(view));
     drafts.extend(within_limits(view));
     drafts.push(paused(view));
-    // These stay visible while the cluster does other work.
+
+    // A rejected spec and a failed update stay visible while the cluster does other work.
     let rejection = view.spec.rejected.clone().map(|why| Reason::SpecRefused { why });
     if let Some(reason) = rejection.or(view.update.failure().filter(|_| !needs_action(next))) {
         for draft in drafts
@@ -164,6 +168,7 @@ pub(crate) fn conditions(
         }
     }
     drafts.push(recovery_required(planned));
+
     let denied = crate::members::denied::reason(view);
     drafts
         .into_iter()
@@ -462,13 +467,14 @@ fn platform_ready(view: &ClusterView<'_>) -> Draft {
     Draft::new(ConditionType::PlatformReady, on, reason, problems.join("; "))
 }
 
-/// Only for clusters with backup policies.
+/// Returns the condition if the cluster has backup policies.
 fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Option<Draft> {
     let kind = ConditionType::BackupReady;
     let policies = &view.spec.backups;
     if policies.is_empty() {
         return None;
     }
+
     let own = view.state.backups.iter().filter(|run| view.lineage().owns(run));
     let latest = own
         .filter(|run| !run.phase.open() || run.problem.is_some())
@@ -486,6 +492,7 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
             format!("backup {}: {problem}", run.name),
         ));
     }
+
     let plan = match assessment.map(|assessment| &assessment.latest) {
         Some(Latest::Restorable(plan)) => plan,
         Some(Latest::Unreadable(why)) => return Some(Draft::new(kind, false, ConditionReason::StoreUnreadable, why)),
@@ -523,12 +530,14 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
             ));
         }
     };
-    // A survey reads only names and manifests.
+
+    // A survey reads only names and manifests, so it succeeds even if no policy can read its snapshots.
     if let Some(why) = &policies[0].read_failure
         && policies.iter().all(|policy| policy.read_failure.is_some())
     {
         return Some(Draft::new(kind, false, ConditionReason::StoreUnreadable, why));
     }
+
     let snapshot = &plan.route.snapshot;
     // The chosen snapshot may be an older one that the archive continues.
     let newest = view
@@ -586,12 +595,13 @@ fn restore_recorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> 
     Some(Draft::new(ConditionType::RestoreRecorded, false, reason, message))
 }
 
-/// Only where members run on nodes, and could survive the loss of one.
+/// Returns the condition if the members run on nodes, and could survive the loss of one.
 fn spread(view: &ClusterView<'_>) -> Option<Draft> {
     let has_nodes = view.state.members.iter().any(|m| !m.node.name.is_empty());
     if view.spec.replicas < 3 || !has_nodes || !view.quorate {
         return None;
     }
+
     let kind = ConditionType::Spread;
     let (reason, problem) = match placement::judge(view) {
         Spread::Best => return Some(Draft::new(kind, true, ConditionReason::NodesIndependent, "")),

@@ -35,7 +35,8 @@ pub(super) fn spec_applied(view: &ClusterView<'_>, planned: Option<&Reason>) -> 
     })
 }
 
-/// Only if a member has crashed recently. It may be healthy again, so that nothing else shows it.
+/// Returns the condition if a member has crashed recently. It may be healthy again, so that nothing else shows the
+/// crash.
 pub(super) fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
     let edit = finished_edit(view);
     let describe = |member: &Member| match (&member.last_crash, &member.process) {

@@ -28,6 +28,7 @@ pub(crate) fn duration(step: &Step, state: &ClusterState) -> Duration {
             | Step::Defragment { .. }
     );
     let copied = if copies { largest_database(state) / COPY_RATE } else { 0 };
+
     let fixed = match step {
         Step::StartMember { .. } | Step::RestartMember { .. } => 12,
         // etcd refuses a new member until all voters have been connected for five seconds.
@@ -102,6 +103,7 @@ pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool)
     if !spec.adopts() {
         return notes;
     }
+
     if !state.services.is_empty() && spec.network_policy {
         notes.push(
             "the new members admit clients of other namespaces only through networkPolicy.clientSelectors".into(),

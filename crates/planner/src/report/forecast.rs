@@ -179,6 +179,7 @@ impl Expected<'_> {
             self.take_backups(&plan.background);
             self.answer(&plan.surveys);
             self.state.comparison = self.comparison(&plan.background);
+
             match plan.next {
                 Next::Settled => return (steps, End::Settled),
                 Next::Blocked { reason } => return (steps, End::Blocked(reason)),
@@ -418,6 +419,7 @@ impl Expected<'_> {
                 .cloned();
             self.change(member, |started| started.node = node.unwrap_or_default());
         }
+
         let (now, cluster, template) = (self.now, self.cluster, self.template.clone());
         self.change(member, |started| {
             run(started, now);
@@ -463,6 +465,7 @@ impl Expected<'_> {
                 None
             };
         }
+
         let reports = || self.state.members.iter().filter_map(|m| m.report.as_ref());
         let newest = reports().max_by_key(|report| report.index).cloned();
         // etcd ends a downgrade once all members run the earlier version.
@@ -484,6 +487,7 @@ impl Expected<'_> {
                 report.storage_version = oldest.to_string();
             }
         }
+
         for member in &mut self.state.members {
             member.health.at = now;
             let own = member.report.take();
@@ -492,6 +496,7 @@ impl Expected<'_> {
             let Some(listed) = listed.filter(|listed| quorate && alive.contains(&listed.id)) else {
                 continue;
             };
+
             let own_version = own.as_ref().map(|report| report.version.clone());
             let known = own.or_else(|| newest.clone());
             let index = newest.as_ref().map_or(1, |report| report.index);
@@ -525,6 +530,7 @@ impl Expected<'_> {
                 write_error: None,
                 members: self.list.clone(),
             });
+
             member.in_service = true;
             if let Process::Pending { since, .. } = member.process {
                 member.process = Process::Running { since };

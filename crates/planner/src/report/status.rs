@@ -156,6 +156,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
     let reports = || state.members.iter().filter_map(|m| m.report.as_ref());
     let fullest = reports().max_by_key(|a| a.db_bytes);
     let percent = fullest.map_or(0, |a| percent(a.db_bytes, quota(spec, a)));
+
     let mut status = Status {
         observed_generation: spec.generation,
         replicas: u32::try_from(view.voters().count()).unwrap_or(u32::MAX),
@@ -183,6 +184,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         migration: migration::status(view, journal),
         ..Status::default()
     };
+
     match next {
         Next::Settled => status.next_action = SETTLED.into(),
         Next::Take { step, .. } => status.next_action = step.to_string(),
@@ -192,6 +194,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
             status.blocked_by = Some(reason.to_string());
         }
     }
+
     status.phase = phase(view, next);
     status.conditions = conditions(view, journal, next, percent);
     status.problem = problem::summarize(&status.conditions);
@@ -250,6 +253,7 @@ fn recovery(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> Option<Re
             },
         });
     }
+
     journal.recovery.as_ref().map(|decision| RecoveryStatus {
         hash: decision.hash.clone(),
         plan: decision.plan.clone(),
@@ -299,6 +303,7 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
             }
         })
         .collect();
+
     // Listed members without a volume are included.
     for listed in view.list.iter().filter(|l| view.member_for(l).is_none()) {
         all.push(MemberStatus {

@@ -150,6 +150,7 @@ impl Attempt {
         let is_suspect =
             |m: &&Member| m.has(settings) && m.volume.created <= since && m.data == Data::Present && !m.disk_full;
         let votes = |m: &&Member| view.listed_for(m).is_some_and(|listed| !listed.learner);
+
         for member in members.iter().copied().filter(votes).filter(is_suspect) {
             let (at, message) = match (&member.process, &member.last_crash) {
                 (

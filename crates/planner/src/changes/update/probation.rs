@@ -108,11 +108,13 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     let Some(probation) = &mut updates.probation else {
         return;
     };
+
     // An edit may have cured the failure, unless it has taken the image back.
     let has_change = probation.origin == operator.release || image.as_ref() == Some(&probation.origin);
     if !has_change {
         return;
     }
+
     let mut updated = voters(view).filter(|m| m.template.as_ref() == Some(&probation.template));
     let differs = view
         .verification
@@ -128,6 +130,7 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         failure = candidate.attempt.failure.take().or(failure);
         candidate.attempt.failure.clone_from(&failure);
     }
+
     let failure = failure
         .map(|failure| failure.why)
         .or(differs.map(|_| "its members have different data".to_owned()));
@@ -137,6 +140,7 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     {
         probation.verdict = Verdict::Failed(why);
     }
+
     let needed = operator
         .soak
         .saturating_mul(if probation.failure().is_some() { 2 } else { 1 });

@@ -36,11 +36,13 @@ impl fmt::Display for Tried {
     }
 }
 
-/// A failed trial of the operator's image is remembered until one passes.
+/// Returns the hold while the change has not passed a trial that it needs. A failed trial of the operator's image is
+/// remembered until one passes.
 pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Change) -> Option<Hold> {
     let operator = view.state.operator.as_ref()?;
     let (new, working) = (&change.settings, &updates.working);
     let image = new.program.image.clone()?;
+
     let has_new_image = new.program.image != working.program.image;
     let is_rolling_edit = change.origin.is_none() && view.spec.update.rolling;
     // The other flags are validated with the spec.
@@ -55,6 +57,7 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
         (false, true) => Tried::Settings(new.differences(working)),
         (true, true) => Tried::ImageAndSettings(image.clone()),
     };
+
     let result = operator.trial.as_ref().filter(|(other, _)| *other == new.template);
     let why = match result.map(|(_, trial)| trial) {
         None => return Some(Hold::Trying { tried }),

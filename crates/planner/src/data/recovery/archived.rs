@@ -95,7 +95,7 @@ pub(super) fn confirmed(journal: &Journal, name: &str, revision: i64, decision: 
     }
 }
 
-/// Fails with the names of the stores that are still being read.
+/// Determines what the stores add to the survivor `name`. Fails with the names of the stores that are still being read.
 pub(super) fn addition(
     view: &ClusterView<'_>,
     journal: &Journal,
@@ -114,6 +114,7 @@ pub(super) fn addition(
             });
         }
     };
+
     let mut addition = Addition {
         text: stores::remarks(&resolution),
         concerns: stores::concerns(&resolution),
@@ -138,12 +139,16 @@ pub(super) fn addition(
             None => format!("it has revision {revision}, so add the later writes"),
         };
         addition.text = format!("; {finding}: {restore}{}", addition.text);
+
+        // The restore discards the end of the survivor's log. Only a later leader shows that none of it was
+        // acknowledged.
         if tail.is_some_and(|tail| !tail.is_superseded) && revision > plan.route.revision {
             addition.concerns += "\ntail";
             let objection = "no later leader was observed, so some of those entries may have been acknowledged";
             addition.objection = Some(objection.to_owned());
         }
         addition.revision = plan.route.revision;
+
         // The archive has no users and roles, so this plan may lack some that the survivor has.
         if plan
             .route
@@ -194,14 +199,17 @@ pub(super) fn compare(
     recovered: &Member,
     accepted: &str,
 ) -> Option<Next> {
+    // Once the survivor may have served, nothing replaces its data.
     if view.state.stores.known.is_empty() || recovered.may_run() {
         return None;
     }
+
     let revision = recovered_revision(view, recovered)?;
     let addition = match addition(view, journal, &recovered.name, revision, Some(decision)) {
         Ok(addition) => addition,
         Err(pending) => return Some(survey::wait(pending)),
     };
+
     let plan = format!("continue with {}{}", recovered.name, addition.text);
     let loss_bound = super::proposal::loss_bound(view, journal, false, addition.revision);
     let hash = short_hash(&format!("{}{}", decision.hash, addition.concerns));
@@ -220,6 +228,7 @@ pub(super) fn compare(
             },
         });
     }
+
     let Some(newer) = addition.newer else {
         let what = format!(
             "no readable store has more than revision {revision} of {}{}",
@@ -227,6 +236,7 @@ pub(super) fn compare(
         );
         return Some(record(journal, decision, StoreCheck::Done, &what));
     };
+
     let new = match stores::replacement(view, newer, &decision.hash) {
         Ok(new) => new,
         Err(reason) => return Some(Next::Blocked { reason }),

@@ -218,9 +218,11 @@ fn resume_replacement(
     let may_serve = |m: &Member| {
         m.volume.recovering.is_none() || matches!(m.process, Process::Running { .. } | Process::Unknown { .. })
     };
+    // A change of the spec withdraws the decision only while the restored member cannot have served.
     if decision.input_hash != input_hash(view, &decision.hash) && !restored.is_some_and(may_serve) {
         return withdraw(journal, decision, SPEC_CHANGED);
     }
+
     let request = if decision.request.is_some() {
         view.spec.restore.as_ref()
     } else {
@@ -230,24 +232,27 @@ fn resume_replacement(
     if restored.is_none() && request.is_some_and(|request| request.expired(view.now).is_some()) {
         return withdraw(journal, decision, "the request has expired");
     }
+
     let Some(restored) = restored else {
         if stores::has_alternative(view, journal, new, None) {
             return withdraw(journal, decision, "its store has failed, and another one has the data");
         }
         return create(journal, decision, new);
     };
+
     if let Some(stop) = next_stop(view, journal, decision, &new.member)
         && !is_gone(restored)
     {
         return take(stop, decision);
     }
-    // Members that could not be stopped still serve: two clusters must not.
+    // Members that could not be stopped still serve, and two clusters must never serve at once.
     if view.quorate && !is_gone(restored) {
         return Next::Wait {
             reason: reason(decision),
             requeue_after: REQUEUE,
         };
     }
+
     start_alone(view, journal, decision, restored)
 }
 

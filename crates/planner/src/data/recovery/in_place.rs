@@ -69,6 +69,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         return None;
     }
     let request = open_request(view, journal)?;
+
     let refused = |why: String| Some(Stage::Refused(Reason::RestoreRefused { why }));
     if spec.has_external_members(journal) {
         return refused("the operator does not run all members of this cluster".to_owned());
@@ -81,6 +82,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     if let Err(text) = request.target() {
         return refused(format!("at={text} is neither a revision nor a time in RFC 3339"));
     }
+
     let inquiry = inquiry(view, journal)?;
     let resolution = match inquiry.resolve(view, journal, None) {
         Answer::Waiting(pending) => return Some(Stage::Reading(pending)),
@@ -95,11 +97,14 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     else {
         return None;
     };
+
     // The request names the state. The revision of a time may differ a little between two stores.
     let named = match inquiry.request {
         resolver::Request::Backup { .. } => restore.route.snapshot.fingerprint.as_ref(),
         resolver::Request::State(_) => None,
     };
+    // The restore changes the cluster id, so an approval is used only once. An approval also ends with the quorum,
+    // without which the present state cannot be backed up.
     let hash = short_hash(&format!(
         "in place {} {} {} {:?} {named:?} {}",
         spec.uid, journal.cluster_id?, request.0, restore.cluster_id, view.quorate
@@ -108,6 +113,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         Ok(new) => RecoverySource::Replacement(new),
         Err(reason) => return Some(Stage::Refused(reason)),
     };
+
     let present = if view.quorate && !request.skips_backup() {
         backup_of_present(view, &restore.store, &hash)
     } else {
@@ -121,6 +127,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
             "no EtcdBackup has settings for a backup of the current state: add one, or skip that backup".to_owned(),
         );
     }
+
     let loss = stores::loss_bound(view, journal, restore, caveats);
     let is_approved = spec.recovery.acknowledged.contains(&hash);
     let mut proposal = Proposal::new(
@@ -135,6 +142,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     if !view.quorate {
         proposal.decision.hung = QuorumLoss::new(view).hung(view);
     }
+
     let is_saved = |present: &Request| {
         let mut backups = view.state.backups.iter();
         backups.any(|run| run.name == present.name && run.phase == Phase::Completed)
@@ -203,6 +211,7 @@ pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
     ) {
         return next;
     }
+
     match stage(view, journal) {
         None | Some(Stage::Ready(_)) => next,
         Some(Stage::Reading(pending)) => survey::wait(pending),

@@ -49,6 +49,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
     let RecoveryDecision {
         hash, plan, loss_bound, ..
     } = decision.clone();
+
     let has_external = view.list.iter().any(|listed| view.is_external(listed));
     let external =
         has_external.then(|| "external members may still serve clients: make sure that they stay stopped".to_owned());
@@ -64,6 +65,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
             member.name
         )
     });
+
     match external.or(deletion).or(approval_reason) {
         Some(approval_reason) if !acknowledged => Next::Blocked {
             reason: Reason::RecoveryRequired {
@@ -149,6 +151,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
             names.join(", ")
         ),
     };
+
     // No store can have more than a survivor with every acknowledged write.
     let addition = if complete {
         archived::Addition::default()
@@ -161,6 +164,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         evidence.join("; ")
     );
     let loss_bound = loss_bound(view, journal, complete, addition.revision);
+
     let hash = hash(
         view,
         loss,
@@ -177,6 +181,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
             }
         },
     };
+
     let approval_reason = if !view.spec.recovery.automatic {
         Some("recovery.mode is Manual".into())
     } else if !has_intact {

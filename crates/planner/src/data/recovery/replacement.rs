@@ -120,6 +120,7 @@ fn without_data(
     let Some(refusal) = refusal else {
         return Reason::AllMembersLost { unusable };
     };
+
     if stores::request(view) != Request::LATEST || !loss.alive.is_empty() {
         return Reason::RestoreUnresolved {
             source: "what spec.recovery names".to_owned(),
@@ -133,6 +134,7 @@ fn without_data(
             why: unusable.join(". "),
         };
     }
+
     if matches!(refusal.cause, RefusalCause::Empty | RefusalCause::NoUsableBackup) {
         unusable.splice(..0, refusal.remarks);
     } else {
@@ -172,6 +174,7 @@ pub(super) fn best_salvage<'a>(
             }
         }
     }
+
     let best = found
         .into_iter()
         .max_by_key(|found| (found.salvage.consistent, found.content.revision, found.salvage.keys));
@@ -197,6 +200,7 @@ fn from_salvage(
         expected: content.clone(),
     };
     let from = RecoverySource::Replacement(stores::replacement(view, data, &hash)?);
+
     let mut plan = format!(
         "salvage revision {} of {} ({} keys){remarks}",
         content.revision, member.name, salvage.keys
@@ -208,6 +212,7 @@ fn from_salvage(
             route.snapshot.backup, route.revision
         );
     }
+
     let why = Some("salvaged data replaces that of all members".to_owned());
     Ok(Proposal::new(
         view,
@@ -240,6 +245,7 @@ fn from_backup(
     );
     let data = RestoreData::Backup(Box::new(restore.clone()));
     let from = RecoverySource::Replacement(stores::replacement(view, data, &hash)?);
+
     let mut plan = stores::describe(view, restore) + &stores::remarks(resolution);
     if let Some(Salvaged { member, salvage, .. }) = salvaged.filter(|found| !found.salvage.consistent) {
         plan += &format!(
@@ -247,6 +253,7 @@ fn from_backup(
             salvage.keys, member.name
         );
     }
+
     let spec = &view.spec.recovery;
     let approval_reason = if !spec.automatic {
         Some("recovery.mode is Manual")
@@ -264,6 +271,7 @@ fn from_backup(
     let approval_reason = approval_reason
         .map(str::to_owned)
         .or_else(|| stores::objection(view, journal, resolution));
+
     let loss_bound = stores::loss_bound(view, journal, restore, &resolution.caveats);
     Ok(Proposal::new(view, hash, from, plan, loss_bound, approval_reason))
 }

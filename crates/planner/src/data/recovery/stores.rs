@@ -89,6 +89,7 @@ pub(super) fn has_alternative(
     let Some(RestoreData::Backup(planned)) = &new.data else {
         return false;
     };
+
     let answer = match in_place::inquiry(view, journal) {
         Some(inquiry)
             if journal
@@ -100,6 +101,7 @@ pub(super) fn has_alternative(
         }
         _ => resolve(view, journal, survivor),
     };
+
     match answer {
         Some(Answer::Resolved(Resolution {
             choice: Choice::Backup(plan),

@@ -160,6 +160,7 @@ impl<'a> Graph<'a> {
             current.is_recorded = true;
             current.is_current = true;
         }
+
         for (source, branch) in branches {
             let node = nodes.entry(branch.id).or_default();
             node.uid = node.uid.or(branch.uid.as_deref());
@@ -172,6 +173,7 @@ impl<'a> Graph<'a> {
         for (id, node) in &mut nodes {
             node.id = *id;
         }
+
         let mut graph = Graph {
             nodes,
             ..Graph::default()
@@ -307,7 +309,7 @@ impl<'a> Graph<'a> {
         (!is_repeated).then_some(parent)
     }
 
-    /// The branch itself, then its parent, and so on, as far as the links are known.
+    /// Returns the branch itself, then its parent, and so on, as far as the links are known.
     pub fn line(&self, head: &Node<'a>) -> Vec<Ancestor> {
         let mut line = vec![Ancestor {
             id: head.id,
@@ -330,6 +332,7 @@ impl<'a> Graph<'a> {
                 (_, Some(id)) => Ancestor { id, cut: Cut::Unknown },
                 (_, None) => return line,
             };
+
             if !seen.insert(ancestor.id) {
                 return line;
             }
@@ -404,6 +407,7 @@ impl<'a> Graph<'a> {
                 }
             }
         }
+
         let mut shares: Vec<Share> = Vec::new();
         for (incarnation, (last_revision, until)) in limits {
             let owned = self.branches(incarnation).filter(|node| node.start() <= last_revision);

@@ -67,6 +67,7 @@ pub fn state(
         Ok(_) => resolver.refuse(RefusalCause::NoUsableBackup),
         Err(refusal) => refusal,
     };
+
     let owned = owned_parts(&resolver).map_err(|cause| resolver.refuse(cause))?;
     let mut owned: Vec<Owned<'_>> = owned.into_iter().flatten().collect();
     if let Target::Time(time) = target {
@@ -113,6 +114,7 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
                 read.route.revision = revision;
                 return Some(read);
             }
+
             // Only a later state of the same branch shows that the revision has existed. The number may be a Unix time.
             let is_earlier = |found: &&Owned<'_>| found.read.route.revision < revision;
             let branch = owned
@@ -139,11 +141,13 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
                     None => Route::to_snapshot(route.snapshot.clone()),
                 };
             }
+
             let branch = owned.last()?.read.cluster_id;
             let own = owned.into_iter().filter(|found| found.read.cluster_id == branch);
             own.max_by_key(|found| found.read.route.revision)?
         }
     };
+
     let mut read = found.read;
     let window = match target {
         Target::Time(time) => last_timed(found.nearest, &read.route, time),
@@ -187,6 +191,8 @@ pub fn changes(
             drop_discarded(&resolver, parts, Timestamp(u64::MAX));
         }
     }
+
+    // Start with the last branch that has a snapshot from before `since`.
     let is_before = |found: &Owned<'_>| found.read.route.snapshot.taken <= since;
     let first = branches.iter().rposition(|parts| parts.iter().any(is_before));
     let mut reads = Vec::new();
@@ -220,6 +226,7 @@ pub fn changes(
             rest = later;
         }
     }
+
     if reads.is_empty() {
         return Err(resolver.refuse(RefusalCause::NoUsableBackup));
     }

@@ -19,6 +19,7 @@ impl<'a> Resolver<'a> {
                 .max_by_key(Offer::merit)?;
             Some((depth, offer))
         });
+
         // The data of an earlier branch is older than that of any survivor.
         let route = found.filter(|(depth, _)| *depth == 0).map(|(_, offer)| offer.route);
         let stored = route.map(|route| route.revision);
@@ -40,6 +41,7 @@ impl<'a> Resolver<'a> {
             }
             Some(_) | None => {}
         }
+
         let (depth, offer) = found.ok_or_else(|| self.no_backup(head))?;
         let reached = offer.route.revision;
         let mut caveats = self.shortfall(&line[..=depth], reached);
@@ -49,6 +51,7 @@ impl<'a> Resolver<'a> {
                 let caveat = caveat.clone();
                 return Err(RefusalCause::Incomplete { caveat, reached });
             }
+
             // Among the incarnations in the origin, the choice is already made. But a cluster id may be left in a
             // manifest from a move, whose result has outlived the cluster with that id.
             let mut relatives = self.graph.lineage(head);
@@ -58,6 +61,7 @@ impl<'a> Resolver<'a> {
             });
             caveats.extend(self.descendant(&relatives, Some(head)));
         }
+
         Ok(self.conclude(self.plan(offer), caveats, self.unread(Some(reached))))
     }
 
@@ -92,6 +96,7 @@ impl<'a> Resolver<'a> {
             .inventories()
             .filter_map(|inventory| inventory.unencrypted_revision);
         let mut untrusted = unencrypted.max().unwrap_or(0);
+
         let mut caveats = Vec::new();
         for (depth, ancestor) in line.iter().enumerate() {
             let Some(node) = self.graph.node(ancestor.id) else {
@@ -99,6 +104,7 @@ impl<'a> Resolver<'a> {
             };
             let is_reached = depth + 1 == line.len();
             let floor = if is_reached { reached } else { node.start() };
+
             // If a store no longer has what the status remembers, it may be the wrong volume or bucket.
             let read = self
                 .sources
@@ -120,6 +126,7 @@ impl<'a> Resolver<'a> {
                 });
                 break;
             }
+
             match ancestor.cut {
                 Cut::At(revision) if revision > floor => caveats.push(Caveat::ParentMissing { revision, reached }),
                 Cut::Unknown => caveats.push(Caveat::UnknownCut { cluster_id: node.id }),
@@ -127,6 +134,7 @@ impl<'a> Resolver<'a> {
                 Cut::None | Cut::At(_) => {}
             }
         }
+
         if untrusted > reached {
             caveats.push(Caveat::Untrusted { revision: untrusted });
         }
@@ -152,6 +160,9 @@ impl<'a> Resolver<'a> {
                 caveats.push(caveat);
             }
         }
+
+        // A backup with a damaged manifest may be the newest one, so skipping it could restore older data. The store's
+        // time is an upper bound for its data, while its name proves nothing.
         let end = head.end_time();
         for manifest in self.inventories().flat_map(|inventory| &inventory.damaged) {
             if manifest

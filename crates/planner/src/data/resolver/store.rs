@@ -112,6 +112,7 @@ impl KnownStore {
                 Request::Backup { .. } | Request::State(_) => {}
             }
         }
+
         for window in &windows {
             let Some(id) = window.cluster_id else { continue };
             let branch = extend(&mut branches, id, (window.from, window.to), window.last);
@@ -123,6 +124,7 @@ impl KnownStore {
                 branch.nearest.push(window.clone());
             }
         }
+
         for branch in branches.values_mut() {
             branch.cluster.clone_from(&self.cluster);
         }
@@ -141,6 +143,7 @@ impl KnownStore {
             Target::Revision(revision) => revision,
             Target::Latest | Target::Time(_) => window.last,
         };
+
         let precedes = |snapshot: &Snapshot| {
             (window.first..=revision).contains(&snapshot.revision)
                 && !matches!(target, Target::Time(time) if snapshot.taken > time)
@@ -161,6 +164,7 @@ impl KnownStore {
                 ..Snapshot::default()
             },
         };
+
         Some(Route {
             timeline: Some(window.timeline.clone()).filter(|timeline| !timeline.is_empty()),
             revision,

@@ -47,6 +47,8 @@ impl Verification {
             .iter()
             .flat_map(|found| &found.groups)
             .all(is_represented);
+
+        // A member that did not respond stays in its group, so that its silence does not end a difference.
         let mut groups = comparison.groups.clone();
         self.add_absent_members(&mut groups, &compared);
         groups.sort_by_key(|group| Reverse(self.votes(view, group)));
@@ -66,12 +68,14 @@ impl Verification {
         } else {
             self.difference = None;
         }
+
         let agreeing = comparison.groups.iter().filter(|group| group.len() > 1);
         for id in agreeing.flatten() {
             if !self.is_undecided() && !self.is_damaged(*id) {
                 self.verified.insert(*id, view.now);
             }
         }
+
         self.last = Some(LastComparison {
             at: view.now,
             generation: comparison.generation,

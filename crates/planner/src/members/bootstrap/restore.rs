@@ -119,6 +119,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
             reason: Reason::RestoreUnresolved { source, why },
         })
     };
+
     let inquiry = question(view, journal, source);
     let missing = match (&source.from, &inquiry.request) {
         (
@@ -138,6 +139,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     if view.state.stores.known.is_empty() {
         return Err(unresolved(missing));
     }
+
     // Whoever names a cluster id, a target or a single backup expects data.
     let may_be_empty = source.is_optional
         && source.cluster_id.is_none()
@@ -161,6 +163,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         }
         Answer::Resolved(resolution) => resolution,
     };
+
     let Choice::Backup(plan) = &resolution.choice else {
         return Err(unresolved(RefusalCause::NoUsableBackup.to_string()));
     };
@@ -198,6 +201,7 @@ fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, 
         }
         (None, None) => return None,
     };
+
     let hash = short_hash(&format!(
         "bootstrap {} {}{}",
         view.spec.uid,

@@ -51,6 +51,7 @@ pub(super) fn all(view: &ClusterView<'_>) -> Vec<Check> {
     };
     let all_report = !old.is_empty() && old.iter().all(|m| m.report.is_some());
     let all_listed = !old.is_empty() && old.iter().all(|m| !m.peer_url.is_empty());
+
     let mut checks = vec![
         check("old members respond", true, health(view, &old)),
         check("versions", all_report, versions(view, &old)),

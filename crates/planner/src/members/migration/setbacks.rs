@@ -30,6 +30,9 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
     if !view.quorate {
         return;
     }
+
+    // The operator records its own removals first, so a member that is missing without a record was removed by somebody
+    // else.
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
     let is_listed = |id: MemberId| view.list.iter().any(|listed| listed.id == id);
     setbacks
@@ -42,6 +45,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
             missing.push(name);
         }
     }
+
     if goal == Goal::Leave || view.state.journal.recovery.is_some() {
         return;
     }
@@ -53,6 +57,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
             missing.join(", ")
         ));
     }
+
     let known = &view.state.journal.members;
     let mut external = view.list.iter().filter(|listed| view.is_external(listed));
     let added = external.find(|listed| !known.is_empty() && known.iter().all(|known| known.id != listed.id));
@@ -70,6 +75,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
             ));
         }
     }
+
     if setbacks.failed_learners.len() >= FAILED_LEARNERS_MAX && setbacks.stopped.is_none() {
         setbacks.stopped = Some(format!(
             "{FAILED_LEARNERS_MAX} new members in a row did not catch up. The old members must resolve and reach \

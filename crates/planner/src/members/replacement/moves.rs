@@ -70,6 +70,7 @@ pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) ->
     if !may_move_voters(view) {
         return None;
     }
+
     let layout = Layout::of(view);
     let is_known = |member: &Member| known.is_some_and(|known| known.old == member.name);
     let rank = |member: &Member| {
@@ -81,6 +82,7 @@ pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) ->
             member.volume.created,
         )
     };
+
     let cordoned = layout.voters.iter().filter(|member| must_leave_node(view, member));
     if let Some(member) = cordoned.max_by_key(|member| rank(member)) {
         return Some((
@@ -88,12 +90,14 @@ pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) ->
             ReplacementCause::NodeCordoned(member.node.name.clone()),
         ));
     }
+
     // An attempt continues until it has succeeded or failed.
     if let Some(known) = known.filter(|known| known.cause.is_optional() && known.stage == Stage::Joining)
         && view.voters().any(|listed| view.name_of(listed.id) == known.old)
     {
         return Some((known.old.clone(), known.cause.clone()));
     }
+
     let gains = layout
         .voters
         .iter()
