@@ -16,7 +16,6 @@ use planner::{Timestamp, backup};
 pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
     let mut check = Checker::of(backup);
     let spec = &backup.spec;
-    let name = backup.name_any();
 
     check.require(
         spec.cluster_ref.is_some() != spec.endpoints.is_some(),
@@ -71,6 +70,25 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
         );
     }
 
+    check_schedule(&mut check, backup);
+
+    if let Some(retention) = &spec.retention {
+        check.require(retention.min_keep >= 1, "spec.retention.minKeep", "must be at least 1");
+        check.require(
+            retention.min_keep <= retention.keep_last,
+            "spec.retention.minKeep",
+            "may not exceed retention.keepLast",
+        );
+        if let Some(Err(error)) = retention.max_age.as_ref().map(|age| age.with_days()) {
+            check.reject("spec.retention.maxAge", error.to_string());
+        }
+    }
+    check.errors
+}
+
+/// Checks the schedule of a policy, and that a single backup has none of a policy's fields.
+fn check_schedule(check: &mut Checker, backup: &EtcdBackup) {
+    let (spec, name) = (&backup.spec, backup.name_any());
     match &spec.schedule {
         Some(schedule) => {
             check.schedule("spec", schedule, spec.time_zone.as_deref());
@@ -106,19 +124,6 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
             }
         }
     }
-
-    if let Some(retention) = &spec.retention {
-        check.require(retention.min_keep >= 1, "spec.retention.minKeep", "must be at least 1");
-        check.require(
-            retention.min_keep <= retention.keep_last,
-            "spec.retention.minKeep",
-            "may not exceed retention.keepLast",
-        );
-        if let Some(Err(error)) = retention.max_age.as_ref().map(|age| age.with_days()) {
-            check.reject("spec.retention.maxAge", error.to_string());
-        }
-    }
-    check.errors
 }
 
 /// Converts a backup policy; `None` for a single backup or an invalid schedule.

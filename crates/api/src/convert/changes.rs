@@ -25,11 +25,11 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
         "bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous \
          value, or create a new EtcdCluster",
     );
+    let has_same_kind = old.bootstrap.is_some() == new.bootstrap.is_some()
+        && restores(old) == restores(new)
+        && adopts(old) == adopts(new);
     check.require(
-        is_harmless
-            || (old.bootstrap.is_some() == new.bootstrap.is_some()
-                && restores(old) == restores(new)
-                && adopts(old) == adopts(new)),
+        is_harmless || has_same_kind,
         "spec.bootstrap",
         "bootstrap cannot change between an empty key space, a backup and a running cluster: create a new \
          EtcdCluster instead",

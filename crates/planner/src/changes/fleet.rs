@@ -144,7 +144,8 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
     // be exposed or have failed, so all must be known.
     let is_next = known().count() == others.len() && exposed <= proven && !unfinished().any(comes_first);
 
-    if is_next && has_room && !lacks_witness && *part != RolloutPhase::Later {
+    let can_start = has_room && *part != RolloutPhase::Later;
+    if is_next && can_start && !lacks_witness {
         Turn::Change(change.clone())
     } else {
         Turn::Wait

@@ -99,6 +99,13 @@ struct Change {
     origin: Option<String>,
 }
 
+impl Change {
+    /// Whether the change comes from an edit of the spec, and not from the operator.
+    fn is_user_edit(&self) -> bool {
+        self.origin.is_none()
+    }
+}
+
 pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     let (spec, journal) = (view.spec, &view.state.journal);
     let has_joined = migration::adoption(view).is_none() || own_members(view).any(|m| m.data == Data::Present);
@@ -126,7 +133,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     if change.settings.template == updates.started().template {
         decision.continue_started(view, &mut updates, &change);
     } else {
-        decision.is_suspended = is_active && change.origin.is_none() && updates.active_candidate().is_some();
+        decision.is_suspended = is_active && change.is_user_edit() && updates.active_candidate().is_some();
     }
     if is_managed && urgency::is_asleep(view) {
         updates.wake_with_edit(view);
@@ -151,17 +158,13 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
 }
 
 fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> Option<UnappliedEdit> {
-    let is_waiting = change.origin.is_none() && change.settings.template != updates.started().template;
+    let is_waiting = change.is_user_edit() && change.settings.template != updates.started().template;
     let edit = if is_waiting {
         &change.settings
     } else {
         updates.started()
     };
-    let is_edit = is_waiting
-        || updates
-            .candidate
-            .as_ref()
-            .is_some_and(|started| started.origin.is_none());
+    let is_edit = is_waiting || updates.candidate.as_ref().is_some_and(|started| started.is_user_edit());
     let fields = match edit.differences(&updates.working) {
         fields if is_edit && !fields.is_empty() => fields,
         // After a revert, nothing else is known about the settings that are being replaced.
@@ -190,9 +193,7 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
     let settings = |program: &Program| MemberSettings::of(&view.spec.with_program(program));
     let current = match &updates.candidate {
         // The user has taken this image back.
-        Some(edit) if edit.origin.is_none() && edit.settings.program.image != selected.image => {
-            &updates.working.program
-        }
+        Some(edit) if edit.is_user_edit() && edit.settings.program.image != selected.image => &updates.working.program,
         _ => &updates.started().program,
     };
     let has_new_default = view
@@ -215,7 +216,7 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
     // An operator upgrade would carry a failed edit to the members again.
     let has_failed_edit = updates
         .failed_candidate()
-        .is_some_and(|failed| failed.origin.is_none() && edited.template == failed.settings.template);
+        .is_some_and(|failed| failed.is_user_edit() && edited.template == failed.settings.template);
     // If the current image is gone, the edit cannot pass its trial with it.
     let needs_new_image = has_new_default && urgency::is_down_with_its_settings(view);
     if (is_new_edit || has_failed_edit) && !updates.reverts_to(&desired) && !needs_new_image {
@@ -323,7 +324,7 @@ fn is_broken(view: &ClusterView<'_>) -> bool {
 impl Decision {
     /// Starts a change, or determines what it waits for.
     fn advance(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change) {
-        let is_edit = change.origin.is_none();
+        let is_edit = change.is_user_edit();
         let is_revert = updates.reverts_to(&change.settings);
         let probation = updates
             .probation
@@ -389,9 +390,9 @@ impl Decision {
         };
 
         // A cluster that lacks only a new member works without the operator's change.
-        let skips_turn = urgency == Urgency::AllMembers || (urgency == Urgency::NewMember && change.origin.is_none());
+        let skips_turn = urgency == Urgency::AllMembers || (urgency == Urgency::NewMember && change.is_user_edit());
         if hold.is_some() && !skips_turn {
-            self.rollout_status.has_edit = change.origin.is_none() && closed.is_none();
+            self.rollout_status.has_edit = change.is_user_edit() && closed.is_none();
             // A turn that cannot be used would be withheld from the others.
             let can_use_turn = phase != RolloutPhase::Follower || closed.is_none();
             self.rollout_status.change = change
@@ -433,7 +434,7 @@ impl Decision {
         if let (Pending::Waiting { since }, Some(candidate)) = (&updates.pending, updates.active_candidate())
             && let Some(window) = closed_window(view, *since)
             && candidate.scope == Scope::NewMembers
-            && urgency::of(view, updates, candidate.origin.is_none()) != Urgency::AllMembers
+            && urgency::of(view, updates, candidate.is_user_edit()) != Urgency::AllMembers
             && !is_revoking
         {
             self.hold = Some(Hold::Window {

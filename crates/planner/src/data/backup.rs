@@ -442,7 +442,8 @@ fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
         let is_good = run.phase == Phase::Completed && !run.is_disputed();
         let newer = if is_good { good } else { good.max(doubtful) };
         let young = retention.max_age.is_none_or(|age| now.since(run.taken()) <= age);
-        if protected.contains(run) || newer < retention.min_keep || (newer < retention.keep_last && young) {
+        let is_retained = newer < retention.min_keep || (newer < retention.keep_last && young);
+        if protected.contains(run) || is_retained {
             oldest_kept = Some(run.scheduled)
         } else {
             gone.push(run)

@@ -116,6 +116,13 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     }
 
     let reason = Reason::NoSpace;
+    let disarm = Next::Take {
+        step: Step::DisarmAlarm {
+            member: alarm.member,
+            kind: alarm.kind,
+        },
+        reason: Reason::NoSpace,
+    };
     let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
     let is_recent = |(compacted, at): &(i64, Timestamp)| {
         let throttle = if revision > *compacted {
@@ -133,20 +140,14 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     // Compaction removes only history, never current values. Skip it if it cannot help.
     let Some(round) = round else {
         if used < DISARM_BELOW_PERCENT || revision < 1 {
-            return Some(Next::Take {
-                step: Step::DisarmAlarm {
-                    member: alarm.member,
-                    kind: alarm.kind,
-                },
-                reason,
-            });
+            return Some(disarm);
         }
         return Some(compact(view, revision, reason));
     };
 
     // Defragment each member once per compaction, and again while it has enough free space to fall below the threshold:
     // compaction runs in the background, and the first defragmentation may have come too early.
-    let todo = |m: &Member, a: &MemberReport| {
+    let needs_defrag = |m: &Member, a: &MemberReport| {
         let reclaimable = percent(a.db_in_use_bytes, quota(view.spec, a)) < DISARM_BELOW_PERCENT;
         percent(a.db_bytes, quota(view.spec, a)) >= DISARM_BELOW_PERCENT
             && journal.last_defrag(&m.name).is_none_or(|d| {
@@ -157,18 +158,12 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
                 }
             })
     };
-    if let Some(member) = next_member(view, todo) {
+    if let Some(member) = next_member(view, needs_defrag) {
         return Some(defragment_member(view, member, reason, Duration::ZERO));
     }
 
     if used < DISARM_BELOW_PERCENT {
-        return Some(Next::Take {
-            step: Step::DisarmAlarm {
-                member: alarm.member,
-                kind: alarm.kind,
-            },
-            reason,
-        });
+        return Some(disarm);
     }
     let reason = Reason::NoSpaceStillFull {
         member: fullest.name.clone(),

@@ -127,12 +127,9 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
 
     if view.quorate {
-        if view
-            .spec
-            .restore
-            .as_ref()
-            .is_none_or(|request| journal.restored.as_ref() == Some(&request.0))
-        {
+        let request = view.spec.restore.as_ref();
+        let has_open_request = request.is_some_and(|request| journal.restored.as_ref() != Some(&request.0));
+        if !has_open_request {
             journal.rejected.clear();
         }
         return None;
@@ -146,10 +143,9 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     // Enough members for a quorum get until `repair.after` to form it. Then there must be a plan, or a message with
     // what is left to do.
     if loss.voters == 0 || loss.alive.len() >= view.quorum() {
+        let is_overdue = journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after;
         match wait_for_members(view, &loss) {
-            Next::Wait { reason, .. }
-                if journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after =>
-            {
+            Next::Wait { reason, .. } if is_overdue => {
                 if loss.voters == 0 || view.spec.recovery.from == RecoveryPreference::Survivor {
                     return Some(stuck(view, reason));
                 }

@@ -484,10 +484,8 @@ impl<'a> Resolver<'a> {
             return self.unlisted(backup, replay);
         };
         // Backups with one name and different data leave it open which one is meant.
-        if offers
-            .iter()
-            .any(|other| other.route.snapshot.fingerprint != offer.route.snapshot.fingerprint)
-        {
+        let differs = |other: &Offer<'_>| other.route.snapshot.fingerprint != offer.route.snapshot.fingerprint;
+        if offers.iter().any(differs) {
             let describe = |offer: &Offer<'_>| {
                 let Snapshot {
                     key, revision, taken, ..
@@ -509,10 +507,10 @@ impl<'a> Resolver<'a> {
         if let (Subject::Known(_), Some(current)) = (self.subject, self.anchor().ok().flatten()) {
             let mut resolution = self.fixed(offer, current);
             let shares = self.graph.shares(current);
-            if !shares
+            let is_own = shares
                 .iter()
-                .any(|share| share.contains(offer.node.id, offer.route.revision))
-            {
+                .any(|share| share.contains(offer.node.id, offer.route.revision));
+            if !is_own {
                 resolution.caveats.push(Caveat::Foreign);
             }
             return Ok(resolution);

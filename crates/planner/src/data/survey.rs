@@ -232,15 +232,14 @@ impl Inquiry {
         let mut question = store.question(&self.subject, &self.request);
         // A key means something only in the source of the bootstrap. The other stores are read for what they hold of
         // the cluster.
-        if store.is_own
-            && matches!(
-                self.request,
-                Request::Backup {
-                    backup: BackupRef::Key(_),
-                    ..
-                }
-            )
-        {
+        let names_key = matches!(
+            self.request,
+            Request::Backup {
+                backup: BackupRef::Key(_),
+                ..
+            }
+        );
+        if store.is_own && names_key {
             question.request = Request::Backup {
                 backup: BackupRef::Name(String::new()),
                 replay: None,

@@ -253,62 +253,10 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
     }
 
     for client in clients {
-        let role = role_of(&client.name);
-        let existing = state.roles.get(&role);
-        if existing.is_none() {
-            changes.push(AccessChange::AddRole(role.clone()));
-        }
-        let existing = existing.map(Vec::as_slice).unwrap_or_default();
-
-        // Grants come before revocations, so that a client never loses a key that it keeps.
-        for permission in client.permissions.iter().filter(|desired| !existing.contains(desired)) {
-            changes.push(AccessChange::Grant {
-                role: role.clone(),
-                permission: permission.clone(),
-            });
-        }
-        // Another access to the same keys was replaced by the grant.
-        let same_keys = |a: &Permission, b: &Permission| a.key == b.key && a.range_end == b.range_end;
-        for permission in existing {
-            if !client.permissions.iter().any(|desired| same_keys(desired, permission)) {
-                changes.push(AccessChange::Revoke {
-                    role: role.clone(),
-                    permission: permission.clone(),
-                });
-            }
-        }
+        update_role(client, state, &mut changes);
     }
-
     for (user, roles) in users(clients, with_certificates) {
-        let mut existing = state.users.get(&user);
-        let password = state.passwords.get(&user).copied();
-        // Whether a user can have a password is decided when it is created. Root cannot be deleted.
-        let is_marked = |roles: &Vec<String>| roles.iter().any(|role| role == PASSWORD_ROLE);
-        let loses_password = existing.is_some_and(is_marked) && !is_marked(&roles);
-        if user != ROOT && (loses_password || password == Some(PasswordState::Impossible)) {
-            changes.push(AccessChange::DeleteUser(user.clone()));
-            existing = None;
-        }
-        if existing.is_none() {
-            changes.push(AccessChange::AddUser(user.clone()));
-        } else if matches!(password, Some(PasswordState::Outdated | PasswordState::Unknown)) {
-            changes.push(AccessChange::SetPassword(user.clone()));
-        }
-
-        let existing = existing.map(Vec::as_slice).unwrap_or_default();
-        for role in roles.iter().filter(|role| !existing.contains(role)) {
-            changes.push(AccessChange::GrantRole {
-                user: user.clone(),
-                role: role.clone(),
-            });
-        }
-        let was_administrator = existing.iter().any(|role| role == ROOT) && !roles.iter().any(|role| role == ROOT);
-        if was_administrator {
-            changes.push(AccessChange::RevokeRole {
-                user,
-                role: ROOT.to_owned(),
-            });
-        }
+        update_user(user, &roles, state, &mut changes);
     }
 
     // Authentication is enabled only now that root, which the operator itself is, can do everything.
@@ -328,6 +276,67 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
         changes.push(AccessChange::DeleteRole(PASSWORD_ROLE.to_owned()));
     }
     changes
+}
+
+/// Adds the changes that give a client's role exactly the client's permissions.
+fn update_role(client: &Client, state: &AccessState, changes: &mut Vec<AccessChange>) {
+    let role = role_of(&client.name);
+    let existing = state.roles.get(&role);
+    if existing.is_none() {
+        changes.push(AccessChange::AddRole(role.clone()));
+    }
+    let existing = existing.map(Vec::as_slice).unwrap_or_default();
+
+    // Grants come before revocations, so that a client never loses a key that it keeps.
+    for permission in client.permissions.iter().filter(|desired| !existing.contains(desired)) {
+        changes.push(AccessChange::Grant {
+            role: role.clone(),
+            permission: permission.clone(),
+        });
+    }
+    // Another access to the same keys was replaced by the grant.
+    let same_keys = |a: &Permission, b: &Permission| a.key == b.key && a.range_end == b.range_end;
+    for permission in existing {
+        if !client.permissions.iter().any(|desired| same_keys(desired, permission)) {
+            changes.push(AccessChange::Revoke {
+                role: role.clone(),
+                permission: permission.clone(),
+            });
+        }
+    }
+}
+
+/// Adds the changes that give a user its password and its roles.
+fn update_user(user: String, roles: &[String], state: &AccessState, changes: &mut Vec<AccessChange>) {
+    let mut existing = state.users.get(&user);
+    let password = state.passwords.get(&user).copied();
+    // Whether a user can have a password is decided when it is created. Root cannot be deleted.
+    let is_marked = |roles: &[String]| roles.iter().any(|role| role == PASSWORD_ROLE);
+    let loses_password = existing.is_some_and(|existing| is_marked(existing)) && !is_marked(roles);
+    if user != ROOT && (loses_password || password == Some(PasswordState::Impossible)) {
+        changes.push(AccessChange::DeleteUser(user.clone()));
+        existing = None;
+    }
+    if existing.is_none() {
+        changes.push(AccessChange::AddUser(user.clone()));
+    } else if matches!(password, Some(PasswordState::Outdated | PasswordState::Unknown)) {
+        changes.push(AccessChange::SetPassword(user.clone()));
+    }
+
+    let existing = existing.map(Vec::as_slice).unwrap_or_default();
+    for role in roles.iter().filter(|role| !existing.contains(role)) {
+        changes.push(AccessChange::GrantRole {
+            user: user.clone(),
+            role: role.clone(),
+        });
+    }
+    let was_administrator = existing.iter().any(|role| role == ROOT) && !roles.iter().any(|role| role == ROOT);
+    if was_administrator {
+        changes.push(AccessChange::RevokeRole {
+            user,
+            role: ROOT.to_owned(),
+        });
+    }
 }
 
 #[cfg(test)]

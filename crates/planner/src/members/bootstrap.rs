@@ -131,8 +131,9 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
 
     // Nothing is started beside an earlier cluster with this name that a backup tool has restored.
     let earlier = &view.state.predecessor;
-    let expected = view.spec.bootstrap == Bootstrap::New && earlier.restored && !earlier.volumes.names.is_empty();
-    if expected || !earlier.running.is_empty() {
+    let ignores_restored_volumes =
+        view.spec.bootstrap == Bootstrap::New && earlier.restored && !earlier.volumes.names.is_empty();
+    if ignores_restored_volumes || !earlier.running.is_empty() {
         return Next::Blocked {
             reason: Reason::PredecessorRestored {
                 cluster: view.spec.name.clone(),

@@ -241,50 +241,8 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
     let Some(member) = view.member_for(listed) else {
         return remove("it has no volume");
     };
-    if let Some(record) = &view.replacements.current
-        && let Stage::Failed(why) = &record.stage
-        && record.new.as_ref() == Some(&name)
-    {
-        return remove(why);
-    }
-
-    let waits = matches!(member.process, Process::Pending { .. });
-    // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better
-    // node.
-    let is_worth_waiting = waits && !placement::is_held_back_by_volume(view, member);
-    if let Some(cause) =
-        cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, ReplacementCause::Unreachable(_))))
-    {
-        return remove(&cause.to_string());
-    }
-
-    // The rollout restarts only members with data, and the current settings may let a new learner start.
-    let has_failed = view
-        .update
-        .candidate_of(member)
-        .is_some_and(|candidate| candidate.has_failed() && !member.healthy());
-    let cannot_start = has_failed || matches!(member.process, Process::Pending { .. } | Process::Exited { .. });
-    let template = match &view.update.updates {
-        Some(updates) => updates.settings_for(view, member).template.clone(),
-        None => resources::template(view.spec),
-    };
-    if cannot_start
-        && member
-            .template
-            .as_ref()
-            .is_some_and(|started_with| *started_with != template)
-    {
-        return remove("it does not start, and its settings are outdated");
-    }
-
-    if waits && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Cordoned {
-        return remove(&ReplacementCause::NodeCordoned(member.node.name.clone()).to_string());
-    }
-    if !view.spec.storage.accepts(&member.volume.classes) {
-        return remove(&ReplacementCause::OtherStorageClass.to_string());
-    }
-    if !voter_set.needs_member() {
-        return remove("it is no longer needed");
+    if let Some(why) = why_learner_is_useless(view, voter_set, listed, member) {
+        return remove(&why);
     }
 
     if voter_set.keeps_learner && safety::reason_not_caught_up(view, member).is_none() {
@@ -335,6 +293,54 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
         },
         reason: Reason::LearnerReady { member: name },
     })
+}
+
+/// Returns why a learner must be removed, however far it has caught up.
+fn why_learner_is_useless(
+    view: &ClusterView<'_>,
+    voter_set: &VoterSet<'_>,
+    listed: &ListedMember,
+    member: &Member,
+) -> Option<String> {
+    if let Some(record) = &view.replacements.current
+        && let Stage::Failed(why) = &record.stage
+        && record.new == Some(view.name_of(listed.id))
+    {
+        return Some(why.clone());
+    }
+
+    let waits = matches!(member.process, Process::Pending { .. });
+    // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better
+    // node.
+    let is_worth_waiting = waits && !placement::is_held_back_by_volume(view, member);
+    if let Some(cause) =
+        cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, ReplacementCause::Unreachable(_))))
+    {
+        return Some(cause.to_string());
+    }
+
+    // The rollout restarts only members with data, and the current settings may let a new learner start.
+    let has_failed = view
+        .update
+        .candidate_of(member)
+        .is_some_and(|candidate| candidate.has_failed() && !member.healthy());
+    let cannot_start = has_failed || matches!(member.process, Process::Pending { .. } | Process::Exited { .. });
+    let template = match &view.update.updates {
+        Some(updates) => updates.settings_for(view, member).template.clone(),
+        None => resources::template(view.spec),
+    };
+    let is_outdated = member.template.as_ref().is_some_and(|own| *own != template);
+    if cannot_start && is_outdated {
+        return Some("it does not start, and its settings are outdated".into());
+    }
+
+    if waits && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Cordoned {
+        return Some(ReplacementCause::NodeCordoned(member.node.name.clone()).to_string());
+    }
+    if !view.spec.storage.accepts(&member.volume.classes) {
+        return Some(ReplacementCause::OtherStorageClass.to_string());
+    }
+    (!voter_set.needs_member()).then(|| "it is no longer needed".into())
 }
 
 /// A healthy voter that only has to leave its node or its volume keeps voting until its successor does.
@@ -571,70 +577,74 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
             });
         }
 
-        let Some(member) = view.member_for(listed).filter(|m| !m.healthy()) else {
-            continue;
-        };
-        if let Data::Foreign { found } = &member.data {
-            return Some(Next::Blocked {
-                reason: Reason::ForeignData {
-                    member: name,
-                    found: found.clone(),
-                },
-            });
+        if let Some(member) = view.member_for(listed).filter(|m| !m.healthy()) {
+            return Some(wait_for_unhealthy(view, member, name));
         }
-        if member.disk_full {
-            return Some(Next::Blocked {
-                reason: Reason::DiskFull { member: name },
-            });
-        }
-
-        if let Process::Exited { restarts, message, .. } = &member.process
-            && *restarts > 1
-        {
-            let reason = Reason::CrashLoop {
-                member: name,
-                restarts: *restarts,
-                message: message.clone(),
-            };
-            let pause = processes::start_backoff(member, view).unwrap_or(REQUEUE);
-            return Some(Next::Wait {
-                reason,
-                requeue_after: pause.clamp(Duration::from_millis(100), REQUEUE),
-            });
-        }
-        if member.external_url.is_some() {
-            let detail = member.health.message.clone();
-            return Some(Next::Wait {
-                reason: Reason::RepairElsewhere { member: name, detail },
-                requeue_after: REQUEUE,
-            });
-        }
-
-        let since = unreachable_for(view, member).unwrap_or_default();
-        let after = view.spec.repair.after;
-        let reason = match &member.process {
-            Process::Pending { reason, .. } => Reason::Starting {
-                member: name,
-                detail: reason.clone(),
-            },
-            Process::Running { since: started } if view.now.since(*started) < START_TIME && member.id().is_none() => {
-                Reason::Starting {
-                    member: name,
-                    detail: String::new(),
-                }
-            }
-            Process::Absent | Process::Running { .. } | Process::Exited { .. } | Process::Unknown { .. } => {
-                Reason::MemberUnreachable {
-                    member: name,
-                    since,
-                    after,
-                }
-            }
-        };
-        return Some(Next::Wait {
-            reason,
-            requeue_after: after.saturating_sub(since).clamp(Duration::from_millis(100), REQUEUE),
-        });
     }
     None
+}
+
+/// Reports what an unhealthy member waits for, or what the user has to do for it.
+fn wait_for_unhealthy(view: &ClusterView<'_>, member: &Member, name: String) -> Next {
+    if let Data::Foreign { found } = &member.data {
+        return Next::Blocked {
+            reason: Reason::ForeignData {
+                member: name,
+                found: found.clone(),
+            },
+        };
+    }
+    if member.disk_full {
+        return Next::Blocked {
+            reason: Reason::DiskFull { member: name },
+        };
+    }
+
+    if let Process::Exited { restarts, message, .. } = &member.process
+        && *restarts > 1
+    {
+        let reason = Reason::CrashLoop {
+            member: name,
+            restarts: *restarts,
+            message: message.clone(),
+        };
+        let pause = processes::start_backoff(member, view).unwrap_or(REQUEUE);
+        return Next::Wait {
+            reason,
+            requeue_after: pause.clamp(Duration::from_millis(100), REQUEUE),
+        };
+    }
+    if member.external_url.is_some() {
+        let detail = member.health.message.clone();
+        return Next::Wait {
+            reason: Reason::RepairElsewhere { member: name, detail },
+            requeue_after: REQUEUE,
+        };
+    }
+
+    let since = unreachable_for(view, member).unwrap_or_default();
+    let after = view.spec.repair.after;
+    let reason = match &member.process {
+        Process::Pending { reason, .. } => Reason::Starting {
+            member: name,
+            detail: reason.clone(),
+        },
+        Process::Running { since: started } if view.now.since(*started) < START_TIME && member.id().is_none() => {
+            Reason::Starting {
+                member: name,
+                detail: String::new(),
+            }
+        }
+        Process::Absent | Process::Running { .. } | Process::Exited { .. } | Process::Unknown { .. } => {
+            Reason::MemberUnreachable {
+                member: name,
+                since,
+                after,
+            }
+        }
+    };
+    Next::Wait {
+        reason,
+        requeue_after: after.saturating_sub(since).clamp(Duration::from_millis(100), REQUEUE),
+    }
 }

@@ -110,12 +110,8 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         Process::Exited { .. } => needs_room,
         _ => false,
     };
-    if let Some(member) = view
-        .state
-        .members
-        .iter()
-        .find(|m| m.data == Data::Lost && is_in_the_way(m) && m.report.is_none() && !m.healthy())
-    {
+    let must_stop = |m: &&Member| m.data == Data::Lost && is_in_the_way(m) && m.report.is_none() && !m.healthy();
+    if let Some(member) = view.state.members.iter().find(must_stop) {
         let reason = Reason::Replace {
             member: member.name.clone(),
             cause: ReplacementCause::DataLost,

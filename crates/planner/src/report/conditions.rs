@@ -126,35 +126,7 @@ pub(crate) fn conditions(
         started,
     ];
 
-    drafts.extend(credentials::clients_must_reload(view, journal));
-    drafts.extend(credentials::authentication_enabled(view));
-    drafts.extend(revocation::condition(view, journal));
-    let assessment = restorable::assess(view, journal);
-    drafts.extend(backup_ready(view, assessment.as_ref()));
-    drafts.extend(assessment.as_ref().and_then(backup_warning));
-    drafts.extend(restore_recorded(view, journal));
-    drafts.extend(volumes_left(view));
-    drafts.extend(backups_left(view));
-    drafts.extend(spread(view));
-    let drain = evictions::waiting_drain(view, journal);
-    drafts.extend(drain.map(|(reason, message)| Draft::new(ConditionType::DrainWaiting, true, reason, message)));
-    drafts.extend(migration::old_quorum_problem(view).map(|problem| {
-        Draft::new(
-            ConditionType::OldQuorumKept,
-            false,
-            ConditionReason::NeedsNewMembers,
-            problem,
-        )
-    }));
-    drafts.extend(
-        view.update
-            .halt()
-            .map(|halt| Draft::new(ConditionType::UpdateHalted, true, halt.code(), halt.to_string())),
-    );
-    drafts.extend(edits::spec_applied(view, planned));
-    drafts.extend(edits::crashes(view));
-    drafts.extend(hibernation::volumes_protected(view));
-    drafts.extend(within_limits(view));
+    drafts.extend(optional_conditions(view, journal, planned));
     drafts.push(paused(view));
 
     // A rejected spec and a failed update stay visible while the cluster does other work.
@@ -193,6 +165,44 @@ pub(crate) fn conditions(
             }
         })
         .collect()
+}
+
+/// Returns the conditions that a cluster has only while they apply to it.
+fn optional_conditions(view: &ClusterView<'_>, journal: &Journal, planned: Option<&Reason>) -> Vec<Draft> {
+    let mut drafts = Vec::new();
+    drafts.extend(credentials::clients_must_reload(view, journal));
+    drafts.extend(credentials::authentication_enabled(view));
+    drafts.extend(revocation::condition(view, journal));
+
+    let assessment = restorable::assess(view, journal);
+    drafts.extend(backup_ready(view, assessment.as_ref()));
+    drafts.extend(assessment.as_ref().and_then(backup_warning));
+    drafts.extend(restore_recorded(view, journal));
+    drafts.extend(volumes_left(view));
+    drafts.extend(backups_left(view));
+
+    drafts.extend(spread(view));
+    let drain = evictions::waiting_drain(view, journal);
+    drafts.extend(drain.map(|(reason, message)| Draft::new(ConditionType::DrainWaiting, true, reason, message)));
+    drafts.extend(migration::old_quorum_problem(view).map(|problem| {
+        Draft::new(
+            ConditionType::OldQuorumKept,
+            false,
+            ConditionReason::NeedsNewMembers,
+            problem,
+        )
+    }));
+
+    drafts.extend(
+        view.update
+            .halt()
+            .map(|halt| Draft::new(ConditionType::UpdateHalted, true, halt.code(), halt.to_string())),
+    );
+    drafts.extend(edits::spec_applied(view, planned));
+    drafts.extend(edits::crashes(view));
+    drafts.extend(hibernation::volumes_protected(view));
+    drafts.extend(within_limits(view));
+    drafts
 }
 
 /// Why the plan does what it does. While a step is retried, that is still its last failure.

@@ -454,11 +454,8 @@ impl Expected<'_> {
         let voters: Vec<MemberId> = self.list.iter().filter(|l| !l.learner).map(|l| l.id).collect();
         let healthy_voters = || voters.iter().filter(|id| alive.contains(id));
         let quorate = healthy_voters().count() > voters.len() / 2;
-        if !quorate
-            || !self
-                .leader
-                .is_some_and(|leader| healthy_voters().any(|id| *id == leader))
-        {
+        let has_leader = healthy_voters().any(|id| Some(*id) == self.leader);
+        if !quorate || !has_leader {
             self.leader = if quorate {
                 healthy_voters().next().copied()
             } else {
@@ -466,27 +463,9 @@ impl Expected<'_> {
             };
         }
 
-        let reports = || self.state.members.iter().filter_map(|m| m.report.as_ref());
-        let newest = reports().max_by_key(|report| report.index).cloned();
-        // etcd ends a downgrade once all members run the earlier version.
-        let is_downgraded = |report: &MemberReport| {
-            let target = report.downgrade.as_deref().and_then(MinorVersion::parse);
-            target.is_some() && target == MinorVersion::parse(&report.version)
-        };
-        let oldest = reports()
-            .filter_map(|report| MinorVersion::parse(&report.version))
-            .min();
-        if reports().all(is_downgraded) {
-            self.end_downgrade();
-        }
-        // Without a downgrade, the data has the version of the oldest server.
-        for report in self.state.members.iter_mut().filter_map(|m| m.report.as_mut()) {
-            if let Some(oldest) = oldest
-                && report.downgrade.is_none()
-            {
-                report.storage_version = oldest.to_string();
-            }
-        }
+        let reports = self.state.members.iter().filter_map(|m| m.report.as_ref());
+        let newest = reports.max_by_key(|report| report.index).cloned();
+        self.update_storage_versions();
 
         for member in &mut self.state.members {
             member.health.at = now;
@@ -542,6 +521,31 @@ impl Expected<'_> {
                     since: now,
                     at: now,
                 };
+            }
+        }
+    }
+
+    fn update_storage_versions(&mut self) {
+        let reports = || self.state.members.iter().filter_map(|m| m.report.as_ref());
+        let oldest = reports()
+            .filter_map(|report| MinorVersion::parse(&report.version))
+            .min();
+
+        // etcd ends a downgrade once all members run the earlier version.
+        let is_downgraded = |report: &MemberReport| {
+            let target = report.downgrade.as_deref().and_then(MinorVersion::parse);
+            target.is_some() && target == MinorVersion::parse(&report.version)
+        };
+        if reports().all(is_downgraded) {
+            self.end_downgrade();
+        }
+
+        // Without a downgrade, the data has the version of the oldest server.
+        for report in self.state.members.iter_mut().filter_map(|m| m.report.as_mut()) {
+            if let Some(oldest) = oldest
+                && report.downgrade.is_none()
+            {
+                report.storage_version = oldest.to_string();
             }
         }
     }

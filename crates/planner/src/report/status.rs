@@ -16,7 +16,7 @@ use super::cause;
 use super::conditions::conditions;
 use super::reason::{Reason, ReplacementCause};
 use crate::data::maintenance::quota;
-use crate::input::state::{AlarmKind, Data, HealthStatus, Member, Process};
+use crate::input::state::{AlarmKind, Data, HealthStatus, ListedMember, Member, Process};
 use crate::input::view::ClusterView;
 use crate::members::migration::{self, MigrationStatus};
 use crate::{ClusterId, Journal, MemberId, Next, Timestamp};
@@ -265,77 +265,77 @@ fn recovery(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> Option<Re
 }
 
 fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
-    let mut all: Vec<MemberStatus> = view
-        .state
-        .members
-        .iter()
-        .map(|m| {
-            let listed = view.listed_for(m);
-            let id = listed.map(|l| l.id).or(m.id());
-            let (health, message) = if m.healthy() && id.is_some_and(|id| view.verification.is_damaged(id)) {
-                (HealthStatus::Unhealthy, ReplacementCause::Outvoted.to_string())
-            } else {
-                (m.health.status, message(view, m))
-            };
-            MemberStatus {
-                name: m.name.clone(),
-                id,
-                role: match listed {
-                    Some(listed) if listed.learner => MemberRole::Learner,
-                    Some(_) => MemberRole::Voter,
-                    None => MemberRole::None,
-                },
-                leader: id.is_some() && id == view.leader,
-                health,
-                message,
-                verified_at: id.and_then(|id| view.verification.verified_at(id)),
-                health_since: m.health.since,
-                observed_at: m.health.at,
-                version: m.report.as_ref().map(|a| a.version.clone()),
-                engine: engine(view, m),
-                node: m.node.name.clone(),
-                volume: m.volume.uid.clone(),
-                db_bytes: m.report.as_ref().map_or(0, |a| a.db_bytes),
-                lag: view.lag(m),
-                alarms: view.alarms().filter(|a| Some(a.member) == id).map(|a| a.kind).collect(),
-                certificate_not_after: m.certificate.as_ref().map(|c| c.not_after),
-                external_url: m.external_url.clone(),
-            }
-        })
-        .collect();
+    let observed = view.state.members.iter().map(|member| observed_member(view, member));
+    let without_volume = view.list.iter().filter(|listed| view.member_for(listed).is_none());
+    observed
+        .chain(without_volume.map(|listed| member_without_volume(view, listed)))
+        .collect()
+}
 
-    // Listed members without a volume are included.
-    for listed in view.list.iter().filter(|l| view.member_for(l).is_none()) {
-        all.push(MemberStatus {
-            name: view.name_of(listed.id),
-            id: Some(listed.id),
-            role: if listed.learner {
-                MemberRole::Learner
-            } else {
-                MemberRole::Voter
-            },
-            leader: Some(listed.id) == view.leader,
-            health: HealthStatus::Unknown,
-            message: if view.spec.is_external() {
-                "no response".into()
-            } else {
-                "no volume".into()
-            },
-            health_since: view.now,
-            observed_at: view.now,
-            verified_at: None,
-            version: None,
-            engine: None,
-            node: String::new(),
-            volume: String::new(),
-            db_bytes: 0,
-            lag: None,
-            alarms: Vec::new(),
-            certificate_not_after: None,
-            external_url: None,
-        });
+fn observed_member(view: &ClusterView<'_>, m: &Member) -> MemberStatus {
+    let listed = view.listed_for(m);
+    let id = listed.map(|l| l.id).or(m.id());
+    let (health, message) = if m.healthy() && id.is_some_and(|id| view.verification.is_damaged(id)) {
+        (HealthStatus::Unhealthy, ReplacementCause::Outvoted.to_string())
+    } else {
+        (m.health.status, message(view, m))
+    };
+
+    MemberStatus {
+        name: m.name.clone(),
+        id,
+        role: match listed {
+            Some(listed) if listed.learner => MemberRole::Learner,
+            Some(_) => MemberRole::Voter,
+            None => MemberRole::None,
+        },
+        leader: id.is_some() && id == view.leader,
+        health,
+        message,
+        verified_at: id.and_then(|id| view.verification.verified_at(id)),
+        health_since: m.health.since,
+        observed_at: m.health.at,
+        version: m.report.as_ref().map(|a| a.version.clone()),
+        engine: engine(view, m),
+        node: m.node.name.clone(),
+        volume: m.volume.uid.clone(),
+        db_bytes: m.report.as_ref().map_or(0, |a| a.db_bytes),
+        lag: view.lag(m),
+        alarms: view.alarms().filter(|a| Some(a.member) == id).map(|a| a.kind).collect(),
+        certificate_not_after: m.certificate.as_ref().map(|c| c.not_after),
+        external_url: m.external_url.clone(),
     }
-    all
+}
+
+fn member_without_volume(view: &ClusterView<'_>, listed: &ListedMember) -> MemberStatus {
+    MemberStatus {
+        name: view.name_of(listed.id),
+        id: Some(listed.id),
+        role: if listed.learner {
+            MemberRole::Learner
+        } else {
+            MemberRole::Voter
+        },
+        leader: Some(listed.id) == view.leader,
+        health: HealthStatus::Unknown,
+        message: if view.spec.is_external() {
+            "no response".into()
+        } else {
+            "no volume".into()
+        },
+        health_since: view.now,
+        observed_at: view.now,
+        verified_at: None,
+        version: None,
+        engine: None,
+        node: String::new(),
+        volume: String::new(),
+        db_bytes: 0,
+        lag: None,
+        alarms: Vec::new(),
+        certificate_not_after: None,
+        external_url: None,
+    }
 }
 
 fn engine(view: &ClusterView<'_>, member: &Member) -> Option<Engine> {

@@ -209,6 +209,11 @@ impl Candidate {
         }
     }
 
+    /// Whether the settings come from an edit of the spec, and not from the operator.
+    pub(super) fn is_user_edit(&self) -> bool {
+        self.origin.is_none()
+    }
+
     pub fn has_failed(&self) -> bool {
         self.attempt.failure.is_some()
     }
@@ -234,7 +239,7 @@ impl Candidate {
         // An edit may also be what the jobs of a recovery need.
         let is_obstructed = !view.state.journal.failures.is_empty() || !view.state.problems.is_empty();
 
-        if urgency::is_down(view) && (listed_members(view).any(fails) || (is_obstructed && self.origin.is_none())) {
+        if urgency::is_down(view) && (listed_members(view).any(fails) || (is_obstructed && self.is_user_edit())) {
             Scope::Everything
         } else if view.learner_members().any(blocks_learner) {
             Scope::NewMembers

@@ -83,7 +83,7 @@ impl Candidate {
         }
 
         // A pod that has crashed had started, and may have crashed by chance. Otherwise, both sets get the same time.
-        let is_suspect = failure.evidence == Evidence::Crash && (self.origin.is_none() || !view.quorate);
+        let is_suspect = failure.evidence == Evidence::Crash && (self.is_user_edit() || !view.quorate);
         let patience = match self.swaps {
             0 if is_suspect => RETURN_TIME,
             swaps => view.spec.repair.after.saturating_mul(2u32.pow(swaps.clamp(1, 4) - 1)),
@@ -146,7 +146,7 @@ impl Candidate {
         let is_tolerated =
             view.voters().count() > 2 || voters(view).all(|member| !self.given_to.contains(&member.name));
         // The cluster works without the operator's change, which stays halted.
-        let is_halted = self.origin.is_some() && failure.evidence == Evidence::Confirmed;
+        let is_halted = !self.is_user_edit() && failure.evidence == Evidence::Confirmed;
 
         let first_pause = view.spec.repair.after.max(RETRY_PAUSE_MIN);
         let pause = first_pause.saturating_mul(2u32.saturating_pow(self.retries));

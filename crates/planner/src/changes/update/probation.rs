@@ -144,7 +144,10 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     let needed = operator
         .soak
         .saturating_mul(if probation.failure().is_some() { 2 } else { 1 });
-    let has_soaked = |member: &Member| matches!(member.process, Process::Running { since } if view.now.since(since.max(member.health.since)) >= needed);
+    let has_soaked = |member: &Member| match member.process {
+        Process::Running { since } => view.now.since(since.max(member.health.since)) >= needed,
+        _ => false,
+    };
     if probation.verdict != Verdict::Proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
         probation.verdict = Verdict::Proven;
         probation.since = view.now;

@@ -142,7 +142,7 @@ impl Updates {
 
     /// Makes all members of a hibernating cluster start with an unfinished edit, even if it has failed before.
     pub(super) fn wake_with_edit(&mut self, view: &ClusterView<'_>) {
-        if let Some(edit) = self.candidate.as_mut().filter(|candidate| candidate.origin.is_none()) {
+        if let Some(edit) = self.candidate.as_mut().filter(|candidate| candidate.is_user_edit()) {
             edit.scope = Scope::Everything;
             if view.spec.replicas == 0 {
                 edit.retries += u32::from(edit.has_failed());

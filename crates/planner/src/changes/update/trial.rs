@@ -44,7 +44,7 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
     let image = new.program.image.clone()?;
 
     let has_new_image = new.program.image != working.program.image;
-    let is_rolling_edit = change.origin.is_none() && view.spec.update.rolling;
+    let is_rolling_edit = change.is_user_edit() && view.spec.update.rolling;
     // The other flags are validated with the spec.
     let has_new_flags = new
         .flags

@@ -150,12 +150,8 @@ pub(super) fn addition(
         addition.revision = plan.route.revision;
 
         // The archive has no users and roles, so this plan may lack some that the survivor has.
-        if plan
-            .route
-            .notes
-            .iter()
-            .any(|note| matches!(note, Note::UsersChangedAt(_)))
-        {
+        let is_user_change = |note: &Note| matches!(note, Note::UsersChangedAt(_));
+        if plan.route.notes.iter().any(is_user_change) {
             addition.concerns += "\nusers";
             if !view.spec.recovery.from_backup_automatic {
                 let objection = "the backup lacks a change of users or roles (recovery.fromBackup is Acknowledge)";

@@ -114,7 +114,8 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         Err(reason) => return Some(Stage::Refused(reason)),
     };
 
-    let present = if view.quorate && !request.skips_backup() {
+    let needs_backup = view.quorate && !request.skips_backup();
+    let present = if needs_backup {
         backup_of_present(view, &restore.store, &hash)
     } else {
         None
@@ -122,7 +123,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     let mut plan = stores::describe(view, restore) + &stores::remarks(&resolution);
     if let Some(present) = &present {
         plan = format!("take backup {} of the current state, then {plan}", present.name);
-    } else if view.quorate && !request.skips_backup() {
+    } else if needs_backup {
         return refused(
             "no EtcdBackup has settings for a backup of the current state: add one, or skip that backup".to_owned(),
         );

@@ -90,15 +90,10 @@ pub(super) fn has_alternative(
         return false;
     };
 
+    let decision = journal.recovery.as_ref();
+    let is_rollback = decision.is_some_and(|decision| decision.request.is_some());
     let answer = match in_place::inquiry(view, journal) {
-        Some(inquiry)
-            if journal
-                .recovery
-                .as_ref()
-                .is_some_and(|decision| decision.request.is_some()) =>
-        {
-            Some(inquiry.resolve(view, journal, None))
-        }
+        Some(inquiry) if is_rollback => Some(inquiry.resolve(view, journal, None)),
         _ => resolve(view, journal, survivor),
     };
 

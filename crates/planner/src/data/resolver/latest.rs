@@ -165,10 +165,10 @@ impl<'a> Resolver<'a> {
         // time is an upper bound for its data, while its name proves nothing.
         let end = head.end_time();
         for manifest in self.inventories().flat_map(|inventory| &inventory.damaged) {
-            if manifest
+            let may_be_newer = manifest
                 .stored
-                .is_none_or(|time| time.plus(STORE_CLOCK_RESOLUTION) > end)
-            {
+                .is_none_or(|time| time.plus(STORE_CLOCK_RESOLUTION) > end);
+            if may_be_newer {
                 let cause = manifest.defect.cause.clone();
                 caveats.push(Caveat::NewerManifestDamaged { cause });
             } else if let Subject::New { .. } = self.subject {
