@@ -182,7 +182,7 @@ fn create(view: &ClusterView<'_>, journal: &mut Journal, decision: &BootstrapDec
         },
         Bootstrap::Restore(source) => match restore::data(view, journal, source) {
             Ok(data) => restore::mode(source, data, &decision.token),
-            Err(next) => return *next,
+            Err(unresolved) => return unresolved.into_next(),
         },
     };
     Next::Take {

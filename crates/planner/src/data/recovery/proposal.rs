@@ -3,7 +3,7 @@
 use super::{QuorumLoss, archived, input_hash, lost_for, replacement, stuck};
 use crate::Next;
 use crate::actions::resources::short_hash;
-use crate::actions::step::Step;
+use crate::actions::step::{MemberRef, Step};
 use crate::data::survey;
 use crate::input::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::input::spec::Engine;
@@ -16,21 +16,37 @@ use crate::report::reason::{Occasion, Reason, rounded};
 pub(super) const UNCONFIRMED: &str = "the member list is not confirmed: the operator's journal was lost, and a single \
     member may not know of later changes";
 
+/// Why there is no recovery plan yet.
+pub(super) enum NoProposal {
+    /// It is not known yet what can be salvaged from this damaged member.
+    Uninspected(MemberRef),
+    /// The stores with these names are still being read.
+    ReadingStores(Vec<String>),
+    /// No source can be used until the user acts.
+    Blocked(Box<Reason>),
+}
+
 /// Publishes a recovery plan, and decides it if that is allowed.
 pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &QuorumLoss<'_>) -> Next {
     let proposal = if loss.needs_replacement(view) {
-        replacement::propose(view, journal, loss).map_err(|next| *next)
+        replacement::propose(view, journal, loss)
     } else if loss.survivors().is_empty() {
-        Err(stuck(view, loss.lost(view)))
+        return stuck(view, loss.lost(view));
     } else {
-        from_survivor(view, journal, loss).map_err(survey::wait)
+        from_survivor(view, journal, loss)
     };
+
     match proposal {
         Ok(mut proposal) => {
             proposal.decision.hung = loss.hung(view);
             decide(view, journal, proposal)
         }
-        Err(next) => next,
+        Err(NoProposal::Uninspected(member)) => Next::Take {
+            step: Step::InspectDamage { member },
+            reason: loss.lost(view),
+        },
+        Err(NoProposal::ReadingStores(stores)) => survey::wait(stores),
+        Err(NoProposal::Blocked(reason)) => Next::Blocked { reason: *reason },
     }
 }
 
@@ -50,23 +66,9 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         hash, plan, loss_bound, ..
     } = decision.clone();
 
-    let has_external = view.list.iter().any(|listed| view.is_external(listed));
-    let external =
-        has_external.then(|| "external members may still serve clients: make sure that they stay stopped".to_owned());
-    let last_user = view
-        .state
-        .members
-        .iter()
-        .find(|member| member.volume.deleted && member.report.is_some());
-    let deletion = last_user.map(|member| {
-        format!(
-            "the volume of {0} is being deleted, and its data is lost when the recovery stops it: run etcdctl \
-             snapshot save against {0} first",
-            member.name
-        )
-    });
-
-    match external.or(deletion).or(approval_reason) {
+    // Only one reason is shown, and one approval overrides all. So a precaution comes first, or the user would approve
+    // without having seen it.
+    match precaution(view).or(approval_reason) {
         Some(approval_reason) if !acknowledged => Next::Blocked {
             reason: Reason::RecoveryRequired {
                 hash,
@@ -88,6 +90,21 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
             }
         }
     }
+}
+
+/// Returns what the user must do before approving any plan, whatever its source.
+fn precaution(view: &ClusterView<'_>) -> Option<String> {
+    if view.list.iter().any(|listed| view.is_external(listed)) {
+        return Some("external members may still serve clients: make sure that they stay stopped".to_owned());
+    }
+
+    let holds_deleted_volume = |member: &&Member| member.volume.deleted && member.report.is_some();
+    let member = view.state.members.iter().find(holds_deleted_volume)?;
+    Some(format!(
+        "the volume of {0} is being deleted, and its data is lost when the recovery stops it: run etcdctl snapshot \
+         save against {0} first",
+        member.name
+    ))
 }
 
 pub(super) struct Proposal {
@@ -125,8 +142,8 @@ impl Proposal {
     }
 }
 
-/// Fails with the names of the stores that are still being read.
-fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, Vec<String>> {
+/// Proposes to continue with the most complete survivor.
+fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, NoProposal> {
     let mut candidates: Vec<(&ListedMember, &Member)> = loss.survivors();
     let is_suspect =
         |listed: &ListedMember| view.verification.is_undecided() || view.verification.is_damaged(listed.id);
@@ -156,7 +173,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
     let addition = if complete {
         archived::Addition::default()
     } else {
-        archived::addition(view, journal, &name, revision, None)?
+        archived::addition(view, journal, &name, revision, None).map_err(NoProposal::ReadingStores)?
     };
     let plan = format!(
         "{choice}, then replace the others{}; evidence: {}",
@@ -182,6 +199,8 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         },
     };
 
+    // Any of these reasons requires approval, so their order decides only which one is shown: the spec, then doubts
+    // about the survivor's data and member list, then the missing members, and last the stores.
     let approval_reason = if !view.spec.recovery.automatic {
         Some("recovery.mode is Manual".into())
     } else if !has_intact {
@@ -191,7 +210,21 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         )
     } else if journal.members.is_empty() {
         Some(UNCONFIRMED.into())
-    } else if loss.unreachable.is_empty() || (complete && !loss.may_return(view)) {
+    } else {
+        missing_members_objection(view, journal, loss, complete).or(addition.objection)
+    };
+    Ok(Proposal::new(view, hash, from, plan, loss_bound, approval_reason))
+}
+
+/// Returns why the missing members forbid an automatic recovery. `complete` means that the survivor is proven to have
+/// every acknowledged write.
+fn missing_members_objection(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    loss: &QuorumLoss<'_>,
+    complete: bool,
+) -> Option<String> {
+    if loss.unreachable.is_empty() || (complete && !loss.may_return(view)) {
         None
     } else if complete {
         // No second cluster can exist, but the unreachable members may still return.
@@ -206,15 +239,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
             "{} may return: an unreachable member is not proven lost",
             names.join(", ")
         ))
-    };
-    Ok(Proposal::new(
-        view,
-        hash,
-        from,
-        plan,
-        loss_bound,
-        approval_reason.or(addition.objection),
-    ))
+    }
 }
 
 /// The survivor led, or had caught up with a leader, after the lost members were gone, and the other voters cannot form

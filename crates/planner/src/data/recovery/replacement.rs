@@ -6,9 +6,8 @@
 //!   store it comes.
 //! - Only the latest state of this very cluster is ever restored without approval.
 
-use super::proposal::{Proposal, UNCONFIRMED, hash};
+use super::proposal::{NoProposal, Proposal, UNCONFIRMED, hash};
 use super::{QuorumLoss, abandoned_survivor, stores};
-use crate::Next;
 use crate::actions::step::{RestoreData, Step};
 use crate::data::backup::Fingerprint;
 use crate::data::resolver::{Choice, Refusal, RefusalCause, Request, Resolution, RestorePlan, Survivor};
@@ -32,8 +31,12 @@ pub(super) struct Salvaged<'a> {
     pub content: &'a Fingerprint,
 }
 
-/// The plan, or what has to happen before there is one.
-pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, Box<Next>> {
+/// Proposes to restore a backup or salvaged data into a new member.
+pub(super) fn propose(
+    view: &ClusterView<'_>,
+    journal: &Journal,
+    loss: &QuorumLoss<'_>,
+) -> Result<Proposal, NoProposal> {
     let preference = &view.spec.recovery.from;
     let damaged = loss.unreachable.iter().filter_map(|listed| view.member_for(listed));
     let damaged =
@@ -43,20 +46,11 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
     } else {
         damaged.collect()
     };
-    let inspections = damaged
-        .iter()
-        .filter(|m| m.salvage.is_none())
-        .map(|m| Step::InspectDamage {
-            member: view.member_ref(m),
-        });
-    if let Some(step) = inspections
-        .into_iter()
-        .find(|step| journal.failure_count(step) < INSPECTIONS_MAX)
-    {
-        return Err(Box::new(Next::Take {
-            step,
-            reason: loss.lost(view),
-        }));
+    for uninspected in damaged.iter().filter(|m| m.salvage.is_none()) {
+        let member = view.member_ref(uninspected);
+        if journal.failure_count(&Step::InspectDamage { member: member.clone() }) < INSPECTIONS_MAX {
+            return Err(NoProposal::Uninspected(member));
+        }
     }
 
     let mut evidence = loss.evidence(view);
@@ -68,7 +62,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
     let (salvaged, unusable) = best_salvage(view, journal, &damaged);
 
     let resolve = |survivor| match stores::resolve(view, journal, survivor) {
-        Some(Answer::Waiting(pending)) => Err(Box::new(survey::wait(pending))),
+        Some(Answer::Waiting(pending)) => Err(NoProposal::ReadingStores(pending)),
         Some(Answer::Resolved(resolution)) => Ok(Ok(resolution)),
         Some(Answer::Refused(refusal)) => Ok(Err(Some(refusal))),
         None => Ok(Err(None)),
@@ -78,6 +72,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
         revision: found.content.revision,
     });
     let (stored, best) = (resolve(None)?, resolve(survivor)?);
+
     let proposal = match (salvaged, &best) {
         (
             _,
@@ -103,7 +98,8 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLo
         }
         (None, _) => Err(without_data(view, loss, best.err().flatten(), unusable)),
     };
-    let mut proposal = proposal.map_err(|reason| Box::new(Next::Blocked { reason }))?;
+
+    let mut proposal = proposal.map_err(|reason| NoProposal::Blocked(Box::new(reason)))?;
     proposal.decision.plan += &format!("; evidence: {}", evidence.join("; "));
     Ok(proposal)
 }
@@ -254,6 +250,7 @@ fn from_backup(
         );
     }
 
+    // Any of these reasons requires approval, so their order decides only which one is shown.
     let spec = &view.spec.recovery;
     let approval_reason = if !spec.automatic {
         Some("recovery.mode is Manual")

@@ -86,12 +86,29 @@ pub fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
     (is_new && is_open && view.spec.replicas > 0).then(|| question(view, journal, source))
 }
 
-/// The data of the first member, or what has to happen before it is known.
+/// Why the data of the first member is not known yet.
+pub(super) enum Unresolved {
+    /// The stores with these names are still being read.
+    ReadingStores(Vec<String>),
+    /// The user has to correct the source, or approve the plan.
+    Blocked(Box<Reason>),
+}
+
+impl Unresolved {
+    pub fn into_next(self) -> Next {
+        match self {
+            Unresolved::ReadingStores(stores) => survey::wait(stores),
+            Unresolved::Blocked(reason) => Next::Blocked { reason: *reason },
+        }
+    }
+}
+
+/// Returns the data of the first member, and records the choice in the journal.
 pub(super) fn data(
     view: &ClusterView<'_>,
     journal: &mut Journal,
     source: &RestoreSource,
-) -> Result<RestoreData, Box<Next>> {
+) -> Result<RestoreData, Unresolved> {
     let data = match recorded(view, journal, source).cloned() {
         Some(data) if !is_failing(journal) => return Ok(data),
         // Its store may have gone down.
@@ -112,12 +129,10 @@ pub(super) fn data(
     Ok(data)
 }
 
-fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -> Result<RestoreData, Box<Next>> {
+fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -> Result<RestoreData, Unresolved> {
     let unresolved = |why: String| {
         let source = source.from.to_string();
-        Box::new(Next::Blocked {
-            reason: Reason::RestoreUnresolved { source, why },
-        })
+        Unresolved::Blocked(Box::new(Reason::RestoreUnresolved { source, why }))
     };
 
     let inquiry = question(view, journal, source);
@@ -153,7 +168,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
                 }
         );
     let resolution = match inquiry.resolve(view, journal, None) {
-        Answer::Waiting(pending) => return Err(Box::new(survey::wait(pending))),
+        Answer::Waiting(pending) => return Err(Unresolved::ReadingStores(pending)),
         Answer::Refused(refusal) if refusal.cause == RefusalCause::Empty && may_be_empty => {
             return Ok(RestoreData::Empty);
         }
@@ -168,7 +183,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         return Err(unresolved(RefusalCause::NoUsableBackup.to_string()));
     };
     match approval(view, journal, &resolution, plan) {
-        Some(reason) => Err(Box::new(Next::Blocked { reason })),
+        Some(reason) => Err(Unresolved::Blocked(Box::new(reason))),
         None => Ok(RestoreData::Backup(plan.clone())),
     }
 }
