@@ -29,6 +29,7 @@ mod prelude {
 }
 
 mod actions;
+mod backoff;
 mod changes;
 mod data;
 mod ids;
@@ -339,7 +340,7 @@ fn back_off(next: Next, journal: &Journal, now: Timestamp) -> Next {
 /// The last failure of this step and the remaining delay; `None` if the step may be tried.
 fn failure_backoff<'a>(step: &Step, journal: &'a Journal, now: Timestamp) -> Option<(&'a StepFailure, Duration)> {
     let failure = journal.failure(step)?;
-    let pause = Duration::from_millis(500 << failure.count.min(6));
+    let pause = backoff::doubled(Duration::from_millis(500), failure.count.min(6));
     let left = pause
         .checked_sub(now.since(failure.at))
         .filter(|left| !left.is_zero())?;

@@ -5,7 +5,7 @@
 use super::backup::{Policy, Request, Run, child_name};
 use super::resolver::graph::Share;
 use crate::prelude::*;
-use crate::{ClusterId, Timestamp};
+use crate::{ClusterId, Timestamp, backoff};
 use core::fmt;
 use core::time::Duration;
 
@@ -165,7 +165,7 @@ pub fn extra_snapshot(policy: &Policy, runs: &[Run], restored: Option<ClusterId>
         .iter()
         .filter(counts)
         .filter(|run| !run.is_from_the_future(now) && now.since(run.scheduled) < PAUSE_MAX);
-    let pause = PAUSE * 2_u32.pow(recent.clone().count().min(9) as u32);
+    let pause = backoff::doubled(PAUSE, recent.clone().count().min(9) as u32);
     let must_wait = recent
         .into_iter()
         .any(|run| now.since(run.completed.filter(|at| *at <= now).unwrap_or(run.scheduled)) < pause)

@@ -19,7 +19,7 @@ use crate::actions::resources::short_hash;
 use crate::input::journal::Journal;
 use crate::input::view::ClusterView;
 use crate::prelude::*;
-use crate::{Next, Reason, Timestamp};
+use crate::{Next, Reason, Timestamp, backoff};
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
@@ -500,7 +500,7 @@ pub(crate) fn advance(
                     .map(|last| last.at);
                 let (pause, count) = match schedule {
                     Schedule::Retry => (
-                        retry * (1 << known.count.saturating_sub(1).min(3)),
+                        backoff::doubled(retry, known.count.saturating_sub(1).min(3)),
                         known.count.saturating_add(1),
                     ),
                     Schedule::Routine | Schedule::Keep => (routine, 1),

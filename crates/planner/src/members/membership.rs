@@ -38,7 +38,7 @@ use crate::input::state::{Data, ListedMember, Member, Origin, Process, Schedulin
 use crate::input::view::ClusterView;
 use crate::report::estimate;
 use crate::report::reason::{Reason, ReplacementCause, rounded};
-use crate::{Next, safety};
+use crate::{Next, backoff, safety};
 pub(crate) use causes::cause;
 use causes::unreachable_for;
 
@@ -372,7 +372,7 @@ fn stalled_for(view: &ClusterView<'_>, journal: &Journal, learner: &str) -> Opti
         Some(record) => record.attempts.saturating_sub(1) as usize,
         None => view.state.retired.len(),
     };
-    (idle >= once * (1u32 << failed.min(8))).then_some(idle)
+    (idle >= backoff::doubled(once, failed.min(8) as u32)).then_some(idle)
 }
 
 /// Waits until a veto ends. The comparison of a small database takes only a moment.

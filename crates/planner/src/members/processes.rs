@@ -14,7 +14,7 @@ use crate::input::spec::DeletionPolicy;
 use crate::input::state::{Data, Member, NodeState, Process};
 use crate::input::view::ClusterView;
 use crate::report::reason::{Reason, ReplacementCause};
-use crate::{Next, failure_backoff};
+use crate::{Next, backoff, failure_backoff};
 
 /// A paused cluster is left alone, unless it is being deleted.
 pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
@@ -192,7 +192,7 @@ pub(crate) fn start_backoff(member: &Member, view: &ClusterView<'_>) -> Option<D
         Process::Exited { at, restarts, .. } => {
             let pause = match restarts {
                 0 | 1 => Duration::ZERO,
-                n => Duration::from_millis(500 << (*n).min(7)).min(Duration::from_secs(60)),
+                n => backoff::doubled(Duration::from_millis(500), *n).min(Duration::from_secs(60)),
             };
             Some(pause.saturating_sub(view.now.since(*at)))
         }

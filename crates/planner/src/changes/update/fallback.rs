@@ -14,10 +14,10 @@ use super::{
     Attempt, Candidate, CandidateFailure, Evidence, Scope, awaits_its_node, closed_window, listed_members, serves,
     urgency, voters,
 };
-use crate::Timestamp;
 use crate::input::settings::MemberSettings;
 use crate::input::state::{Data, Member, Process};
 use crate::input::view::ClusterView;
+use crate::{Timestamp, backoff};
 
 const RETRY_READY_MIN: Duration = Duration::from_secs(100);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
@@ -86,7 +86,7 @@ impl Candidate {
         let is_suspect = failure.evidence == Evidence::Crash && (self.is_user_edit() || !view.quorate);
         let patience = match self.swaps {
             0 if is_suspect => RETURN_TIME,
-            swaps => view.spec.repair.after.saturating_mul(2u32.pow(swaps.clamp(1, 4) - 1)),
+            swaps => backoff::doubled(view.spec.repair.after, swaps.saturating_sub(1).min(3)),
         };
 
         // A full quota refuses a pod with either set.
@@ -108,7 +108,7 @@ impl Candidate {
         } else {
             RETURN_TIME
         };
-        let turn = unit.saturating_mul(2u32.pow(self.swaps.clamp(1, 6) - 1) - 1);
+        let turn = backoff::total(unit, self.swaps.saturating_sub(1).min(5));
         !member.healthy() && member.health.since <= self.attempt.since && view.now.since(self.attempt.since) < turn
     }
 
@@ -149,7 +149,7 @@ impl Candidate {
         let is_halted = !self.is_user_edit() && failure.evidence == Evidence::Confirmed;
 
         let first_pause = view.spec.repair.after.max(RETRY_PAUSE_MIN);
-        let pause = first_pause.saturating_mul(2u32.saturating_pow(self.retries));
+        let pause = backoff::doubled(first_pause, self.retries);
         (is_tolerated && !is_halted).then(|| failure.at.plus(pause))
     }
 }

@@ -21,7 +21,7 @@ use crate::input::view::ClusterView;
 use crate::members::placement::{Gain, Layout, usable_nodes};
 use crate::members::{bootstrap, migration};
 use crate::report::reason::ReplacementCause;
-use crate::{Timestamp, safety};
+use crate::{Timestamp, backoff, safety};
 
 const PAUSE_MIN: Duration = Duration::from_secs(300);
 const PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -204,7 +204,7 @@ impl<'a> Move<'a> {
     pub fn failure(&self) -> Option<(String, Duration)> {
         let attempts = self.record.attempts;
         if !self.is_drain() {
-            let pause = PAUSE_MIN.saturating_mul(2u32.saturating_pow(attempts.saturating_sub(1)));
+            let pause = backoff::doubled(PAUSE_MIN, attempts.saturating_sub(1));
             let why = self
                 .bad_result()
                 .or_else(|| self.obstacle())
