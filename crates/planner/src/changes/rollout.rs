@@ -257,7 +257,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
         .filter(|candidate| candidate.has_failed())
     {
         // A member that is only restarting may be about to restore the quorum.
-        let had_its_chance = has_failed || view.quorate || update::does_not_start(view, member);
+        let had_its_chance = has_failed || view.quorate || update::has_missed_its_start(view, member);
         return is_idle && had_its_chance && !failed.awaits_outcome(view);
     }
     if !has_working_settings(view, member) {
@@ -268,7 +268,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
     is_idle
         && !is_excluded
         && view.update.allows_restarts()
-        && update::does_not_start(view, member)
+        && update::has_missed_its_start(view, member)
         && (!view.quorate || unproven_member(view).is_none())
 }
 

@@ -33,7 +33,7 @@ use crate::members::migration;
 use crate::report::reason::Reason;
 use crate::{Next, Timestamp};
 pub use candidate::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
-pub(crate) use candidate::{awaits_its_node, does_not_start, serves};
+pub(crate) use candidate::{awaits_its_node, has_missed_its_start, serves};
 pub use hold::Hold;
 pub use probation::{Probation, Verdict};
 pub use state::{Pending, Previous, Requested, UpdateCause, Updates};
@@ -218,7 +218,7 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
         .failed_candidate()
         .is_some_and(|failed| failed.is_user_edit() && edited.template == failed.settings.template);
     // If the current image is gone, the edit cannot pass its trial with it.
-    let needs_new_image = has_new_default && urgency::is_down_with_its_settings(view);
+    let needs_new_image = has_new_default && urgency::lacks_quorum_from_failed_starts(view);
     if (is_new_edit || has_failed_edit) && !updates.reverts_to(&desired) && !needs_new_image {
         return Change {
             settings: edited,

@@ -99,8 +99,9 @@ pub(crate) fn awaits_its_node(member: &Member) -> bool {
     is_drained || member.node.state != NodeState::Ready
 }
 
-/// Whether a member has had its chance with its current settings, so that others are worth a try.
-pub(crate) fn does_not_start(view: &ClusterView<'_>, member: &Member) -> bool {
+/// Whether a member is unhealthy after repeated exits or after `START_TIME`, so that other settings are worth a try.
+/// Its process may be running.
+pub(crate) fn has_missed_its_start(view: &ClusterView<'_>, member: &Member) -> bool {
     let has_failed = match member.process {
         Process::Exited { restarts, .. } => restarts > 1,
         Process::Pending { since, .. } | Process::Running { since } => {
@@ -111,14 +112,15 @@ pub(crate) fn does_not_start(view: &ClusterView<'_>, member: &Member) -> bool {
     has_failed && !member.healthy() && !awaits_its_node(member)
 }
 
-/// Whether a member keeps exiting, or has been pending for longer than any ordinary start takes.
-pub(super) fn cannot_start(view: &ClusterView<'_>, member: &Member) -> bool {
+/// Whether a member keeps exiting, or has been pending for longer than any ordinary start takes. This is stricter than
+/// [`has_missed_its_start`]: it waits longer, and a running process never counts.
+pub(super) fn is_stuck_without_running(view: &ClusterView<'_>, member: &Member) -> bool {
     let had_time = match member.process {
         Process::Pending { since, .. } => view.now.since(since) >= view.spec.repair.after,
         Process::Exited { .. } => member.health_for(view.now) >= START_TIME,
         Process::Absent | Process::Running { .. } | Process::Unknown { .. } => false,
     };
-    had_time && does_not_start(view, member)
+    had_time && has_missed_its_start(view, member)
 }
 
 /// Whether the scheduler has found no node for a member, and might find one with the other settings.
@@ -234,7 +236,7 @@ impl Candidate {
 
     /// The starts for which the working settings do not work.
     pub(super) fn needed_scope(&self, view: &ClusterView<'_>, working: &MemberSettings) -> Scope {
-        let fails = |member: &Member| member.has(working) && cannot_start(view, member);
+        let fails = |member: &Member| member.has(working) && is_stuck_without_running(view, member);
         let blocks_learner = |member: &Member| fails(member) || (member.has(working) && is_unplaced(view, member));
         // An edit may also be what the jobs of a recovery need.
         let is_obstructed = !view.state.journal.failures.is_empty() || !view.state.problems.is_empty();

@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 
-use super::candidate::{awaits_its_node, cannot_start, is_unplaced};
+use super::candidate::{awaits_its_node, is_stuck_without_running, is_unplaced};
 use super::{BROKEN_AFTER, Updates, own_members, probation};
 use crate::changes::fleet::Turn;
 use crate::data::maintenance;
@@ -28,9 +28,10 @@ pub(super) fn of(view: &ClusterView<'_>, updates: &Updates, is_edit: bool) -> Ur
         let is_requested = updates.started().restart_token != view.spec.restart_token;
         is_requested || !view.spec.update.rolling || is_in_trouble(view)
     } else {
-        updates.has_failed_upgrade() || is_down_with_its_settings(view)
+        updates.has_failed_upgrade() || lacks_quorum_from_failed_starts(view)
     };
-    let is_stuck = |learner: &Member| cannot_start(view, learner) || (is_edit && is_unplaced(view, learner));
+    let is_stuck =
+        |learner: &Member| is_stuck_without_running(view, learner) || (is_edit && is_unplaced(view, learner));
 
     if is_urgent {
         Urgency::AllMembers
@@ -57,7 +58,7 @@ pub(super) fn is_down_for(view: &ClusterView<'_>, time: Duration) -> bool {
 }
 
 /// Whether the cluster stays down because a member with a node and intact data does not run.
-pub(super) fn is_down_with_its_settings(view: &ClusterView<'_>) -> bool {
+pub(super) fn lacks_quorum_from_failed_starts(view: &ClusterView<'_>) -> bool {
     let does_not_run = |member: &Member| {
         let has_failed = match member.process {
             Process::Pending { .. } | Process::Exited { .. } => true,
@@ -86,7 +87,7 @@ fn is_in_trouble(view: &ClusterView<'_>) -> bool {
             Process::Exited {
                 restarts, was_killed, ..
             } => restarts > 1 && !was_killed,
-            Process::Pending { .. } => cannot_start(view, member),
+            Process::Pending { .. } => is_stuck_without_running(view, member),
             Process::Absent => {
                 view.state.journal.start_failure(&member.name).is_some() && member.health_for(view.now) >= BROKEN_AFTER
             }
