@@ -44,6 +44,9 @@ pub struct Options {
     /// Nodes of the `apiserver` benchmark. Each has 20 pods
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
     pub nodes: u32,
+    /// Measure working sets in control groups; `apiserver` also finds the smallest memory limit (needs root)
+    #[arg(long)]
+    pub memory: bool,
     /// Directory of the Kubernetes programs, for `apiserver` and `tenant`
     #[arg(long, env = "QUORATE_KUBE_BIN_DIR")]
     pub kube_bin_dir: Option<std::path::PathBuf>,

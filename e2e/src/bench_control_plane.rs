@@ -12,6 +12,7 @@ mod ledger;
 mod load;
 mod objects;
 mod small;
+mod smallest_limit;
 
 pub use self::busy::suite as api_server;
 pub use self::small::suite as tenant;

@@ -5,6 +5,7 @@ pub mod hanging_disk;
 pub mod history;
 pub mod load;
 pub mod local;
+pub mod memory_group;
 pub mod mount_namespace;
 pub mod process;
 pub mod report;

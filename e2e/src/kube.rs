@@ -13,6 +13,7 @@ mod apiserver;
 mod backup;
 mod backup_retention;
 mod bitnami;
+mod bursts;
 mod certificates;
 mod clients;
 mod cluster;
@@ -200,6 +201,8 @@ enum Case {
     DeletionPolicies,
     /// The disk of each member hangs for good in turn, with both engines
     HungDisks,
+    /// Bursts of large requests at members with a memory limit
+    Bursts,
     /// Members of real etcd
     EngineEtcd,
     /// Members of real etcd are upgraded by a minor version
@@ -416,6 +419,7 @@ impl Suite {
             Case::DefaultDeny => production::default_deny(k8s).await,
             Case::Relocation => relocation::planned_move(k8s).await,
             Case::HungDisks => hung_disks::both_engines(k8s).await,
+            Case::Bursts => bursts::at_all_members(k8s).await,
             Case::Zones => zones::outages(k8s).await,
             Case::Life => crate::life::run(k8s, &self.lives).await,
             Case::Soak => soak::run(k8s, self.lives.seed, self.soak_duration).await,

@@ -14,6 +14,7 @@ mod bench_history;
 mod bench_kubernetes;
 mod bench_size;
 mod bench_volumes;
+mod bursts;
 mod chaos;
 mod conformance;
 mod consumers;
@@ -100,6 +101,8 @@ enum Suite {
     BadInput,
     /// More load than three members can serve, and idle connections
     Overload(overload::Options),
+    /// Many clients make the same large request to a member with a memory limit (needs root)
+    Bursts(bursts::Options),
     /// `kubectl quorate doctor` on etcd clusters that we do not manage, well and badly configured
     Doctor,
     /// Values of mixed sizes through hundreds of compactions: the database is about as small as etcd's
@@ -200,6 +203,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::PowerCuts(options) => power_cuts::suite(&programs, &options).await,
         Suite::Kube(options) => kube::suite(&options).await,
         Suite::Overload(options) => overload::suite(&programs, &options).await,
+        Suite::Bursts(options) => bursts::suite(&programs, &options).await,
         Suite::KubernetesStore(options) => kubernetes_store::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,
         Suite::Chart { results } => bench_volumes::chart::print(&results),
@@ -295,6 +299,7 @@ async fn all(programs: &Programs, seconds: u64) -> anyhow::Result<bool> {
                     kube_bin_dir: None,
                     client_cores: None,
                     tls: false,
+                    memory: false,
                     baseline: None,
                     skip: Vec::new(),
                     output: bench::Output::Table,

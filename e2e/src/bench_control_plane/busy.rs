@@ -30,7 +30,10 @@ struct Steady {
 const STEADY_ROWS: &[Row<Steady>] = &[
     ("API requests a second", |round| round.requests_per_second),
     ("CPU of a member, millicores", |round| round.member.millicores),
-    ("its resident memory, MiB", |round| round.member.resident_mib),
+    ("its anonymous memory, MiB", |round| round.member.own_mib),
+    ("its working set (with --memory), MiB", |round| {
+        round.member.working_set_mib
+    }),
     ("mean of the API server's storage calls, ms", |round| {
         round.storage_mean_ms
     }),
@@ -52,8 +55,10 @@ const RESTART_ROWS: &[Row<Restart>] = &[
     ("CPU time of a member for that, ms", |round| {
         round.seconds * round.member.millicores
     }),
-    ("its resident memory, MiB", |round| round.member.resident_mib),
-    ("of which its own, MiB", |round| round.member.own_mib),
+    ("its anonymous memory, MiB", |round| round.member.own_mib),
+    ("its working set (with --memory), MiB", |round| {
+        round.member.working_set_mib
+    }),
     ("its database, MiB", |round| round.member.database_mib),
 ];
 
@@ -104,8 +109,16 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         restarts.push(measure(&sides[0]).await?, measure(&sides[1]).await?);
     }
     restarts.print(options.output, &format!("{pods} pods"), RESTART_ROWS);
+
+    let mut limits = std::collections::BTreeMap::new();
+    for side in sides.iter_mut().filter(|_| options.memory) {
+        limits.insert(side.name, super::smallest_limit::find(side, &program, &report).await);
+    }
+
     if options.output == Output::Json {
-        let document = serde_json::json!({ "nodes": nodes, "pods": pods, "steady": steady, "restarts": restarts });
+        let document = serde_json::json!({
+            "nodes": nodes, "pods": pods, "steady": steady, "restarts": restarts, "smallest_limit_mib": limits,
+        });
         println!("{document:#}");
     }
     Ok(report.finish())

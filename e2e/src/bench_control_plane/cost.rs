@@ -11,6 +11,8 @@ pub struct Cost {
     pub millicores: f64,
     pub resident_mib: f64,
     pub own_mib: f64,
+    /// Not a number without `--memory`.
+    pub working_set_mib: f64,
     pub database_mib: f64,
 }
 
@@ -36,7 +38,9 @@ impl Meter {
     pub async fn read(&self, servers: &Servers) -> anyhow::Result<Cost> {
         let millicores = (mean(servers, cpu_seconds)? - self.cpu_seconds) / self.started.elapsed().as_secs_f64() * 1e3;
         let database_bytes = servers.metric("etcd_mvcc_db_total_size_in_bytes").await? / servers.members.len() as f64;
+        let working_sets: anyhow::Result<f64> = servers.memory_groups.iter().map(|group| group.working_set_mib()).sum();
         Ok(Cost {
+            working_set_mib: working_sets? / servers.memory_groups.len() as f64,
             millicores,
             resident_mib: mean(servers, rss_mib)?,
             own_mib: mean(servers, own_memory_mib)?,

@@ -15,8 +15,8 @@ const ROUND_TIME: Duration = Duration::from_secs(40);
 
 const ROWS: &[Row<Cost>] = &[
     ("CPU, millicores", |member| member.millicores),
-    ("resident memory, MiB", |member| member.resident_mib),
-    ("of which its own, MiB", |member| member.own_mib),
+    ("anonymous memory, MiB", |member| member.own_mib),
+    ("working set (with --memory), MiB", |member| member.working_set_mib),
     ("database, MiB", |member| member.database_mib),
 ];
 

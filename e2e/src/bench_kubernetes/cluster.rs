@@ -27,6 +27,9 @@ impl Cluster {
         )?;
         servers.cores.clone_from(&options.member_cores);
         servers.mixes_thread_layouts = false;
+        if options.memory {
+            servers.add_memory_groups()?;
+        }
         servers.start_all().await?;
         if has_auth {
             // As for an API server, the user is the name in the certificate. Compactions need the role root.

@@ -1,6 +1,7 @@
 //! Cluster members without an operator: etcd or ours, with plain TCP or TLS.
 
 use crate::harness::access::Access;
+use crate::harness::memory_group::MemoryGroup;
 use crate::harness::process::{BackgroundProcess, command_on};
 use anyhow::Context;
 use nix::sys::signal::Signal;
@@ -40,6 +41,8 @@ impl Member {
 #[derive(Debug)]
 pub struct Servers {
     pub members: Vec<Member>,
+    /// One for each member, or none. They are dropped after the members, which must have left them.
+    pub memory_groups: Vec<MemoryGroup>,
     /// Name and password, once authentication is enabled.
     pub user: Option<(&'static str, &'static str)>,
     flags: Vec<String>,
@@ -183,6 +186,7 @@ impl Servers {
         }
         Ok(Servers {
             members,
+            memory_groups: Vec::new(),
             user: None,
             flags: flags
                 .iter()
@@ -353,6 +357,24 @@ impl Servers {
             values.push(value.map(|value| value.trim().parse()).transpose()?);
         }
         Ok(values)
+    }
+
+    /// Starts each member in a control group of its own from now on.
+    pub fn add_memory_groups(&mut self) -> anyhow::Result<()> {
+        for member in &mut self.members {
+            let group = MemoryGroup::create()?;
+            member.wrapper = group.wrapper();
+            self.memory_groups.push(group);
+        }
+        Ok(())
+    }
+
+    pub fn limit_memory(&self, mib: u64) -> anyhow::Result<()> {
+        self.memory_groups.iter().try_for_each(|group| group.set_limit(mib))
+    }
+
+    pub fn oom_kills(&self) -> anyhow::Result<u64> {
+        self.memory_groups.iter().map(MemoryGroup::oom_kills).sum()
     }
 
     /// Adds flags for the next start. They override earlier ones.
