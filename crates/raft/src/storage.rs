@@ -138,6 +138,21 @@ impl MemoryStorage {
         entries.map(|entry| entry.data.len() as u64).sum()
     }
 
+    /// The newest entry that is not within `bytes` of payload, counted backwards from `last`; 0 if there is none.
+    pub fn last_beyond(&self, last: u64, bytes: u64) -> u64 {
+        let mut total = 0;
+        let beyond = self
+            .entries
+            .iter()
+            .rev()
+            .skip_while(|entry| entry.index > last)
+            .find(|entry| {
+                total += entry.data.len() as u64;
+                total > bytes
+            });
+        beyond.map_or(0, |entry| entry.index)
+    }
+
     fn snapshot_index(&self) -> u64 {
         self.snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index)
     }

@@ -84,10 +84,12 @@ pub struct Config {
     /// `--snapshot-count`: entries between two `.snap` files.
     pub snapshot_count: u64,
     /// A `.snap` file is also written after entries of this size. Otherwise large values would let the log outgrow the
-    /// database, on the disk and in the memory of the next start. Set by tests only.
+    /// database, on the disk and in the memory of the next start.
     pub snapshot_bytes: u64,
     /// `--snapshot-catchup-entries`: entries kept in memory for slow followers.
     pub catch_up_entries: u64,
+    /// The most memory for those entries. A follower that is further behind gets a snapshot.
+    pub catch_up_bytes: u64,
     /// Size at which the log starts a new segment. Set by tests only.
     pub segment_bytes: u64,
     /// `--backend-batch-interval`: the longest time between two commits of applied entries to the database.
@@ -140,6 +142,7 @@ impl Default for Config {
             snapshot_count: 10_000,
             snapshot_bytes: 2 * wal::SEGMENT_BYTES,
             catch_up_entries: 5_000,
+            catch_up_bytes: u64::MAX,
             segment_bytes: wal::SEGMENT_BYTES,
             commit_interval: Duration::from_secs(5),
             memory_interval: 100,

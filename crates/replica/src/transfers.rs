@@ -68,9 +68,9 @@ impl Transfers {
     }
 
     /// Accounts for newly applied entries, and returns the index after which receivers still need the log.
-    pub fn retain_log(&mut self, new_bytes: impl Fn() -> u64, bytes_max: u64, now: Uptime) -> Option<u64> {
+    pub fn retain_log(&mut self, new_bytes: u64, bytes_max: u64, now: Uptime) -> Option<u64> {
         self.retained.retain(|_, log| {
-            log.bytes += new_bytes();
+            log.bytes += new_bytes;
             now < log.until && log.bytes <= bytes_max
         });
         self.retained.values().map(|log| log.index).min()

@@ -261,7 +261,7 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Drops entries from memory that are more than `catch_up_entries` old.
+    /// Drops entries from memory that are more than `catch_up_entries` or `catch_up_bytes` old.
     pub(super) fn compact_memory_log(&mut self, now: Uptime) -> Result<(), Fatal> {
         let applied = self.applied();
         // As in etcd, a `.snap` file is an occasion as well.
@@ -269,10 +269,12 @@ impl<D: Disk> Replica<D> {
             .config
             .memory_interval
             .min(self.config.snapshot_count.saturating_add(1));
-        if applied < self.snapshots.memory_index + interval {
+        let new_bytes = log_bytes(self.raft.storage(), self.snapshots.memory_index, applied);
+        if applied < self.snapshots.memory_index + interval && new_bytes <= self.config.catch_up_bytes / 4 {
             return Ok(());
         }
-        let previous = std::mem::replace(&mut self.snapshots.memory_index, applied);
+
+        self.snapshots.memory_index = applied;
         let conf_state = self.raft.conf_state();
         // Beyond this size, another snapshot is cheaper than the entries.
         let bytes_max = if mutant::planted(Bug::KeepLogForStalledTransfer) {
@@ -280,11 +282,12 @@ impl<D: Disk> Replica<D> {
         } else {
             self.config.backlog_bytes.max(2 * self.state.backend().size())
         };
-        let new_bytes = || log_bytes(self.raft.storage(), previous, applied);
         let retained = self.transfers.retain_log(new_bytes, bytes_max, now);
+
         // Before it campaigns, raft reads the entries that it does not know to be applied.
         let keep_from = applied
             .saturating_sub(self.config.catch_up_entries)
+            .max(self.raft.storage().last_beyond(applied, self.config.catch_up_bytes))
             .min(self.raft.applied())
             .min(retained.unwrap_or(u64::MAX));
         let storage = self.raft.storage_mut();

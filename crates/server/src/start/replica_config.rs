@@ -20,6 +20,7 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         retry_interval: config.request_timeout(),
         ..state.lease
     };
+
     if config.auth_token_ttl > 0 {
         state.token_ttl = Duration::from_secs(config.auth_token_ttl);
     }
@@ -29,6 +30,10 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
     if let Some(limit) = positive(config.backend_batch_limit) {
         state.backend.batch_ops_max = limit;
     }
+
+    // The entries for slow followers are in memory, and so are those since the last snapshot during a start. With
+    // large values, they alone would exceed the limit.
+    let log_bytes = crate::memory::cgroup::limit().map_or(u64::MAX, |limit| limit / 8);
     let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(replica::Config {
         data_dir: config.data_dir.clone(),
@@ -44,6 +49,8 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         fast_renewals: config.features.fast_lease_keep_alive,
         snapshot_count: config.snapshot_count.max(1),
         catch_up_entries: config.snapshot_catchup_entries,
+        catch_up_bytes: log_bytes,
+        snapshot_bytes: defaults.snapshot_bytes.min(log_bytes),
         commit_interval: config
             .backend_batch_interval
             .positive()
