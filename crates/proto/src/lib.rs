@@ -13,6 +13,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 #[cfg(feature = "grpc")]
 pub mod codec;
+pub mod fields;
 pub mod range;
 
 pub mod mvccpb {

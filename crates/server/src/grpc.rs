@@ -13,6 +13,7 @@ mod concurrency;
 pub(crate) mod descriptors;
 mod direct;
 mod election;
+pub(crate) mod encoded;
 mod generator;
 mod health;
 mod key_guard;
@@ -24,19 +25,20 @@ mod maintenance;
 pub(crate) mod method;
 mod propose;
 mod renewals;
+mod snapshot;
+mod streaming;
 mod watch;
 
 use std::convert::Infallible;
 use std::sync::Arc;
 
 use http::{HeaderValue, Request, Response};
-use proto::codec::Codec;
-use proto::etcdserverpb::WatchRequest;
 use proto::etcdserverpb::auth_server::AuthServer;
 use proto::etcdserverpb::cluster_server::ClusterServer;
 use proto::etcdserverpb::kv_server::KvServer;
 use proto::etcdserverpb::lease_server::LeaseServer;
 use proto::etcdserverpb::maintenance_server::MaintenanceServer;
+use proto::etcdserverpb::watch_server::WatchServer;
 use proto::health::health_server::HealthServer;
 use proto::quoratepb::clients_server::ClientsServer;
 use proto::v3electionpb::election_server::ElectionServer;
@@ -63,6 +65,7 @@ pub struct Grpc {
     api: Arc<Api>,
     message_bytes_max: usize,
     kv: KvServer<Api>,
+    watch: WatchServer<Api>,
     lease: LeaseServer<Api>,
     cluster: ClusterServer<Api>,
     maintenance: MaintenanceServer<Api>,
@@ -119,6 +122,7 @@ impl Grpc {
             api: api.clone(),
             message_bytes_max: receive_max,
             kv: limited!(KvServer),
+            watch: limited!(WatchServer),
             lease: limited!(LeaseServer),
             cluster: limited!(ClusterServer),
             maintenance: limited!(MaintenanceServer),
@@ -163,19 +167,7 @@ impl Grpc {
         }
         let result: Result<Response<Body>, Infallible> = match service {
             "etcdserverpb.KV" => call!(kv),
-            "etcdserverpb.Watch" => {
-                // The generated server cannot send responses that are encoded already.
-                let mut server = tonic::server::Grpc::new(Codec::<watch::WatchMessage, WatchRequest>::default())
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .max_decoding_message_size(self.message_bytes_max)
-                    .max_encoding_message_size(SEND_BYTES_MAX);
-                if compresses {
-                    server = server.send_compressed(CompressionEncoding::Gzip);
-                }
-                let api = self.api.clone();
-                let service = tower::service_fn(move |request| watch::serve(api.clone(), request));
-                Ok(server.streaming(service, request).await)
-            }
+            "etcdserverpb.Watch" => call!(watch),
             "etcdserverpb.Lease" => call!(lease),
             "etcdserverpb.Cluster" => call!(cluster),
             "etcdserverpb.Maintenance" => call!(maintenance),
@@ -187,7 +179,7 @@ impl Grpc {
             other => Ok(Status::unimplemented(format!("unknown service {other}")).into_http()),
         };
         match result {
-            Ok(response) => match_go_size_error(response),
+            Ok(response) => match_go_size_error(encoded::insert_body(response)),
             Err(never) => match never {},
         }
     }

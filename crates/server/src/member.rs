@@ -8,8 +8,10 @@
 mod downgrade;
 mod leader;
 mod leases;
+mod listings;
 mod membership;
 mod peer_requests;
+mod read_threads;
 mod reads;
 mod renewals;
 mod slow_reads;
@@ -32,10 +34,13 @@ use crate::clients::audit::Origin;
 use crate::config::{Config, VERSION};
 use crate::handle::{Error, Handle, Response};
 use crate::listener::Stop;
+use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::peer::Transport;
 
-pub(crate) use self::reads::{LongReads, is_short};
+pub(crate) use self::listings::{BUFFER_BYTES, Order, Reply, Stage};
+pub(crate) use self::read_threads::ReadThreads;
+pub(crate) use self::reads::is_short;
 pub(crate) use self::renewals::{ForwardLimit, ForwardedRenewals};
 
 pub struct Member {
@@ -48,7 +53,8 @@ pub struct Member {
     pub auth: Arc<Authentication>,
     pub clients: Clients,
     pub(crate) admission: Arc<Admission>,
-    pub(crate) long_reads: LongReads,
+    pub(crate) budget: Budget,
+    pub(crate) read_threads: ReadThreads,
     pub(crate) renewals: ForwardedRenewals,
     pub config: Config,
     pub metrics: Arc<Metrics>,

@@ -141,6 +141,18 @@ metrics! {
     audit_dropped: Counter "quorate_server_audit_lines_dropped_total" Counter::default(), "Lines that are missing from the audit log, because its output was too slow or failed.";
     limited_requests: CounterFamily "quorate_server_limited_requests_total" Family::new(&["limit"], Counter::default), "Requests that were rejected because their client exceeded a limit.";
     delayed_requests: CounterFamily "quorate_server_delayed_requests_total" Family::new(&["limit"], Counter::default), "Requests that were delayed because their client exceeded a limit.";
+    memory_limit: Gauge "quorate_server_memory_limit_bytes" Gauge::default(),
+        "The memory limit of the member's control group; 0 without one.";
+    memory_anonymous: Gauge "quorate_server_memory_anonymous_bytes" Gauge::default(),
+        "The member's memory that the kernel cannot reclaim. Cached pages of the database are not part of it.";
+    response_budget: Gauge "quorate_server_response_budget_bytes" Gauge::default(),
+        "The memory for large responses and watch events.";
+    response_reserved: Gauge "quorate_server_response_reserved_bytes" Gauge::default(),
+        "The memory that large responses and watch events have reserved.";
+    responses_waiting: Gauge "quorate_server_responses_waiting" Gauge::default(),
+        "Large responses that wait for memory.";
+    stalled_clients: Counter "quorate_server_stalled_clients_disconnected_total" Counter::default(),
+        "Clients that were disconnected because they did not read their responses while memory was short.";
     database_commit: Histogram "quorate_server_database_commit_duration_seconds" millis(), "The duration of whole database commits, which may share the disk with the log for seconds.";
     database_damaged: Gauge "quorate_server_database_damaged" Gauge::default(), "1 if a damaged page was found in the database. Only a member with --on-damage=report continues then.";
     database_verified: Gauge "quorate_server_database_verified_timestamp_seconds" Gauge::default(), "When a scrub last found all pages of the database intact. 0 before the first one of this process.";

@@ -38,7 +38,8 @@ use crate::auth::{Authentication, Tokens};
 use crate::clients::Clients;
 use crate::config::{self, Config};
 use crate::listener::BindError;
-use crate::member::{ForwardedRenewals, LongReads, Member};
+use crate::member::{ForwardedRenewals, Member, ReadThreads};
+use crate::memory::Budget;
 use crate::metrics::Metrics;
 use crate::pacing::DiskPacer;
 use crate::peer::{Incarnations, PeerClient, Transport};
@@ -164,13 +165,14 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let member = Arc::new(Member {
         handle: handle.clone(),
         kv,
+        budget: Budget::new(watches.memory()),
         watches,
         leases,
         auth,
         clock,
         clients,
         admission: Arc::default(),
-        long_reads: LongReads::default(),
+        read_threads: ReadThreads::default(),
         renewals: ForwardedRenewals::default(),
         config,
         metrics,

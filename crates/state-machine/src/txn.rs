@@ -25,7 +25,7 @@ pub use budget::{Budget, Prefetch, STEP_WORK};
 pub use check::{
     check_delete_range, check_put, check_range, check_range_stream, check_txn, is_read_only, is_serializable,
 };
-pub use cost::read_cost;
+pub use cost::{deletion_cost, read_cost};
 pub use deferred::Deferred;
 pub use disputed::{has_empty_range, keeps_part_of_deleted_key};
 pub(crate) use execution::Execution;
@@ -33,7 +33,7 @@ pub(crate) use execution::Execution;
 use crate::apply;
 use crate::error::Error;
 use crate::mvcc::cost::work;
-use crate::mvcc::{ReadView, WriteTxn};
+use crate::mvcc::{Listing, ReadView, WriteTxn};
 use plan::{Plan, Step};
 
 /// Returns whether a lease exists.
@@ -96,22 +96,43 @@ pub fn txn<D: Disk>(
 /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::Storage`]; [`Error::Other`] if the transaction would
 /// write.
 pub fn read_only<D: Disk>(view: &ReadView<D>, request: &TxnRequest) -> Result<TxnResponse, Error> {
+    match list(view, request)?.load()? {
+        Response::ResponseTxn(response) => Ok(response),
+        other => unreachable!("a transaction returned {other:?}"),
+    }
+}
+
+/// Like [`read_only`], but does not read the values yet.
+///
+/// # Errors
+/// See [`read_only`].
+pub fn list<D: Disk>(view: &ReadView<D>, request: &TxnRequest) -> Result<Listing, Error> {
     let mut plan = Plan::new(Request::RequestTxn(request.clone()));
     while !plan.is_complete() {
         plan.advance(view, &|_| false, &mut Budget::new(STEP_WORK))?;
     }
-    let mut response = TxnResponse::default();
+
+    let (mut response, mut ranges) = (TxnResponse::default(), Vec::new());
     for (position, step) in plan.steps.iter().enumerate() {
         match step {
             Step::Txn { succeeded, .. } if position == 0 => response.succeeded = *succeeded,
-            Step::Range(range) => response.responses.push(ResponseOp {
-                response: Some(Response::ResponseRange(view.range(range)?)),
-            }),
+            Step::Range(range) => ranges.push(range),
             _ => return Err(Error::Other("a transaction with writes must go through the log".into())),
         }
     }
     response.header = header(view.current_revision());
-    Ok(response)
+    response.responses = vec![
+        ResponseOp {
+            response: Some(Response::ResponseRange(Default::default()))
+        };
+        ranges.len()
+    ];
+
+    let mut listing = Listing::from(Response::ResponseTxn(response));
+    for (position, range) in ranges.into_iter().enumerate() {
+        listing.insert(vec![position], view.list(range)?);
+    }
+    Ok(listing)
 }
 
 fn header(revision: i64) -> Option<ResponseHeader> {

@@ -67,15 +67,15 @@ impl LocalClient {
     }
 
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let listing = self
-            .api
-            .execute(self.caller().await, &self.metadata, request.clone())
-            .await?;
-        self.api.member.read_all(listing).await
+        self.api
+            .execute_whole(self.caller().await, &self.metadata, request.clone())
+            .await
     }
 
     pub async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
-        self.api.execute(self.caller().await, &self.metadata, request).await
+        self.api
+            .execute_whole(self.caller().await, &self.metadata, request)
+            .await
     }
 
     pub async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Error> {
@@ -83,7 +83,9 @@ impl LocalClient {
             key,
             ..DeleteRangeRequest::default()
         };
-        self.api.execute(self.caller().await, &self.metadata, request).await
+        self.api
+            .execute_whole(self.caller().await, &self.metadata, request)
+            .await
     }
 
     /// Watches a key or a range from a revision on.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Instant;
 
-use bytes::{Buf, BufMut as _, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http2::{Connection, RequestHead};
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
@@ -27,10 +27,11 @@ use tonic::Status;
 use self::encode::{Part, Sender};
 use self::keep_alive::KeepAlives;
 use self::pending::{Pending, PendingCall, PendingRead};
-use self::write::{Unary, Write};
+use self::write::Write;
 use super::Api;
 use super::call::{Call, status};
-use super::kv::KvRequest;
+use super::encoded::{self, PREFIX_BYTES, write_prefix};
+use super::kv::{Execute, KvRequest};
 use super::limits::Billable;
 use super::method::Method;
 use crate::auth::Caller;
@@ -42,10 +43,6 @@ use crate::member::is_short;
 use crate::metadata::Metadata;
 use crate::metrics::{Counter, Metrics};
 
-/// A message follows a byte for its compression and four for its length.
-const PREFIX_BYTES: usize = 5;
-/// The most that the prefix can announce.
-const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;
 const HEAD: [(&[u8], &[u8]); 2] = [(b":status", b"200"), (b"content-type", b"application/grpc")];
 const TRAILERS: [(&[u8], &[u8]); 1] = [(b"grpc-status", b"0")];
 
@@ -240,14 +237,10 @@ impl DirectCalls {
     }
 
     /// Lets the service handle a call, on a task of its own.
-    fn pass_on<R: Unary>(&mut self, stream: u32, metadata: &Metadata, request: R) {
+    fn pass_on<R: Execute>(&mut self, stream: u32, metadata: &Metadata, request: R) {
         let metadata = metadata.clone();
         self.continue_on_task(stream, |api, sender| async move {
-            let result = match api.serve(metadata, request).await {
-                Ok(response) => R::send_response(response.into_inner(), &api.member, &sender).await,
-                Err(status) => return sender.send(Part::Rejected(status)),
-            };
-            sender.send(Part::End(result));
+            sender.respond(&api.member, api.serve(metadata, request).await).await;
         });
     }
 
@@ -404,11 +397,6 @@ fn split_prefix(body: &[u8]) -> Option<(bool, usize, &[u8])> {
     Some((*compressed != 0, u32::from_be_bytes(*len) as usize, rest))
 }
 
-fn write_prefix(len: usize, output: &mut BytesMut) {
-    output.put_u8(0);
-    output.put_u32(len as u32);
-}
-
 /// The message in the complete body of a unary call.
 fn read_message(body: &[u8], bytes_max: usize) -> Result<&[u8], Status> {
     check_size(body, bytes_max)?;
@@ -435,15 +423,8 @@ fn check_size(body: &[u8], bytes_max: usize) -> Result<(), Status> {
 /// Sends a part of a response without copying it. Returns whether more follow.
 fn send_part(stream: u32, part: Part, http: &mut Connection) -> bool {
     match part {
-        Part::Start { len } if len > RESPONSE_BYTES_MAX => {
-            let text = format!("grpc: trying to send message larger than max ({len} vs. {RESPONSE_BYTES_MAX})");
-            fail(stream, &Status::resource_exhausted(text), http);
-        }
-        Part::Start { len } => {
-            let mut prefix = BytesMut::new();
-            write_prefix(len, &mut prefix);
+        Part::Start => {
             http.send_head(stream, HEAD, false);
-            http.send_data(stream, prefix.freeze(), false);
             return true;
         }
         Part::Data(data) => {
@@ -451,10 +432,8 @@ fn send_part(stream: u32, part: Part, http: &mut Connection) -> bool {
             return true;
         }
         Part::End(result) => {
-            let mut trailers = http::HeaderMap::new();
             let status = result.map_or_else(status, |()| Status::ok(""));
-            status.add_header(&mut trailers).ok();
-            http.send_trailers(stream, owned_fields(&trailers));
+            http.send_trailers(stream, owned_fields(&encoded::trailers(&status)));
         }
         Part::Rejected(status) => fail(stream, &status, http),
     }

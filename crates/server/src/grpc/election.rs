@@ -4,7 +4,6 @@
 //! deleted when the leader resigns or its lease ends.
 
 use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -207,7 +206,7 @@ async fn observe(
                 loop {
                     let (_, events) = watcher.next().await?;
                     if let Some(event) = events.iter().find(|event| !event.deleted) {
-                        break (event.kv.mod_revision, Arc::unwrap_or_clone(event.clone()).kv);
+                        break (event.kv.mod_revision, event.kv.clone());
                     }
                 }
             }

@@ -3,62 +3,56 @@
 mod checks;
 mod range_stream;
 
-use disk::RealDisk;
 use proto::etcdserverpb::kv_server::Kv;
+use proto::etcdserverpb::response_op::Response as OpResponse;
 use proto::etcdserverpb::{
     AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, InternalRaftRequest,
     PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use replica::state_machine::mvcc::Listing;
 use replica::state_machine::quota::txn_cost;
 use replica::state_machine::{Error as Refusal, txn};
 use tonic::{Request, Response, Status};
 
 pub(super) use self::checks::KvRequest;
-use super::Api;
-use super::call::status;
-use super::generator::Generator;
+use super::call::{Call, status};
+use super::encoded::{self, NoMessages};
 use super::limits::{Billable, patience, settle};
 use super::method::Method;
 use super::propose::unexpected;
+use super::{Api, streaming};
+use crate::admission::Permit;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
 use crate::handle::{Error, Response as Applied};
+use crate::member::{Order, Reply, Stage};
 use crate::metadata::Metadata;
 
 #[tonic::async_trait]
 impl Kv for Api {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        let listing = self.serve((&metadata).into(), request).await?.into_inner();
-        self.member.read_all(listing).await.map(Response::new).map_err(status)
+        self.respond(request).await
     }
 
-    type RangeStreamStream = Generator<Result<RangeStreamResponse, Status>>;
+    type RangeStreamStream = NoMessages<RangeStreamResponse>;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Self::RangeStreamStream>, Status> {
         let (metadata, _, request) = request.into_parts();
-        range_stream::serve(self, (&metadata).into(), request)
-            .await
-            .map(Response::new)
+        range_stream::serve(self, (&metadata).into(), request).await
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.serve((&metadata).into(), request).await
+        self.respond(request).await
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.serve((&metadata).into(), request).await
+        self.respond(request).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.serve((&metadata).into(), request).await
+        self.respond(request).await
     }
 
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
@@ -84,36 +78,56 @@ impl Kv for Api {
 }
 
 impl Api {
-    /// Serves a call from the common checks to its response.
-    pub(super) async fn serve<R: Execute>(
+    async fn respond<R: Execute>(&self, request: Request<R>) -> Result<Response<R::Response>, Status> {
+        let (metadata, _, request) = request.into_parts();
+        let Reply { listing, flow } = self.serve((&metadata).into(), request).await?;
+        match flow {
+            Some(flow) => Ok(streaming::respond(self.member.clone(), flow, encoded::parts(listing)?)),
+            None => R::message(listing.response).map(Response::new).map_err(status),
+        }
+    }
+
+    /// Executes a request of the Lock and Election services, which read single keys, and returns its whole response.
+    pub(super) async fn execute_whole<R: Execute>(
         &self,
-        metadata: Metadata,
+        caller: Caller,
+        metadata: &Metadata,
         request: R,
-    ) -> Result<Response<R::Response>, Status> {
-        let (mut call, caller) = self
+    ) -> Result<R::Response, Error> {
+        let Reply { listing, flow } = self.execute(caller, metadata, request).await?;
+        R::message(match flow {
+            Some(_reserved) => self.member.read_threads.stream(|| listing.load()).await??,
+            None => listing.response,
+        })
+    }
+
+    /// Serves a call from the common checks to its response.
+    pub(super) async fn serve<R: Execute>(&self, metadata: Metadata, request: R) -> Result<Reply, Status> {
+        let (call, caller) = self
             .start_unary(R::METHOD, &metadata, request.operation().subject())
             .await?;
-        match call.scope(self.execute(caller, &metadata, request)).await {
+        let result = call.scope(self.execute(caller, &metadata, request)).await;
+        self.finish_reply(call, result)
+    }
+
+    pub(super) fn finish_reply(&self, mut call: Call, result: Result<Reply, Error>) -> Result<Reply, Status> {
+        match result {
             Ok(response) => {
                 call.read(response.receipt());
                 self.finish_unary(call);
-                Ok(Response::new(response))
+                Ok(response)
             }
             Err(error) => Err(self.fail_unary(call, error)),
         }
     }
 
-    /// Checks and executes a request after the common checks. The Lock and Election services use it too.
-    pub(super) async fn execute<R: Execute>(
-        &self,
-        mut caller: Caller,
-        metadata: &Metadata,
-        request: R,
-    ) -> Result<R::Response, Error> {
+    /// Checks and executes a request after the common checks.
+    async fn execute<R: Execute>(&self, mut caller: Caller, metadata: &Metadata, request: R) -> Result<Reply, Error> {
         // The cost of an invalid request is not estimated: it may have any number of operations.
         if request.validate(&self.member).is_err() {
             self.member.raise_if_no_space(request.check(&self.member)).await?;
         }
+
         // Limits come before the quota and the queue, so that a client beyond its limit raises no alarm and holds no permit.
         let charge = self
             .admit(&caller, Demand::Kv(request.operation()), patience(metadata))
@@ -122,14 +136,15 @@ impl Api {
             // The auth revision may have changed meanwhile.
             caller = self.caller(metadata).await;
         }
+
         let result = async {
-            let _permit = if request.needs_permit() {
+            let permit = if request.needs_permit() {
                 Some(self.queue.acquire(request.encoded_len()).await?)
             } else {
                 None
             };
             self.member.raise_if_no_space(request.check_quota(&self.member)).await?;
-            request.execute(self, &caller).await
+            request.execute(self, &caller, permit).await
         };
         settle(charge, result.await)
     }
@@ -155,52 +170,86 @@ impl Api {
     }
 
     /// Proposes a write, and executes its reads if they were deferred.
-    async fn write(&self, kind: &'static str, caller: &Caller, request: InternalRaftRequest) -> Result<Applied, Error> {
+    async fn write(
+        &self,
+        kind: &'static str,
+        caller: &Caller,
+        request: InternalRaftRequest,
+        permit: Option<Permit>,
+    ) -> Result<Reply, Error> {
         let response = self.member.propose(kind, caller, self.origin(caller), request).await?;
+        // Other writes need the permit, and must not wait while a large response does.
+        drop(permit);
         self.complete(response).await
     }
 
-    /// Adds the deferred reads and the header to the response to a deletion or a transaction.
-    pub(super) async fn complete(&self, response: Applied) -> Result<Applied, Error> {
-        let mut response = self.member.complete(response).await?;
-        if let Applied::Put(PutResponse { header, .. })
-        | Applied::DeleteRange(DeleteRangeResponse { header, .. })
-        | Applied::Txn(TxnResponse { header, .. }) = &mut response
-        {
-            self.member.fill_header(header);
-        }
-        Ok(response)
+    /// Adds the deferred reads and the header to the response to a write.
+    pub(super) async fn complete(&self, response: Applied) -> Result<Reply, Error> {
+        let mut reply: Reply = match response {
+            Applied::Put(put) => OpResponse::ResponsePut(put).into(),
+            Applied::DeleteRange(delete) => OpResponse::ResponseDeleteRange(delete).into(),
+            Applied::Txn(txn) => OpResponse::ResponseTxn(txn).into(),
+            Applied::Deferred(deferred) => {
+                let order = Order {
+                    client: &self.connection,
+                    cost: deferred.cost(),
+                    stage: Stage::Applied,
+                };
+                self.member.list(order, move || Ok((deferred.list()?, ()))).await?.0
+            }
+            other => return Err(unexpected(&other)),
+        };
+        self.member.fill_header(reply.listing.header_mut());
+        Ok(reply)
     }
 }
 
 /// How the service executes a request that has passed its checks.
-pub(super) trait Execute: KvRequest {
-    type Response: Billable;
+pub(super) trait Execute: KvRequest + Default + 'static {
+    type Response: Default;
 
-    fn execute(self, api: &Api, caller: &Caller) -> impl Future<Output = Result<Self::Response, Error>> + Send;
+    fn execute(
+        self,
+        api: &Api,
+        caller: &Caller,
+        permit: Option<Permit>,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send;
+
+    fn message(response: OpResponse) -> Result<Self::Response, Error>;
 }
 
 impl Execute for RangeRequest {
-    type Response = Listing<RealDisk>;
+    type Response = RangeResponse;
 
-    async fn execute(self, api: &Api, caller: &Caller) -> Result<Listing<RealDisk>, Error> {
-        let listing = api.member.range(caller, &self).await?;
+    async fn execute(self, api: &Api, caller: &Caller, permit: Option<Permit>) -> Result<Reply, Error> {
+        let reply = api.member.range(&api.connection, caller, &self, permit).await?;
         api.origin(caller).inspect(|origin| origin.reads(self.operation()));
-        Ok(listing)
+        Ok(reply)
+    }
+
+    fn message(response: OpResponse) -> Result<RangeResponse, Error> {
+        match response {
+            OpResponse::ResponseRange(message) => Ok(message),
+            other => Err(unexpected(&other.into())),
+        }
     }
 }
 
 impl Execute for PutRequest {
     type Response = PutResponse;
 
-    async fn execute(self, api: &Api, caller: &Caller) -> Result<PutResponse, Error> {
+    async fn execute(self, api: &Api, caller: &Caller, permit: Option<Permit>) -> Result<Reply, Error> {
         let request = InternalRaftRequest {
             put: Some(self),
             ..InternalRaftRequest::default()
         };
-        match api.write("Put", caller, request).await? {
-            Applied::Put(response) => Ok(response),
-            other => Err(unexpected(&other)),
+        api.write("Put", caller, request, permit).await
+    }
+
+    fn message(response: OpResponse) -> Result<PutResponse, Error> {
+        match response {
+            OpResponse::ResponsePut(message) => Ok(message),
+            other => Err(unexpected(&other.into())),
         }
     }
 }
@@ -208,14 +257,18 @@ impl Execute for PutRequest {
 impl Execute for DeleteRangeRequest {
     type Response = DeleteRangeResponse;
 
-    async fn execute(self, api: &Api, caller: &Caller) -> Result<DeleteRangeResponse, Error> {
+    async fn execute(self, api: &Api, caller: &Caller, permit: Option<Permit>) -> Result<Reply, Error> {
         let request = InternalRaftRequest {
             delete_range: Some(self),
             ..InternalRaftRequest::default()
         };
-        match api.write("DeleteRange", caller, request).await? {
-            Applied::DeleteRange(response) => Ok(response),
-            other => Err(unexpected(&other)),
+        api.write("DeleteRange", caller, request, permit).await
+    }
+
+    fn message(response: OpResponse) -> Result<DeleteRangeResponse, Error> {
+        match response {
+            OpResponse::ResponseDeleteRange(message) => Ok(message),
+            other => Err(unexpected(&other.into())),
         }
     }
 }
@@ -223,24 +276,28 @@ impl Execute for DeleteRangeRequest {
 impl Execute for TxnRequest {
     type Response = TxnResponse;
 
-    async fn execute(self, api: &Api, caller: &Caller) -> Result<TxnResponse, Error> {
-        if !txn::is_read_only(&self) {
-            if self.is_disputed(&api.member) {
-                api.check_disputed(caller, &self).await?;
-            }
-            let request = InternalRaftRequest {
-                txn: Some(self),
-                ..InternalRaftRequest::default()
-            };
-            return match api.write("Txn", caller, request).await? {
-                Applied::Txn(response) => Ok(response),
-                other => Err(unexpected(&other)),
-            };
+    async fn execute(self, api: &Api, caller: &Caller, permit: Option<Permit>) -> Result<Reply, Error> {
+        if txn::is_read_only(&self) {
+            let audited = api.origin(caller).map(|origin| (origin, self.clone()));
+            let reply = api.member.txn_read_only(&api.connection, caller, self).await?;
+            audited.inspect(|(origin, request)| origin.reads(request.operation()));
+            return Ok(reply);
         }
-        let audited = api.origin(caller).map(|origin| (origin, self.clone()));
-        let mut response = api.member.txn_read_only(caller, self).await?;
-        audited.inspect(|(origin, request)| origin.reads(request.operation()));
-        api.member.fill_header(&mut response.header);
-        Ok(response)
+
+        if self.is_disputed(&api.member) {
+            api.check_disputed(caller, &self).await?;
+        }
+        let request = InternalRaftRequest {
+            txn: Some(self),
+            ..InternalRaftRequest::default()
+        };
+        api.write("Txn", caller, request, permit).await
+    }
+
+    fn message(response: OpResponse) -> Result<TxnResponse, Error> {
+        match response {
+            OpResponse::ResponseTxn(message) => Ok(message),
+            other => Err(unexpected(&other.into())),
+        }
     }
 }

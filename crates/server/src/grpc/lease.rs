@@ -10,20 +10,26 @@ use proto::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::mvcc::cost::KEY_BYTES;
+use replica::state_machine::mvcc::cost::{KEY_BYTES, SMALL_READ_BYTES};
+use replica::state_machine::mvcc::listing::Part;
 use replica::state_machine::quota::LEASE_COST;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::Api;
 use super::call::{Call, close_reason, count_stream_failure, status};
 use super::generator::{Generator, Items};
 use super::method::Method;
 use super::propose::propose;
 use super::renewals::Renewals;
+use super::{Api, encoded, streaming};
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
 use crate::handle::Error;
+use crate::member::BUFFER_BYTES;
+use crate::memory::Lane;
 use crate::metadata::Metadata;
+
+/// The estimated memory for a key or a lease in a list and in its encoding.
+const LISTED_ITEM_BYTES: u64 = 96;
 
 #[tonic::async_trait]
 impl Lease for Api {
@@ -86,13 +92,13 @@ impl Lease for Api {
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         let metadata = &Metadata::from(&metadata);
-        self.unary(Method::LeaseTimeToLive, metadata.clone(), |caller| async move {
-            let id = request.id;
-            let keys = if request.keys {
-                self.member.leases.key_count(id)
-            } else {
-                0
-            };
+        let id = request.id;
+        let keys = if request.keys {
+            self.member.leases.key_count(id)
+        } else {
+            0
+        };
+        self.unary_list(Method::LeaseTimeToLive, metadata, keys, |caller| async move {
             let lookup = self.member.lease_time_to_live(&caller, request);
             let mut response = match self.charged(&caller, metadata, list_of(keys), lookup).await {
                 Err(Error::Refused(Refusal::LeaseNotFound)) => LeaseTimeToLiveResponse {
@@ -115,14 +121,10 @@ impl Lease for Api {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let metadata = &Metadata::from(request.metadata());
-        self.unary(Method::LeaseLeases, metadata.clone(), |caller| async move {
-            self.charged(
-                &caller,
-                metadata,
-                list_of(self.member.leases.len()),
-                self.list_leases(caller.clone()),
-            )
-            .await
+        let leases = self.member.leases.len();
+        self.unary_list(Method::LeaseLeases, metadata, leases, |caller| async move {
+            self.charged(&caller, metadata, list_of(leases), self.list_leases(caller.clone()))
+                .await
         })
         .await
     }
@@ -133,6 +135,29 @@ fn list_of(items: usize) -> Demand<'static> {
 }
 
 impl Api {
+    /// Runs a call that returns a list of keys or leases. A long one waits for memory.
+    async fn unary_list<T: prost::Message + Default + 'static, H: Future<Output = Result<T, Error>>>(
+        &self,
+        method: Method,
+        metadata: &Metadata,
+        items: usize,
+        handler: impl FnOnce(Caller) -> H,
+    ) -> Result<Response<T>, Status> {
+        let (member, bytes) = (&self.member, items as u64 * LISTED_ITEM_BYTES);
+        if bytes <= SMALL_READ_BYTES {
+            return self.unary(method, metadata.clone(), handler).await;
+        }
+
+        let encode = |caller| async {
+            let grant = member.budget.reserve(Lane::Lists, bytes, &self.connection).await?;
+            let response = handler(caller).await?;
+            let message = member.read_threads.encode(move || encoded::message(&response)).await?;
+            Ok((grant.settle(message.len() as u64 + BUFFER_BYTES), message))
+        };
+        let (flow, message) = self.unary(method, metadata.clone(), encode).await?.into_inner();
+        Ok(streaming::respond(member.clone(), flow, vec![Part::Encoded(message)]))
+    }
+
     async fn list_leases(&self, caller: Caller) -> Result<LeaseLeasesResponse, Error> {
         let member = self.member.clone();
         // As in etcd, wait for all committed entries, so that a lease granted just now is listed.
@@ -145,7 +170,7 @@ impl Api {
                 leases: ids.into_iter().map(|id| LeaseStatus { id }).collect(),
             })
         };
-        self.member.long_reads.resume(list).await?
+        self.member.read_threads.small(false, list).await?
     }
 
     pub(super) async fn do_lease_grant(

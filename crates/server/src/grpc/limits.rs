@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use disk::RealDisk;
 use prost::Message as _;
 use proto::etcdserverpb::response_op::Response as OpResponse;
 use proto::etcdserverpb::{
@@ -10,7 +9,6 @@ use proto::etcdserverpb::{
     PutResponse, RangeResponse, TxnResponse,
 };
 use proto::quoratepb::Counts;
-use replica::state_machine::mvcc::Listing;
 
 use super::Api;
 use crate::auth::Caller;
@@ -19,6 +17,7 @@ use crate::clients::account::{Charge, Receipt};
 use crate::clients::demand::Demand;
 use crate::clients::operations::Operation;
 use crate::handle::Error;
+use crate::member::Reply;
 use crate::metadata::Metadata;
 
 /// The longest delay of a call without a deadline. Its client may have a timeout that it does not send.
@@ -132,7 +131,6 @@ macro_rules! billable {
 }
 
 billable! {
-    Listing<RealDisk>: |_| false;
     RangeResponse: |_| false;
     PutResponse: |_| false;
     DeleteRangeResponse: |response| response.deleted > 0;
@@ -143,10 +141,23 @@ billable! {
     LeaseLeasesResponse: |_| false;
 }
 
+impl Billable for Reply {
+    fn receipt(&self) -> Receipt {
+        Receipt {
+            response_bytes: self.listing.encoded_len(),
+            has_deleted: has_deleted(&self.listing.response),
+        }
+    }
+}
+
+fn has_deleted(response: &OpResponse) -> bool {
+    match response {
+        OpResponse::ResponseDeleteRange(delete) => delete.deleted > 0,
+        OpResponse::ResponseTxn(nested) => txn_has_deleted(nested),
+        OpResponse::ResponseRange(_) | OpResponse::ResponsePut(_) => false,
+    }
+}
+
 fn txn_has_deleted(txn: &TxnResponse) -> bool {
-    txn.responses.iter().any(|op| match &op.response {
-        Some(OpResponse::ResponseDeleteRange(delete)) => delete.deleted > 0,
-        Some(OpResponse::ResponseTxn(nested)) => txn_has_deleted(nested),
-        _ => false,
-    })
+    txn.responses.iter().flat_map(|op| &op.response).any(has_deleted)
 }

@@ -1,11 +1,9 @@
 //! Maintenance service (etcd server/etcdserver/api/v3rpc/maintenance.go).
 //!
-//! Invariants: Defragment and MoveLeader return no header, as in etcd. A snapshot stream ends with the SHA-256 of the
-//! database, which `etcdutl snapshot restore` checks.
+//! Invariant: Defragment and MoveLeader return no header, as in etcd.
 
 use std::time::Instant;
 
-use bytes::Bytes;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::maintenance_server::Maintenance;
@@ -15,24 +13,15 @@ use proto::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 use replica::state_machine::Error as Refusal;
-use sha2::{Digest, Sha256};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
-use super::Api;
+use super::encoded::NoMessages;
 use super::method::Method;
 use super::propose::propose;
+use super::{Api, snapshot};
 use crate::config::{DEFAULT_QUOTA_BYTES, VERSION};
 use crate::handle::Error;
 use crate::member::Member;
-
-/// The size of a snapshot chunk in one message.
-const CHUNK_BYTES: usize = 32 * 1024;
-/// The size of a read from the database.
-const READ_BYTES: usize = 1024 * 1024;
-/// The most chunks that are buffered for a slow client.
-const CHUNKS_BUFFERED: usize = 32;
 
 /// In the errors of the status, where the operator looks for it.
 const DISK_FULL: &str = "the disk is full: writes wait until there is space";
@@ -77,8 +66,7 @@ impl Maintenance for Api {
         self.unary(Method::Hash, request.metadata(), |_| async move {
             let kv = self.member.kv.clone();
             let started = Instant::now();
-            let result = tokio::task::spawn_blocking(move || kv.hash_all()).await;
-            let (hash, revision) = result.map_err(|error| Error::Internal(error.to_string()))??;
+            let (hash, revision) = self.member.read_threads.hash(move || kv.hash_all()).await??;
             self.member.metrics.hash.observe_duration(started.elapsed());
             let mut header = self.member.header_without_revision();
             header.revision = revision;
@@ -100,56 +88,10 @@ impl Maintenance for Api {
         .await
     }
 
-    type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
+    type SnapshotStream = NoMessages<SnapshotResponse>;
 
     async fn snapshot(&self, request: Request<SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (call, _) = self.stream(Method::Snapshot, request.metadata()).await?;
-        call.received();
-        let snapshot = match self.member.handle.snapshot().await {
-            Ok(snapshot) => snapshot,
-            Err(error) => return Err(call.fail(error)),
-        };
-        let (responses, stream) = mpsc::channel(CHUNKS_BUFFERED);
-        let member = self.member.clone();
-        let version = member.cluster_version().unwrap_or_default();
-        tokio::task::spawn_blocking(move || {
-            let started = Instant::now();
-            let total = snapshot.size();
-            tracing::info!(
-                total_bytes = total,
-                storage_version = version,
-                "sending database snapshot to client"
-            );
-            let send = |remaining_bytes: u64, blob: Bytes| {
-                let response = SnapshotResponse {
-                    header: None,
-                    remaining_bytes,
-                    blob,
-                    version: version.clone(),
-                };
-                let sent = responses.blocking_send(Ok(response)).is_ok();
-                call.sent();
-                sent
-            };
-            let code = match send_snapshot(snapshot.stream(READ_BYTES), total, send) {
-                Ok(true) => {
-                    member.metrics.backend_snapshot.observe_duration(started.elapsed());
-                    tracing::info!(total_bytes = total, took = ?started.elapsed(), "successfully sent database snapshot to client");
-                    Code::Ok
-                }
-                Ok(false) => Code::Cancelled,
-                Err(error) => {
-                    tracing::warn!(error, "failed to send database snapshot to client");
-                    // Another member can serve the snapshot if this one is damaged.
-                    let is_damaged = member.kv.file().damage().is_some();
-                    let code = if is_damaged { Code::Unavailable } else { Code::Unknown };
-                    responses.blocking_send(Err(Status::new(code, error))).ok();
-                    code
-                }
-            };
-            call.finish(code);
-        });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        snapshot::serve(self, request.metadata().into()).await
     }
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {
@@ -240,67 +182,5 @@ impl Member {
             },
             downgrade_info: Some(self.downgrade_info()),
         }
-    }
-}
-
-/// Sends a snapshot in chunks, followed by its digest. Returns `false` if the client has disconnected.
-fn send_snapshot<E: std::fmt::Display>(
-    chunks: impl Iterator<Item = Result<Bytes, E>>,
-    total: u64,
-    send: impl Fn(u64, Bytes) -> bool,
-) -> Result<bool, String> {
-    let mut digest = Sha256::new();
-    let mut sent = 0u64;
-    for chunk in chunks {
-        let mut chunk = chunk.map_err(|error| error.to_string())?;
-        while !chunk.is_empty() {
-            let part = chunk.split_to(chunk.len().min(CHUNK_BYTES));
-            digest.update(&part);
-            sent += part.len() as u64;
-            if !send(total.saturating_sub(sent), part) {
-                return Ok(false);
-            }
-        }
-    }
-    if sent != total {
-        return Err(format!("unexpected end of the snapshot after {sent} of {total} bytes"));
-    }
-    Ok(send(0, Bytes::copy_from_slice(&digest.finalize())))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::RefCell;
-
-    use super::*;
-
-    #[test]
-    fn snapshots_are_chunked_and_end_with_a_digest() {
-        let database: Vec<u8> = (0..100_000u32).map(|i| i as u8).collect();
-        let chunks = database
-            .chunks(70_000)
-            .map(|chunk| Ok::<_, String>(Bytes::copy_from_slice(chunk)));
-        let sent = RefCell::new(Vec::new());
-        let send = |remaining, blob| {
-            sent.borrow_mut().push((remaining, blob));
-            true
-        };
-        assert_eq!(send_snapshot(chunks, 100_000, send), Ok(true));
-        let sent = sent.into_inner();
-        let (_, digest) = sent.last().unwrap();
-        assert_eq!(digest.as_ref(), Sha256::digest(&database).as_slice());
-        let data: Vec<u8> = sent[..sent.len() - 1]
-            .iter()
-            .flat_map(|(_, blob)| blob.to_vec())
-            .collect();
-        assert_eq!(data, database);
-        assert_eq!(sent[0].0, 100_000 - CHUNK_BYTES as u64);
-        assert_eq!(sent[sent.len() - 2].0, 0);
-        let short = [Ok::<_, String>(Bytes::from_static(b"ab"))];
-        assert!(
-            send_snapshot(short.into_iter(), 3, |_, _| true)
-                .unwrap_err()
-                .contains("2 of 3")
-        );
     }
 }

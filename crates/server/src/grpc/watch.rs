@@ -8,48 +8,56 @@
 //! - As in etcd, the stream stays open when the client closes only its sending half.
 
 mod message;
+mod output;
 mod watchers;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prost::Message as _;
-use proto::etcdserverpb::WatchRequest;
 use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::watch_server::Watch;
+use proto::etcdserverpb::{WatchRequest, WatchResponse};
 use replica::state_machine::mvcc::{Delivery, StreamOptions};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-pub(super) use self::message::WatchMessage;
+use self::message::Message;
+use self::output::Output;
 pub(super) use self::watchers::ClientWatchers;
 use super::call::{Call, close_reason, count_stream_failure, status};
-use super::generator::{Generator, Items};
+use super::encoded::{self, Item, NoMessages};
+use super::generator::Generator;
 use super::method::Method;
 use super::{Api, OVERHEAD_BYTES};
 use crate::clients::statistics::WatchLag;
 use crate::handle::Error;
 use crate::member::Member;
+use crate::memory::Lane;
 
 /// Queued deliveries above which no more requests are read from the client.
 const QUEUED_MAX: usize = 1024;
-/// Deliveries with more events are encoded on another thread, because heartbeats and probes share the async threads.
-const INLINE_EVENTS_MAX: usize = 256;
-
-type Item = Result<WatchMessage, Status>;
+/// Deliveries with more events are measured on another thread, because heartbeats and probes share the async threads.
+const INLINE_EVENTS_MAX: usize = 4096;
 
 /// The stream of one client.
 struct Session {
     member: Arc<Member>,
     watchers: ClientWatchers,
-    responses: Items<Item>,
+    output: Output,
     call: Call,
     /// `None` without statistics.
     lag: Option<WatchLag>,
 }
 
-pub(super) async fn serve(
-    api: Arc<Api>,
-    request: Request<Streaming<WatchRequest>>,
-) -> Result<Response<Generator<Item>>, Status> {
+#[tonic::async_trait]
+impl Watch for Api {
+    type WatchStream = NoMessages<WatchResponse>;
+
+    async fn watch(&self, request: Request<Streaming<WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
+        Ok(encoded::respond(tokio_stream::empty(), serve(self, request).await?))
+    }
+}
+
+async fn serve(api: &Api, request: Request<Streaming<WatchRequest>>) -> Result<Generator<Item>, Status> {
     let (metadata, _, requests) = request.into_parts();
     let (call, _) = api.stream(Method::Watch, &metadata).await?;
     let member = api.member.clone();
@@ -57,14 +65,16 @@ pub(super) async fn serve(
         progress_interval: with_jitter(member.config.watch_progress_interval()),
         ..StreamOptions::default()
     };
-    let watchers = ClientWatchers::open(&api, (&metadata).into(), options);
+    let watchers = ClientWatchers::open(api, (&metadata).into(), options);
     let lag = member.clients.statistics.clone().map(WatchLag::new);
-    Ok(Response::new(Generator::new(|responses| async move {
+    let flow = member.budget.flow(Lane::Events, &api.connection);
+
+    Ok(Generator::new(|items| async move {
         let closed = close_reason(member.clone(), call.requires_leader);
         let mut session = Session {
             member,
             watchers,
-            responses,
+            output: Output::new(items, flow),
             call,
             lag,
         };
@@ -74,8 +84,8 @@ pub(super) async fn serve(
             status = session.run(requests) => status,
         };
         session.call.finish(status.code());
-        session.responses.send(Err(status)).await;
-    })))
+        session.output.close(status).await;
+    }))
 }
 
 /// Adds up to 10 %, so that watches created together do not all report progress at once.
@@ -100,10 +110,11 @@ impl Session {
                     Err(status) => return self.receive_error(status),
                 },
                 delivery = self.watchers.next() => {
-                    if let Err(error) = self.send(delivery).await {
-                        return status(error);
+                    if let Err(status) = self.send(delivery).await {
+                        return status;
                     }
                 }
+                () = std::future::ready(()), if !self.output.is_flushed() => self.output.flush().await,
             }
             // A stream with many requests or responses must not keep its thread.
             tokio::task::coop::consume_budget().await;
@@ -120,6 +131,8 @@ impl Session {
 
     async fn handle_request(&mut self, request: WatchRequest) {
         self.call.received();
+        // A new watcher may wait for the limits of its client.
+        self.output.flush().await;
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
                 if let Err(error) = self.watchers.create(&request).await {
@@ -132,50 +145,41 @@ impl Session {
         }
     }
 
-    async fn send(&mut self, delivery: Delivery) -> Result<(), Error> {
-        let first_event = match &delivery {
-            Delivery::Events { events, .. } => events.first().cloned(),
-            _ => None,
-        };
-        for message in to_messages(&self.member, delivery).await? {
-            if let Some(event) = &first_event {
-                let bytes = message.encoded_len();
-                self.watchers.pace(bytes).await?;
+    async fn send(&mut self, delivery: Delivery) -> Result<(), Status> {
+        for message in to_messages(&self.member, delivery).await.map_err(status)? {
+            if let Some(event) = message.events.first() {
+                if self.watchers.has_limits() {
+                    self.output.flush().await;
+                }
+                self.watchers.pace(message.len).await.map_err(status)?;
                 if let Some(lag) = &mut self.lag {
-                    lag.sent(Instant::now(), &self.call.client, &event.kv.key, bytes as u64);
+                    lag.sent(Instant::now(), &self.call.client, &event.kv.key, message.len as u64);
                 }
             }
             self.call.sent();
-            self.responses.send(Ok(message)).await;
+            self.output.write(message).await?;
         }
         Ok(())
     }
 }
 
-async fn to_messages(member: &Member, delivery: Delivery) -> Result<Vec<WatchMessage>, Error> {
+async fn to_messages(member: &Member, delivery: Delivery) -> Result<Vec<Message>, Error> {
     let (started, metrics) = (Instant::now(), &member.metrics);
     let (events, histogram) = match &delivery {
         Delivery::Events { events, .. } => (events.len(), &metrics.watch_send),
         Delivery::Progress { .. } => (0, &metrics.watch_send_progress),
         _ => (0, &metrics.watch_send_control),
     };
+
     let header = member.header_without_revision();
     let request_bytes = usize::try_from(member.config.max_request_bytes).unwrap_or(usize::MAX);
-    let responses = move || {
-        delivery
-            .into_responses(header, request_bytes.saturating_add(OVERHEAD_BYTES))
-            .into_iter()
-    };
+    let messages = move || message::of_delivery(delivery, header, request_bytes.saturating_add(OVERHEAD_BYTES));
     let messages = if events <= INLINE_EVENTS_MAX {
-        responses().map(WatchMessage::Plain).collect()
+        messages()
     } else {
-        let encode = move || {
-            responses()
-                .map(|response| WatchMessage::Encoded(response.encode_to_vec()))
-                .collect()
-        };
-        member.long_reads.encode(encode).await?
+        member.read_threads.encode(messages).await?
     };
+
     let duration = started.elapsed();
     histogram.observe_duration(duration);
     if events > 0 {

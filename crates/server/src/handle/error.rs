@@ -57,6 +57,9 @@ pub enum Error {
     /// The request needs a database commit. Its code is not `Unavailable`, which clients would retry silently.
     #[error("the disk is full: {0}")]
     DiskFull(String),
+    /// The keys of a response cannot be selected within the memory limit. The request has had no effect.
+    #[error("the request needs more memory than this member has: use a limit or fewer keys, or raise the memory limit")]
+    ExceedsMemory,
     /// A local failure that the client did not cause; the text names the operation.
     #[error("{0}")]
     Internal(String),
@@ -112,6 +115,7 @@ impl Error {
             Error::NotLeader | Error::BadLeaderTransferee | Error::LearnerNotReady | Error::MemberNotLearner => {
                 Code::FailedPrecondition
             }
+            Error::ExceedsMemory => Code::ResourceExhausted,
             Error::MemberNotFound => Code::NotFound,
             Error::Limited(Limit::Storage | Limit::History) => Refusal::NoSpace.code(),
             Error::Limited(_) => Error::TooManyRequests.code(),

@@ -9,6 +9,7 @@
 mod frames;
 pub mod json;
 mod routes;
+mod transcoder;
 
 use std::sync::Arc;
 
@@ -19,7 +20,6 @@ use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
 use hyper::body::Frame;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tokio::sync::mpsc;
-use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -38,6 +38,7 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The gateway of one connection.
 #[derive(Debug, Clone)]
 pub struct Gateway {
+    member: Arc<Member>,
     grpc: Grpc,
     body_bytes_max: usize,
 }
@@ -54,6 +55,7 @@ impl Gateway {
         };
         let request_bytes = usize::try_from(member.config.max_request_bytes).unwrap_or(usize::MAX);
         Gateway {
+            member: member.clone(),
             grpc: Grpc::new(member.clone(), Arc::new(connection)),
             body_bytes_max: request_bytes.saturating_mul(JSON_FACTOR).max(1 << 20),
         }
@@ -86,6 +88,7 @@ impl Gateway {
         }
         let method =
             method(service, name).ok_or_else(|| Status::internal(format!("no descriptor of {service}/{name}")))?;
+
         let (head, body) = request.into_parts();
         let messages = if method.is_client_streaming() {
             stream_requests(body, method.input(), self.body_bytes_max)
@@ -99,7 +102,8 @@ impl Gateway {
             .body(messages)
             .map_err(|error| Status::internal(error.to_string()))?;
         *call.headers_mut() = metadata(&head.headers);
-        let responses = JsonResponses::new(self.grpc.call(call).await, method.output());
+
+        let responses = JsonResponses::new(self.member.clone(), self.grpc.call(call).await, &method);
         if method.is_server_streaming() {
             Ok(stream(responses).await)
         } else {
@@ -198,40 +202,33 @@ where
     Body::new(StreamBody::new(ReceiverStream::new(stream)))
 }
 
+/// A small response waits for its status, and has a length. A large one is sent while it is read.
 async fn unary(mut responses: JsonResponses) -> Result<Response<Body>, Status> {
-    let response = match responses.next().await {
-        Some(response) => response?,
-        None => return Err(Status::internal("the call ended without a response")),
+    let Some(first) = responses.next().await? else {
+        return Err(Status::internal("the call ended without a response"));
     };
-    // The status follows the response.
-    if let Some(Err(status)) = responses.next().await {
-        return Err(status);
+    if responses.is_within_message() {
+        return Ok(typed(responses.into_body(first)));
     }
-    Ok(typed(Body::new(Full::new(response))))
+    responses.next().await?;
+    Ok(typed(Body::new(Full::new(first))))
 }
 
 /// Writes one line per response. The HTTP status is that of the first one, so the headers wait for it.
 async fn stream(mut responses: JsonResponses) -> Response<Body> {
-    let first = match responses.next().await {
+    match responses.next().await {
         // As in etcd, an empty stream has no content type.
-        None => return Response::new(Body::empty()),
-        Some(Err(status)) => {
+        Ok(None) => Response::new(Body::empty()),
+        Err(status) => {
             let line = json::line("error", &json::status(&status));
             let mut response = Response::new(Body::new(Full::new(line)));
             *response.status_mut() = http_status(status.code());
             let json = HeaderValue::from_static("application/json");
             response.headers_mut().insert(CONTENT_TYPE, json);
-            return response;
+            response
         }
-        Some(Ok(first)) => json::line("result", &first),
-    };
-    let rest = responses.map(|response| match response {
-        Ok(response) => json::line("result", &response),
-        Err(status) => json::line("error", &json::status(&status)),
-    });
-    let lines = tokio_stream::once(first).chain(rest);
-    let frames = lines.map(|line| Ok::<_, Status>(Frame::data(line)));
-    typed(Body::new(StreamBody::new(frames)))
+        Ok(Some(first)) => typed(responses.into_body(first)),
+    }
 }
 
 fn typed(body: Body) -> Response<Body> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
 
 use super::stream::{MaybeTlsStream, RawStream};
 use super::{Accepts, Listener, Socket};
@@ -20,6 +21,11 @@ const HANDSHAKE_RECORD: u8 = 22;
 /// The most encrypted output that waits for the socket. With rustls's default, a batch of responses takes several system calls.
 const TLS_WRITE_BYTES: usize = 320 << 10;
 
+/// The kernel would buffer megabytes for each client that does not read, and cgroup v2 charges them to the member.
+/// This does not limit the data in transit.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
+
 /// The client of a connection.
 #[derive(Debug, Clone, Default)]
 pub struct Connection {
@@ -29,6 +35,8 @@ pub struct Connection {
     pub secure: bool,
     /// The common name of the verified client certificate, which may be empty; `None` without a certificate.
     pub common_name: Option<String>,
+    /// Closes the connection at once.
+    pub disconnect: CancellationToken,
 }
 
 /// Sets the options that Go sets on every connection: TCP_NODELAY, and keepalive to detect a peer that is gone.
@@ -46,6 +54,10 @@ pub(super) async fn accept(listener: &Listener) -> io::Result<(RawStream, Option
             let (stream, remote) = socket.accept().await?;
             // Fails if the client has disconnected already, which the first read reports.
             set_options(&stream).ok();
+            #[cfg(target_os = "linux")]
+            socket2::SockRef::from(&stream)
+                .set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+                .ok();
             Ok((Either::Left(stream), Some(remote)))
         }
         Socket::Unix(socket, _) => Ok((Either::Right(socket.accept().await?.0), None)),
@@ -114,6 +126,7 @@ async fn tls_handshake(
     let connection = Connection {
         remote,
         secure: true,
+        disconnect: CancellationToken::new(),
         common_name,
     };
     Ok(Some((Either::Right(Box::new(stream)), connection)))

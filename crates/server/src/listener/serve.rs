@@ -244,7 +244,11 @@ async fn accept_loop<F, C>(
                 return;
             };
             let stream = ClientStream::new(stream, traffic);
-            if let Err(error) = serve_connection(stream, connection, stop).await {
+            let disconnect = connection.disconnect.clone();
+            if let Some(Err(error)) = disconnect
+                .run_until_cancelled(serve_connection(stream, connection, stop))
+                .await
+            {
                 tracing::debug!(%error, ?remote, "connection ended with an error");
             }
         });

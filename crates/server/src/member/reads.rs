@@ -3,30 +3,24 @@
 //! Invariant: reads that may take long, or that need the disk, run on threads of their own, never on the async threads.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use disk::RealDisk;
-use parking_lot::Mutex;
+use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
-    AlarmMember, AlarmType, HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
+    AlarmMember, AlarmType, HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
 };
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::mvcc::Listing;
+use replica::state_machine::mvcc::cost::SMALL_READ_BYTES;
 use replica::state_machine::txn;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::Member;
-use crate::admission::wait_limit;
+use super::{Member, Order, Reply, Stage};
+use crate::admission::Permit;
 use crate::auth::Caller;
-use crate::handle::{Error, Response};
+use crate::handle::Error;
+use crate::listener::Connection;
 
 /// Ranges over more keys than this may take long.
 const SHORT_RANGE_KEYS_MAX: i64 = 64;
-/// Maximum number of concurrent long reads: enough that a few slow ones do not block the others, and few enough to leave
-/// processor time for short requests.
-const LONG_READS_MAX: usize = 16;
-/// Maximum number of large responses that are encoded at a time. Encoding never waits for a disk.
-const ENCODERS_MAX: usize = 2;
 
 /// A read whose permissions were checked.
 struct AuthorizedRead {
@@ -36,44 +30,47 @@ struct AuthorizedRead {
 
 impl Member {
     /// Serves a range on behalf of a caller.
-    pub async fn range(&self, caller: &Caller, request: &RangeRequest) -> Result<Listing<RealDisk>, Error> {
+    pub(crate) async fn range(
+        &self,
+        client: &Connection,
+        caller: &Caller,
+        request: &RangeRequest,
+        permit: Option<Permit>,
+    ) -> Result<Reply, Error> {
         let started = Instant::now();
-        let result = self.confirm_and_read(Some(caller), request).await;
+        let result = self.confirm_and_read(client, Some(caller), request, permit).await;
         self.finish_range(started, request, result)
     }
 
-    /// As [`Member::range`], for a short range that is serializable or already confirmed. `None` if it needs the disk.
-    pub fn range_now(
+    /// As [`Member::range`], for a short range that is serializable or already confirmed. Returns `None` if it needs
+    /// the disk, or has large values.
+    pub(crate) fn range_now(
         &self,
         started: Instant,
         caller: &Caller,
         request: &RangeRequest,
     ) -> Option<Result<RangeResponse, Error>> {
         let result = self.read_short(Some(caller), request).transpose()?;
-        Some(
-            self.finish_range(started, request, result)
-                .map(|listing| listing.response),
-        )
+        match self
+            .finish_range(started, request, result)
+            .map(|reply| reply.listing.response)
+        {
+            Ok(Response::ResponseRange(response)) => Some(Ok(response)),
+            Ok(_) => None,
+            Err(error) => Some(Err(error)),
+        }
     }
 
     /// Serves a range that [`Member::range_now`] could not.
-    pub async fn range_later(
+    pub(crate) async fn range_later(
         &self,
         started: Instant,
+        client: &Connection,
         caller: &Caller,
         request: &RangeRequest,
-    ) -> Result<RangeResponse, Error> {
-        let result = self.read_long(Some(caller), request).await;
-        self.read_all(self.finish_range(started, request, result)?).await
-    }
-
-    /// The whole response, in memory.
-    pub async fn read_all(&self, listing: Listing<RealDisk>) -> Result<RangeResponse, Error> {
-        let Listing { mut response, records } = listing;
-        if let Some(records) = records {
-            response.kvs = self.long_reads.resume(move || records.decode()).await??;
-        }
-        Ok(response)
+    ) -> Result<Reply, Error> {
+        let result = self.read_long(client, Some(caller), request).await;
+        self.finish_range(started, request, result)
     }
 
     /// Records a range in the log and the metrics, and completes the header of its response.
@@ -81,14 +78,14 @@ impl Member {
         &self,
         started: Instant,
         request: &RangeRequest,
-        result: Result<Listing<RealDisk>, Error>,
-    ) -> Result<Listing<RealDisk>, Error> {
+        result: Result<Reply, Error>,
+    ) -> Result<Reply, Error> {
         let took = started.elapsed();
         self.warn_if_range_slow(took, request, &result);
         self.observe_request("Range", took, result.is_ok());
-        let mut listing = result?;
-        self.fill_header(&mut listing.response.header);
-        Ok(listing)
+        let mut reply = result?;
+        self.fill_header(reply.listing.header_mut());
+        Ok(reply)
     }
 
     /// For health checks: reads one key without a permission check and discards it.
@@ -100,9 +97,10 @@ impl Member {
             serializable,
             ..RangeRequest::default()
         };
+        let client = Connection::default();
         tokio::select! {
             biased;
-            result = self.confirm_and_read(None, &request) => result.map(drop),
+            result = self.confirm_and_read(&client, None, &request, None) => result.map(drop),
             () = self.busy_with_long_entry() => self.read_short(None, &request).map(drop),
         }
     }
@@ -118,43 +116,54 @@ impl Member {
         }
     }
 
-    /// Executes the reads that the state machine has deferred.
-    pub async fn complete(&self, response: Response) -> Result<Response, Error> {
-        match response {
-            Response::Deferred(deferred) => Ok(self.long_reads.resume(move || deferred.complete()).await??),
-            complete => Ok(complete),
-        }
-    }
-
     async fn confirm_and_read(
         &self,
+        client: &Connection,
         caller: Option<&Caller>,
         request: &RangeRequest,
-    ) -> Result<Listing<RealDisk>, Error> {
+        permit: Option<Permit>,
+    ) -> Result<Reply, Error> {
         if !request.serializable {
             self.handle.read_barrier().await?;
         }
         if is_short(request)
-            && let Some(listing) = self.read_short(caller, request)?
+            && let Some(reply) = self.read_short(caller, request)?
         {
-            return Ok(listing);
+            return Ok(reply);
         }
-        self.read_long(caller, request).await
+
+        // Writes need the permit, and must not wait while this read does.
+        drop(permit);
+        self.read_long(client, caller, request).await
     }
 
-    async fn read_long(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Listing<RealDisk>, Error> {
+    async fn read_long(
+        &self,
+        client: &Connection,
+        caller: Option<&Caller>,
+        request: &RangeRequest,
+    ) -> Result<Reply, Error> {
         let read = self.authorize_range(caller, request)?;
+        let order = Order {
+            client,
+            cost: self.kv.view().range_cost(request),
+            stage: Stage::NewRead,
+        };
         let (kv, request) = (self.kv.clone(), request.clone());
-        self.check_read(read, self.long_reads.run(move || kv.list(&request)).await?)
+        let result = self
+            .list(order, move || Ok((kv.view().list(&request)?.into(), ())))
+            .await;
+        self.check_read(read, result.map(|(reply, ())| reply))
     }
 
-    /// `None` if the read needs the disk.
-    fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Option<Listing<RealDisk>>, Error> {
+    /// Returns `None` if the read needs the disk, or has large values.
+    fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Option<Reply>, Error> {
         let read = self.authorize_range(caller, request)?;
-        let result = disk::without_waiting(|| self.kv.range(request));
-        result
-            .map(|result| self.check_read(read, result.map(Listing::from)))
-            .transpose()
+        let result = disk::without_waiting(|| self.kv.view().range_within(request, SMALL_READ_BYTES).transpose());
+        let result = result
+            .flatten()
+            .map(|result| Ok(Response::ResponseRange(result?).into()));
+        result.map(|result| self.check_read(read, result)).transpose()
     }
 
     /// Without a caller, permissions are not checked.
@@ -174,20 +183,22 @@ impl Member {
     }
 
     /// Returns the result of a read unless permissions have changed during it.
-    fn check_read(
-        &self,
-        read: AuthorizedRead,
-        result: Result<Listing<RealDisk>, Refusal>,
-    ) -> Result<Listing<RealDisk>, Error> {
+    fn check_read(&self, read: AuthorizedRead, result: Result<Reply, Error>) -> Result<Reply, Error> {
         let success = if result.is_ok() { "true" } else { "false" };
         let took = read.started.elapsed();
         self.metrics.range_duration.with(&[success]).observe_duration(took);
+        self.kv.counts().read(1);
         self.check_auth_revision(read.auth_revision)?;
-        Ok(result?)
+        result
     }
 
     /// Serves a transaction without writes.
-    pub async fn txn_read_only(&self, caller: &Caller, request: TxnRequest) -> Result<TxnResponse, Error> {
+    pub(crate) async fn txn_read_only(
+        &self,
+        client: &Connection,
+        caller: &Caller,
+        request: TxnRequest,
+    ) -> Result<Reply, Error> {
         let started = Instant::now();
         if !txn::is_serializable(&request) {
             self.handle.read_barrier().await?;
@@ -195,14 +206,28 @@ impl Member {
         let auth_info = caller.info()?;
         self.auth.table.check_txn(&auth_info, &request)?;
         self.check_not_corrupt()?;
+
+        let order = Order {
+            client,
+            cost: txn::read_cost(&self.kv.view(), &request),
+            stage: Stage::NewRead,
+        };
         let request = Arc::new(request);
         let (kv, txn) = (self.kv.clone(), request.clone());
-        let result = self.long_reads.run(move || kv.txn_read_only(&txn)).await?;
+        let result = self.list(order, move || Ok((txn::list(&kv.view(), &txn)?, ()))).await;
+        let result = result.map(|(reply, ())| reply);
+
         let took = started.elapsed();
         self.warn_if_txn_slow(took, &request, &result);
         self.observe_request("ReadonlyTxn", took, result.is_ok());
         self.check_auth_revision(auth_info.revision)?;
-        Ok(result?)
+
+        let mut reply = result?;
+        if let Response::ResponseTxn(txn) = &reply.listing.response {
+            self.kv.counts().read_only_txn(txn.responses.len());
+        }
+        self.fill_header(reply.listing.header_mut());
+        Ok(reply)
     }
 
     /// A member for which the CORRUPT alarm is raised has data that differs from the others', so it must not serve it.
@@ -235,7 +260,7 @@ impl Member {
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error> {
         let started = Instant::now();
         let kv = self.kv.clone();
-        let (hash, current_revision) = self.long_reads.run(move || kv.hash_kv(revision)).await??;
+        let (hash, current_revision) = self.read_threads.hash(move || kv.hash_kv(revision)).await??;
         self.metrics.hash_rev.observe_duration(started.elapsed());
         Ok(HashKvResponse {
             header: Some(ResponseHeader {
@@ -256,94 +281,11 @@ pub(crate) fn is_short(request: &RangeRequest) -> bool {
     request.range_end.is_empty() || (request.revision <= 0 && (request.count_only || is_limited))
 }
 
-/// Runs long reads on blocking threads, up to [`LONG_READS_MAX`] at a time.
-#[derive(Debug)]
-pub(crate) struct LongReads {
-    threads: Arc<Semaphore>,
-    encoders: Arc<Semaphore>,
-    /// When a read last found a free thread.
-    busy_since: Mutex<Instant>,
-}
-
-impl Default for LongReads {
-    fn default() -> LongReads {
-        LongReads {
-            threads: Arc::new(Semaphore::new(LONG_READS_MAX)),
-            encoders: Arc::new(Semaphore::new(ENCODERS_MAX)),
-            busy_since: Mutex::new(Instant::now()),
-        }
-    }
-}
-
-impl LongReads {
-    /// Waits for a thread, by the rules of admission control for bursts and sustained overload.
-    async fn acquire(&self, now: Instant) -> Result<OwnedSemaphorePermit, Error> {
-        let limit = {
-            let mut busy_since = self.busy_since.lock();
-            if let Ok(permit) = self.threads.clone().try_acquire_owned() {
-                *busy_since = now;
-                return Ok(permit);
-            }
-            wait_limit(*busy_since, now)
-        };
-        tokio::time::timeout(limit.unwrap_or(Duration::MAX), self.threads.clone().acquire_owned())
-            .await
-            .map_err(|_| Error::TooManyRequests)?
-            .map_err(|_| Error::Stopped)
-    }
-
-    async fn run<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        LongReads::spawn(self.acquire(Instant::now()).await?, read).await
-    }
-
-    /// Continues a read that was admitted already, however long it has to wait.
-    pub async fn resume<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let permit = self.threads.clone().acquire_owned().await;
-        LongReads::spawn(permit.map_err(|_| Error::Stopped)?, read).await
-    }
-
-    /// Encodes a large response. Many watchers may need that at once, so they do not share the queue of the reads.
-    pub async fn encode<T: Send + 'static>(&self, encode: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let permit = self.encoders.clone().acquire_owned().await;
-        LongReads::spawn(permit.map_err(|_| Error::Stopped)?, encode).await
-    }
-
-    async fn spawn<T: Send + 'static>(
-        permit: OwnedSemaphorePermit,
-        read: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Error> {
-        // The thread holds the permit, because the read continues if the client disconnects.
-        let read = move || {
-            let _permit = permit;
-            read()
-        };
-        tokio::task::spawn_blocking(read)
-            .await
-            .map_err(|error| Error::Internal(format!("read aborted: {error}")))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
     use super::*;
-
-    #[tokio::test]
-    async fn a_burst_of_long_reads_outwaits_sustained_overload() {
-        let (reads, start) = (LongReads::default(), Instant::now());
-        let mut running = Vec::new();
-        for _ in 0..LONG_READS_MAX {
-            running.push(reads.acquire(start).await.expect("a thread is free"));
-        }
-        let (burst, sustained) = tokio::join!(reads.acquire(start), async {
-            let result = reads.acquire(start + Duration::from_secs(60)).await;
-            tokio::task::yield_now().await;
-            drop(running);
-            result
-        });
-        assert_eq!((burst.err(), sustained.err()), (None, Some(Error::TooManyRequests)));
-    }
 
     #[test]
     fn sorted_and_filtered_ranges_are_not_short() {

@@ -4,14 +4,12 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
-use disk::RealDisk;
 use prost::Message;
 use prost_reflect::{DynamicMessage, Value};
 use proto::etcdserverpb::response_op::Response;
-use proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse};
-use replica::state_machine::mvcc::Listing;
+use proto::etcdserverpb::{RangeRequest, TxnRequest};
 
-use super::Member;
+use super::{Member, Reply};
 use crate::grpc::descriptors::POOL;
 
 impl Member {
@@ -19,27 +17,16 @@ impl Member {
         &self,
         took: Duration,
         request: &RangeRequest,
-        result: &Result<Listing<RealDisk>, E>,
+        result: &Result<Reply, E>,
     ) {
-        self.warn_if_slow(took, "range", "RangeRequest", request, result, |response| {
-            let (count, size) = (response.keys(), response.encoded_len());
-            format!("range_response_count:{count} size:{size}")
+        self.warn_if_slow(took, "range", "RangeRequest", request, result, |reply| {
+            format!("{} size:{}", key_counts(reply), reply.listing.encoded_len())
         });
     }
 
-    pub(super) fn warn_if_txn_slow<E: Display>(
-        &self,
-        took: Duration,
-        request: &TxnRequest,
-        result: &Result<TxnResponse, E>,
-    ) {
-        self.warn_if_slow(took, "txn", "TxnRequest", request, result, |response| {
-            let counts = response.responses.iter().filter_map(|op| match &op.response {
-                Some(Response::ResponseRange(range)) => Some(format!("range_response_count:{}", range.kvs.len())),
-                _ => None,
-            });
-            let counts = counts.collect::<Vec<_>>().join(" ");
-            format!("responses:<{counts}> size:{}", response.encoded_len())
+    pub(super) fn warn_if_txn_slow<E: Display>(&self, took: Duration, request: &TxnRequest, result: &Result<Reply, E>) {
+        self.warn_if_slow(took, "txn", "TxnRequest", request, result, |reply| {
+            format!("responses:<{}> size:{}", key_counts(reply), reply.listing.encoded_len())
         });
     }
 
@@ -67,6 +54,21 @@ impl Member {
             "apply request took too long"
         );
     }
+}
+
+/// The number of keys in each range of a read. Either all of them are in memory, or none.
+fn key_counts(Reply { listing, flow }: &Reply) -> String {
+    let loaded = |response: &Response| match response {
+        Response::ResponseRange(range) => range.kvs.len(),
+        _ => 0,
+    };
+    let counts: Vec<usize> = match &listing.response {
+        _ if flow.is_some() => listing.lists().map(|records| records.keys()).collect(),
+        Response::ResponseTxn(txn) => txn.responses.iter().flat_map(|op| &op.response).map(loaded).collect(),
+        range => vec![loaded(range)],
+    };
+    let counts = counts.iter().map(|count| format!("range_response_count:{count}"));
+    counts.collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a message with sizes in place of the keys' values, which may be secret.

@@ -53,6 +53,7 @@ impl Server {
             peer_tasks.spawn(serve::serve_peers(listener, tls, transport, stop_peers.subscribe()));
         }
         let mut monitors = JoinSet::new();
+        monitors.spawn(crate::memory::monitor(member.clone()));
         monitors.spawn(versions::monitor(member.clone()));
         monitors.spawn(corruption::monitor(member.clone()));
         monitors.spawn(corruption::restored::check(member.clone(), restored_peers));

@@ -45,10 +45,10 @@ impl Response {
     /// Executes the deferred reads, if there are any.
     ///
     /// # Errors
-    /// See [`Deferred::complete`].
+    /// See [`Deferred::list`].
     pub fn complete(self) -> Result<Response, Error> {
         match self {
-            Response::Deferred(deferred) => deferred.complete(),
+            Response::Deferred(deferred) => Ok(deferred.list()?.load()?.into()),
             complete => Ok(complete),
         }
     }

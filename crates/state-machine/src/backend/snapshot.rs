@@ -55,23 +55,26 @@ impl<D: Disk> Snapshot<D> {
         self.active.get(key).or_else(|| self.frozen.as_ref()?.get(key))
     }
 
-    /// Returns the values of many keys, which must be sorted, in one pass over the file.
+    /// Visits the positions and values of many keys, which must be sorted, in one pass over the file.
     ///
     /// # Errors
     /// [`Error::Storage`] if the file cannot be read.
-    pub fn get_sorted<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Bytes>>, Error> {
+    pub fn get_sorted<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        mut visit: impl FnMut(usize, Option<Bytes>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let bucket = self.file.bucket(self.bucket.name()).map_err(storage_error)?;
         let mut cursor = bucket.as_ref().map(|bucket| bucket.cursor());
         let mut head: Option<Pair> = None;
-        let mut values = Vec::with_capacity(keys.len());
-        for key in keys {
+        for (position, key) in keys.into_iter().enumerate() {
             let key = key.as_ref();
             if let Some(found) = self.pending(key) {
-                values.push(found.clone());
+                visit(position, found.clone())?;
                 continue;
             }
             let Some(cursor) = &mut cursor else {
-                values.push(None);
+                visit(position, None)?;
                 continue;
             };
             // The next key is usually close, so step forward before seeking from the root.
@@ -87,13 +90,10 @@ impl<D: Disk> Snapshot<D> {
             if head.as_ref().is_none_or(|(at, _)| at.as_ref() < key) {
                 head = cursor.seek(key).map_err(storage_error)?;
             }
-            values.push(
-                head.as_ref()
-                    .filter(|(at, _)| at.as_ref() == key)
-                    .map(|(_, value)| value.clone()),
-            );
+            let found = head.as_ref().filter(|(at, _)| at.as_ref() == key);
+            visit(position, found.map(|(_, value)| value.clone()))?;
         }
-        Ok(values)
+        Ok(())
     }
 
     /// Returns up to `limit` pairs in `[from, to)`, in order. Without `to`, the range has no end; `limit` 0 means no

@@ -47,12 +47,22 @@ fn check(read: &Reader<RealDisk>, model: &Model, rng: &mut Rng) {
             .iter()
             .map(|key| model.get(&(bucket, key.clone())).cloned())
             .collect();
-        let at_once = read.snapshot(bucket).get_sorted(&wanted).unwrap();
+        let at_once = get_sorted(&read.snapshot(bucket), &wanted);
         assert_eq!(
             at_once.into_iter().map(|v| v.map(|v| v.to_vec())).collect::<Vec<_>>(),
             one_by_one
         );
     }
+}
+
+fn get_sorted(snapshot: &Snapshot<MemoryDisk>, keys: &[impl AsRef<[u8]>]) -> Vec<Option<Bytes>> {
+    let mut values = Vec::new();
+    let visit = |_, value| {
+        values.push(value);
+        Ok(())
+    };
+    snapshot.get_sorted(keys, visit).unwrap();
+    values
 }
 
 #[test]
@@ -157,7 +167,7 @@ fn sparse_lookups_skip_leaves_with_large_values() {
     let backend = Backend::open(disk.clone(), path, Options::default()).unwrap();
     let sparse: Vec<&Bytes> = keys.iter().step_by(10).collect();
     let before = disk.bytes_read();
-    let values = backend.reader().snapshot(Bucket::Key).get_sorted(&sparse).unwrap();
+    let values = get_sorted(&backend.reader().snapshot(Bucket::Key), &sparse);
     assert!(values == vec![Some(value.clone()); sparse.len()]);
     let read = (disk.bytes_read() - before) as usize;
     assert!(read < keys.len() * value.len() / 2, "{read} bytes were read");

@@ -5,10 +5,13 @@ use proto::etcdserverpb::range_request::SortTarget;
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 
 use super::index::{KeyRange, Totals};
-use super::read::{ReadView, fetch_limit};
+use super::read::ReadView;
+use super::selection::{bytes_per_key, fetch_limit};
 
 /// Visiting a key in the index counts as reading this many bytes.
 pub const KEY_BYTES: u64 = 32;
+/// A read up to this size is made at once, in memory. A larger one waits for its turn, and is streamed.
+pub const SMALL_READ_BYTES: u64 = 128 << 10;
 /// A page at an earlier revision counts the keys of its range, but visits only those near later changes.
 const PAST_KEYS_PER_BYTE: u64 = 4;
 /// Work is measured in keys. Reading or copying this many bytes takes about as long as handling one key.
@@ -29,6 +32,8 @@ pub struct ReadCost {
     pub scanned_bytes: u64,
     /// An upper bound of the keys that are visited.
     pub keys: usize,
+    /// The memory that selecting the keys takes.
+    pub memory_bytes: u64,
 }
 
 impl ReadCost {
@@ -46,6 +51,7 @@ impl std::ops::AddAssign for ReadCost {
         self.returned_bytes += other.returned_bytes;
         self.scanned_bytes += other.scanned_bytes;
         self.keys += other.keys;
+        self.memory_bytes += other.memory_bytes;
     }
 }
 
@@ -67,6 +73,7 @@ impl<D: Disk> ReadView<D> {
                 .map_or((0, 0), |found| (1, found.size.bytes())),
             _ => (totals.entries, totals.stored_bytes),
         };
+
         if request.count_only {
             // Only the current number of keys is stored in the branches of the index.
             let keys = if is_past { keys } else { 0 };
@@ -74,8 +81,10 @@ impl<D: Disk> ReadView<D> {
                 returned_bytes: 0,
                 scanned_bytes: keys as u64 * KEY_BYTES,
                 keys,
+                memory_bytes: 0,
             };
         }
+
         let at_most = |limit: usize| if limit == 0 { keys } else { limit.min(keys) };
         let selected = at_most(fetch_limit(request));
         let returned = at_most(usize::try_from(request.limit).unwrap_or(0));
@@ -85,7 +94,16 @@ impl<D: Disk> ReadView<D> {
             _ if crate::txn::check_range_stream(request).is_err() => KEY_BYTES,
             _ => 0,
         };
+
+        // A sort keeps up to twice its limit.
+        let kept = selected.min(2 * returned) as u64;
+        let sorted_value_bytes = if request.sort_target() == SortTarget::Value {
+            record_bytes
+        } else {
+            0
+        };
         ReadCost {
+            memory_bytes: kept * (bytes_per_key(request) + sorted_value_bytes),
             returned_bytes: returned as u64 * if request.keys_only { KEY_BYTES } else { record_bytes },
             scanned_bytes: selected as u64 * scanned_per_key
                 + if is_past { keys as u64 / PAST_KEYS_PER_BYTE } else { 0 },

@@ -19,7 +19,12 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub(super) fn read(&self, ranges: usize) {
+    pub fn read_only_txn(&self, ranges: usize) {
+        self.read(ranges);
+        self.txn(ranges);
+    }
+
+    pub fn read(&self, ranges: usize) {
         self.ranges.fetch_add(ranges as u64, Relaxed);
     }
 

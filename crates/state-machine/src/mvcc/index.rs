@@ -246,16 +246,32 @@ impl Index {
     /// Returns at most `limit` keys of a range as of `at`, in order (0 means no limit), and the number of all keys in
     /// the range. The number includes keys beyond the limit only if `total` is set.
     pub(crate) fn select(&self, range: KeyRange<'_>, at: i64, limit: usize, total: bool) -> (Vec<IndexEntry>, usize) {
+        let mut found = Vec::new();
+        let count = self.for_each(range, at, limit, total, |key, modification| {
+            found.push(IndexEntry {
+                key: key.clone(),
+                modification,
+            });
+        });
+        (found, count)
+    }
+
+    /// Like [`Index::select`], but passes the keys to `visit`.
+    pub(crate) fn for_each(
+        &self,
+        range: KeyRange<'_>,
+        at: i64,
+        limit: usize,
+        total: bool,
+        mut visit: impl FnMut(&Bytes, Modification),
+    ) -> usize {
         let (from, to) = match range {
             KeyRange::Key(key) => {
-                let found = self.get(key, at).map(|modification| IndexEntry {
-                    key: Bytes::copy_from_slice(key),
-                    modification,
-                });
-                return match found {
-                    Some(found) => (vec![found], 1),
-                    None => (Vec::new(), 0),
+                let Some(modification) = self.get(key, at) else {
+                    return 0;
                 };
+                visit(&Bytes::copy_from_slice(key), modification);
+                return 1;
             }
             KeyRange::From(from) => (from, None),
             KeyRange::Between(from, to) => (from, Some(to)),
@@ -264,11 +280,11 @@ impl Index {
             at,
             limit,
             total,
-            found: Vec::new(),
+            visit,
             count: 0,
         };
         self.tree.walk(from, to, &mut collector);
-        (collector.found, collector.count)
+        collector.count
     }
 
     /// The number of keys in a range as of `at`.
@@ -358,21 +374,21 @@ impl Index {
     }
 }
 
-struct Collector {
+struct Collector<F> {
     at: i64,
     limit: usize,
     total: bool,
-    found: Vec<IndexEntry>,
+    visit: F,
     count: usize,
 }
 
-impl Collector {
+impl<F> Collector<F> {
     fn full(&self) -> bool {
-        self.limit > 0 && self.found.len() >= self.limit
+        self.limit > 0 && self.count >= self.limit
     }
 }
 
-impl Visitor<Totals> for Collector {
+impl<F: FnMut(&Bytes, Modification)> Visitor<Totals> for Collector<F> {
     fn subtree(&mut self, summary: &Totals) -> bool {
         if summary.newest > self.at {
             return false;
@@ -395,10 +411,7 @@ impl Visitor<Totals> for Collector {
         if let Some(modification) = history.visible_at(self.at) {
             self.count += 1;
             if !full {
-                self.found.push(IndexEntry {
-                    key: key.clone(),
-                    modification,
-                });
+                (self.visit)(key, modification);
             }
         }
         ControlFlow::Continue(())

@@ -298,11 +298,15 @@ impl Harness {
             ..RangeRequest::default()
         };
         let reader = self.store.reader();
-        let parts: Vec<_> = reader
-            .range_stream(request.clone(), 200)
-            .unwrap()
-            .map(Result::unwrap)
-            .collect();
+        let (mut parts, mut rest) = (Vec::new(), super::RangeStream::new(request.clone(), 200).ok());
+        while let Some(stream) = rest {
+            let chunk;
+            (chunk, rest) = stream.read(&reader.view()).unwrap();
+            let crate::apply::Response::Range(part) = chunk.load().unwrap().into() else {
+                panic!("not a range")
+            };
+            parts.push(part);
+        }
         let (last, others) = parts.split_last().unwrap();
         assert!(
             others

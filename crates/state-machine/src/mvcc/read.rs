@@ -10,26 +10,21 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use disk::Disk;
-use mutant::Bug;
-use prost::Message;
-use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse};
+use proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 
 use super::cost;
 use super::counts::Counts;
 use super::index::{Index, IndexEntry, KeyRange, Modification, Totals};
+use super::records::Rows;
 use super::revision::Revision;
 use super::store::{Shared, decode_record};
 use crate::backend::Snapshot;
 use crate::error::Error;
 use crate::schema::Bucket;
 use crate::txn;
-
-/// Number of keys in the first chunk of a streamed range.
-const FIRST_CHUNK_KEYS: i64 = 10;
 
 /// Reads the store from any thread. Cheap to clone; stays valid when the store switches to another database.
 #[derive(Debug)]
@@ -135,30 +130,8 @@ impl<D: Disk> KvReader<D> {
     /// See [`KvReader::range`]; [`Error::Other`] if the transaction would write.
     pub fn txn_read_only(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let response = txn::read_only(&self.view(), request)?;
-        self.counts().read(response.responses.len());
-        self.counts().txn(response.responses.len());
+        self.counts().read_only_txn(response.responses.len());
         Ok(response)
-    }
-
-    /// Streams a range in chunks of about `chunk_bytes`, all at the revision of the first chunk.
-    ///
-    /// # Errors
-    /// [`Error::RangeStreamSort`] or [`Error::RangeStreamFilter`] if the request cannot be streamed, and those of
-    /// [`txn::check_range`].
-    pub fn range_stream(&self, request: RangeRequest, chunk_bytes: usize) -> Result<RangeStream<D>, Error> {
-        txn::check_range_stream(&request)?;
-        let limit = if request.limit == 0 { i64::MAX } else { request.limit };
-        let chunk = FIRST_CHUNK_KEYS.min(limit);
-        Ok(RangeStream {
-            reader: self.clone(),
-            request,
-            chunk_bytes,
-            limit,
-            chunk,
-            sent: 0,
-            header: 0,
-            done: false,
-        })
     }
 }
 
@@ -281,110 +254,37 @@ impl<D: Disk> ReadView<D> {
     /// # Errors
     /// See [`KvReader::range`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.range_counting(request, true)
+        let (response, rows) = self.select(request, true)?;
+        Ok(RangeResponse {
+            kvs: rows.load(&self.records)?,
+            ..response
+        })
     }
 
-    fn range_counting(&self, request: &RangeRequest, total: bool) -> Result<RangeResponse, Error> {
-        let (response, found) = self.select(request, total)?;
-        self.with_keys(request, response, found)
-    }
-
-    /// The response without its keys, and the keys that it may contain.
-    pub(super) fn select(
-        &self,
-        request: &RangeRequest,
-        total: bool,
-    ) -> Result<(RangeResponse, Vec<IndexEntry>), Error> {
-        let revision = self.resolve(request.revision)?;
-        let range = KeyRange::new(&request.key, &request.range_end);
-        let header = Some(ResponseHeader {
-            revision: self.current,
-            ..ResponseHeader::default()
-        });
-        let (found, count) = if request.count_only {
-            (Vec::new(), self.index.count(range, revision))
-        } else {
-            self.index.select(range, revision, fetch_limit(request), total)
-        };
-        let response = RangeResponse {
-            header,
-            count: count as i64,
-            ..RangeResponse::default()
-        };
-        Ok((response, found))
-    }
-
-    /// Completes the result of [`ReadView::select`].
-    pub(super) fn with_keys(
-        &self,
-        request: &RangeRequest,
-        response: RangeResponse,
-        mut found: Vec<IndexEntry>,
-    ) -> Result<RangeResponse, Error> {
-        filter(&mut found, request);
-        let mut limit = usize::MAX;
-        let more = request.limit > 0 && found.len() as u64 > request.limit as u64;
-        if more {
-            limit = request.limit as usize + usize::from(mutant::planted(Bug::ExceedRangeLimit));
+    /// Like [`ReadView::range`], but returns `None` if the keys take more than about `bytes_max`.
+    ///
+    /// # Errors
+    /// See [`KvReader::range`].
+    pub fn range_within(&self, request: &RangeRequest, bytes_max: u64) -> Result<Option<RangeResponse>, Error> {
+        let (response, rows) = self.select(request, true)?;
+        if rows.bytes() > bytes_max {
+            return Ok(None);
         }
-        // The index contains everything but values, so most orders need only the records that are returned.
-        let mut kvs = if request.sort_target() == SortTarget::Value {
-            let mut kvs = self.load_all(&found)?;
-            kvs.sort_by(|a, b| directed(a.value.cmp(&b.value), request));
-            kvs.truncate(limit);
-            kvs
-        } else {
-            sort(&mut found, request);
-            found.truncate(limit);
-            if request.keys_only {
-                self.without_values(found)?
-            } else {
-                self.load_all(&found)?
-            }
-        };
-        if request.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value.clear());
-        }
-        Ok(RangeResponse { kvs, more, ..response })
+        Ok(Some(RangeResponse {
+            kvs: rows.load(&self.records)?,
+            ..response
+        }))
     }
 
-    /// Reads only the records of keys that have been written again since, because the index forgets their leases.
-    fn without_values(&self, found: Vec<IndexEntry>) -> Result<Vec<KeyValue>, Error> {
-        let key_value = |entry: IndexEntry| {
-            let modification = entry.modification;
-            let mut kv = key_only(entry);
-            if !modification.knows_lease() {
-                kv.lease = self.load(&modification)?.lease;
-            }
-            Ok(kv)
-        };
-        found.into_iter().map(key_value).collect()
-    }
-
-    fn load(&self, &Modification { revision, .. }: &Modification) -> Result<KeyValue, Error> {
+    pub(super) fn load(&self, &Modification { revision, .. }: &Modification) -> Result<KeyValue, Error> {
         match self.records.get(&revision.to_bytes())? {
             Some(record) => decode_record(revision, record),
             None => Err(missing(revision)),
         }
     }
 
-    /// Loads the records of many keys. They are read in the order of the file, so that each page is read once.
     fn load_all(&self, found: &[IndexEntry]) -> Result<Vec<KeyValue>, Error> {
-        match found {
-            [] => return Ok(Vec::new()),
-            [only] => return Ok(vec![self.load(&only.modification)?]),
-            _ => {}
-        }
-        let revision_of = |at: &usize| found[*at].modification.revision;
-        let mut order: Vec<usize> = (0..found.len()).collect();
-        order.sort_unstable_by_key(revision_of);
-        let wanted: Vec<_> = order.iter().map(|at| revision_of(at).to_bytes()).collect();
-        let mut kvs = vec![KeyValue::default(); found.len()];
-        for (at, record) in order.into_iter().zip(self.records.get_sorted(&wanted)?) {
-            let revision = revision_of(&at);
-            kvs[at] = decode_record(revision, record.ok_or_else(|| missing(revision))?)?;
-        }
-        Ok(kvs)
+        Rows::Records(found.iter().map(|entry| entry.modification.into()).collect()).load(&self.records)
     }
 }
 
@@ -395,72 +295,7 @@ pub(super) fn missing(revision: Revision) -> Error {
     ))
 }
 
-/// The number of keys to select; 0 means all. One more than requested shows whether there are more.
-pub(super) fn fetch_limit(request: &RangeRequest) -> usize {
-    match request.limit {
-        limit if limit <= 0 || !default_order(request) || has_revision_filter(request) => 0,
-        limit => usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1),
-    }
-}
-
-/// Whether the requested order is that of the index. A sort target without an order counts as such, too: etcd first
-/// applies the limit in key order and then sorts the rest.
-pub(crate) fn default_order(request: &RangeRequest) -> bool {
-    match request.sort_order() {
-        SortOrder::None => true,
-        SortOrder::Ascend => request.sort_target() == SortTarget::Key,
-        SortOrder::Descend => false,
-    }
-}
-
-pub(crate) fn has_revision_filter(request: &RangeRequest) -> bool {
-    let bounds = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    bounds.into_iter().any(|bound| bound != 0)
-}
-
-fn filter(found: &mut Vec<IndexEntry>, request: &RangeRequest) {
-    if !has_revision_filter(request) {
-        return;
-    }
-    let within = |value: i64, min: i64, max: i64| (max == 0 || value <= max) && (min == 0 || value >= min);
-    found.retain(|IndexEntry { modification, .. }| {
-        within(
-            modification.revision.main,
-            request.min_mod_revision,
-            request.max_mod_revision,
-        ) && within(
-            modification.created,
-            request.min_create_revision,
-            request.max_create_revision,
-        )
-    });
-}
-
-/// Sorts entries that are in key order by anything but their values.
-fn sort(found: &mut [IndexEntry], request: &RangeRequest) {
-    let field: fn(&Modification) -> i64 = match request.sort_target() {
-        SortTarget::Key if request.sort_order() == SortOrder::Descend => return found.reverse(),
-        SortTarget::Key | SortTarget::Value => return,
-        SortTarget::Version => |change| change.version,
-        SortTarget::Create => |change| change.created,
-        SortTarget::Mod => |change| change.revision.main,
-    };
-    found.sort_by(|a, b| directed(field(&a.modification).cmp(&field(&b.modification)), request));
-}
-
-fn directed(order: std::cmp::Ordering, request: &RangeRequest) -> std::cmp::Ordering {
-    match request.sort_order() {
-        SortOrder::Descend => order.reverse(),
-        SortOrder::Ascend | SortOrder::None => order,
-    }
-}
-
-fn key_only(found: IndexEntry) -> KeyValue {
+pub(super) fn key_only(found: IndexEntry) -> KeyValue {
     let Modification {
         revision,
         created,
@@ -476,94 +311,4 @@ fn key_only(found: IndexEntry) -> KeyValue {
         lease,
         ..KeyValue::default()
     }
-}
-
-/// A range response in chunks; see [`KvReader::range_stream`]. It keeps no view of the database between chunks, so slow
-/// clients do not pin pages. A compaction between chunks causes [`Error::Compacted`].
-#[derive(Debug)]
-pub struct RangeStream<D: Disk> {
-    reader: KvReader<D>,
-    request: RangeRequest,
-    chunk_bytes: usize,
-    /// The limit for all chunks.
-    limit: i64,
-    /// The limit for the next chunk.
-    chunk: i64,
-    sent: i64,
-    /// The revision of the first chunk; 0 before it has been read.
-    header: i64,
-    done: bool,
-}
-
-impl<D: Disk> Iterator for RangeStream<D> {
-    type Item = Result<RangeResponse, Error>;
-
-    /// Returns the next chunk. Only the last one has a header, `more` and `count`.
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.done {
-            return None;
-        }
-        let chunk = self.next_chunk();
-        self.done |= chunk.is_err();
-        Some(chunk)
-    }
-}
-
-impl<D: Disk> RangeStream<D> {
-    fn next_chunk(&mut self) -> Result<RangeResponse, Error> {
-        self.reader.counts().read(1);
-        let view = self.reader.view();
-        if self.request.count_only {
-            self.done = true;
-            return view.range(&self.request);
-        }
-        self.request.limit = self.chunk;
-        let mut part = view.range_counting(&self.request, false)?;
-        if self.header == 0 {
-            self.header = view.current;
-            if self.request.revision == 0 {
-                self.request.revision = view.current;
-            }
-        }
-        self.sent += part.kvs.len() as i64;
-        part.header = None;
-        part.count = 0;
-        let more = std::mem::take(&mut part.more);
-        let next = part.kvs.last().filter(|_| more).map(|kv| after(&kv.key));
-        if let Some(next) = &next
-            && self.sent < self.limit
-        {
-            self.chunk = adjust_chunk(self.chunk, part.encoded_len(), self.chunk_bytes).min(self.limit - self.sent);
-            self.request.key = next.clone();
-            return Ok(part);
-        }
-        self.done = true;
-        part.header = Some(ResponseHeader {
-            revision: self.header,
-            ..ResponseHeader::default()
-        });
-        part.more = more;
-        part.count = self.sent;
-        if let Some(next) = next {
-            part.count += view.count(KeyRange::new(&next, &self.request.range_end), self.request.revision)? as i64;
-        }
-        Ok(part)
-    }
-}
-
-/// The smallest key after this one.
-fn after(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    next.freeze()
-}
-
-fn adjust_chunk(keys: i64, bytes: usize, wanted: usize) -> i64 {
-    let adjusted = match bytes {
-        bytes if bytes < wanted / 2 => keys.saturating_mul(2),
-        bytes if bytes > wanted.saturating_mul(2) => keys / 2,
-        _ => keys,
-    };
-    adjusted.max(1)
 }

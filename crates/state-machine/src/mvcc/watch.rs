@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A watcher receives its events in revision order, each once, with all events of a revision in one delivery. It
-//!   never misses an event unless it is cancelled because of a compaction.
+//!   never misses an event unless it is cancelled: by a compaction, or for a revision that cannot fit in memory.
 //! - Each stream has one queue, which preserves the order: "created" precedes the first event, and a progress
 //!   notification with revision R means that no event ≤ R is outstanding.
 //! - Queues are limited in length and size. A watcher whose queue is full becomes *unsynced*: it later reads the events
@@ -21,6 +21,7 @@ mod catch_up;
 mod delivery;
 mod dispatch;
 mod matcher;
+mod memory;
 mod queue;
 mod watchers;
 mod window;
@@ -36,6 +37,7 @@ use proto::mvccpb::KeyValue;
 pub use catch_up::{CatchUpStatus, StepBudget};
 pub use delivery::{Delivery, Event};
 pub(super) use dispatch::{Backlog, notify};
+pub use memory::EventMemory;
 pub use queue::{Notify, StreamOptions};
 pub use watchers::WatchStats;
 pub(super) use watchers::Watchers;
@@ -113,10 +115,23 @@ impl<D: Disk> WatchHub<D> {
 
     /// The time until the next [`WatchHub::step`], unless the driver is notified sooner.
     pub fn time_to_step(&self, now: Uptime) -> Uptime {
-        let due = self.shared.watchers().next_progress();
-        due.map_or(STEP_PERIOD, |due| {
+        let watchers = self.shared.watchers();
+        // The driver is not notified when events are freed.
+        if watchers.waits_for_memory {
+            return STEP_PERIOD_MIN;
+        }
+        watchers.next_progress().map_or(STEP_PERIOD, |due| {
             due.saturating_sub(now).clamp(STEP_PERIOD_MIN, STEP_PERIOD)
         })
+    }
+
+    pub fn memory(&self) -> Arc<EventMemory> {
+        self.shared.watchers().memory.clone()
+    }
+
+    /// Whether a watcher could catch up if other watchers' events took less memory.
+    pub fn waits_for_memory(&self) -> bool {
+        self.shared.watchers().waits_for_memory
     }
 
     pub fn stats(&self) -> WatchStats {

@@ -11,7 +11,7 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestO
 
 use super::keeps_part_of_deleted_key;
 use crate::error::Error;
-use crate::mvcc::read::{default_order, has_revision_filter};
+use crate::mvcc::selection::{default_order, has_revision_filter};
 
 /// # Errors
 /// [`Error::EmptyKey`], [`Error::InvalidSortOption`].

@@ -2,7 +2,7 @@
 
 use disk::Disk;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{RequestOp, TxnRequest};
+use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::{Budget, compare};
 use crate::mvcc::cost::KEY_BYTES;
@@ -43,9 +43,25 @@ fn branch_cost<D: Disk>(view: &ReadView<D>, ops: &[RequestOp]) -> ReadCost {
         match &op.request {
             Some(Request::RequestRange(range)) => cost += view.range_cost(range),
             Some(Request::RequestTxn(txn)) => cost += read_cost(view, txn),
-            // A previous value can be read only once for each write.
-            Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => {}
+            Some(Request::RequestDeleteRange(delete)) => cost += deletion_cost(view, delete),
+            Some(Request::RequestPut(_)) | None => {}
         }
     }
     cost
+}
+
+/// Only the memory counts, because a previous value can be read only once for each write.
+pub fn deletion_cost<D: Disk>(view: &ReadView<D>, delete: &DeleteRangeRequest) -> ReadCost {
+    if !delete.prev_kv {
+        return ReadCost::default();
+    }
+    let range = RangeRequest {
+        key: delete.key.clone(),
+        range_end: delete.range_end.clone(),
+        ..RangeRequest::default()
+    };
+    ReadCost {
+        memory_bytes: view.range_cost(&range).memory_bytes,
+        ..ReadCost::default()
+    }
 }

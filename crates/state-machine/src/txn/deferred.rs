@@ -1,6 +1,7 @@
 //! Responses to writes whose large or uncached reads are executed later, on another thread.
 //!
-//! Invariant: each read keeps a view from its position in the transaction, so later writes and compactions do not affect it.
+//! Invariant: each read keeps a view from its position in the transaction, so later writes and compactions do not
+//! affect it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,9 +12,10 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::apply;
 use crate::error::Error;
-use crate::mvcc::ReadView;
+use crate::mvcc::listing::Path;
+use crate::mvcc::{Listing, ReadCost, ReadView, Records};
 
-/// A response that lacks keys. It pins pages of the file until it is completed or dropped.
+/// A response that lacks keys. It pins pages of the file until it is dropped.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Deferred {
     partial: Response,
@@ -22,9 +24,9 @@ pub struct Deferred {
 
 #[derive(Clone)]
 pub(super) struct DeferredRead {
-    /// The position of the operation in each transaction that contains it, outermost first.
-    path: Vec<usize>,
-    read: Arc<dyn Fn() -> Result<RangeResponse, Error> + Send + Sync>,
+    path: Path,
+    cost: ReadCost,
+    read: Arc<dyn Fn() -> Result<(RangeResponse, Records), Error> + Send + Sync>,
 }
 
 impl Deferred {
@@ -41,34 +43,32 @@ impl Deferred {
         self.partial.clone().into()
     }
 
-    /// Executes the reads, which may take long.
+    /// The cost of [`Deferred::list`].
+    pub fn cost(&self) -> ReadCost {
+        let mut cost = ReadCost::default();
+        self.reads.iter().for_each(|read| cost += read.cost);
+        cost
+    }
+
+    /// Selects the keys of the reads, which may take long.
     ///
     /// # Errors
     /// [`Error::Storage`], [`Error::StorageCorrupt`].
-    pub fn complete(mut self) -> Result<apply::Response, Error> {
-        for DeferredRead { path, read } in self.reads {
-            let target = path
-                .iter()
-                .try_fold(&mut self.partial, |response, position| match response {
-                    Response::ResponseTxn(txn) => txn.responses[*position].response.as_mut(),
-                    _ => None,
-                });
-            match target {
-                Some(Response::ResponseRange(range)) => *range = read()?,
-                Some(Response::ResponseDeleteRange(delete)) => delete.prev_kvs = read()?.kvs,
-                Some(Response::ResponsePut(put)) => put.prev_kv = read()?.kvs.pop(),
-                _ => unreachable!("the path leads to an operation that reads"),
-            }
+    pub fn list(&self) -> Result<Listing, Error> {
+        let mut listing = Listing::from(self.partial.clone());
+        for DeferredRead { path, read, .. } in &self.reads {
+            listing.insert(path.clone(), read()?);
         }
-        Ok(self.partial.into())
+        Ok(listing)
     }
 }
 
 impl DeferredRead {
-    pub fn new<D: Disk>(path: Vec<usize>, view: ReadView<D>, request: RangeRequest) -> DeferredRead {
+    pub fn new<D: Disk>(path: Path, cost: ReadCost, view: ReadView<D>, request: RangeRequest) -> DeferredRead {
         DeferredRead {
             path,
-            read: Arc::new(move || view.range(&request)),
+            cost,
+            read: Arc::new(move || view.list(&request)),
         }
     }
 }

@@ -5,6 +5,7 @@
 //! - Only the member that responds executes ranges and reads previous values. It defers large and uncached reads to another thread.
 
 use disk::Disk;
+use prost::Message as _;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{
@@ -31,6 +32,8 @@ pub(crate) struct Execution {
     /// The response to the next step, if that is a deletion that has started.
     deletion: Option<DeleteRangeResponse>,
     read_budget: Budget,
+    /// The size of the keys that the response may still keep in memory.
+    read_bytes_left: u64,
     deferred: Vec<DeferredRead>,
 }
 
@@ -49,6 +52,7 @@ impl Execution {
             open: Vec::new(),
             deletion: None,
             read_budget: Budget::new(READ_WORK_MAX),
+            read_bytes_left: cost::SMALL_READ_BYTES,
             deferred: Vec::new(),
         }
     }
@@ -124,16 +128,19 @@ impl Execution {
         let view = write.read();
         budget.spend(1);
         if self.responds {
-            let work = view.range_cost(&request).work();
-            if work < self.read_budget.left()
-                && let Some(response) = disk::without_waiting(|| view.range(&request))
+            let cost = view.range_cost(&request);
+            let read = || view.range_within(&request, self.read_bytes_left).transpose();
+            if cost.work() < self.read_budget.left()
+                && let Some(response) = disk::without_waiting(read).flatten().transpose()?
             {
-                self.read_budget.spend(work);
-                budget.spend(work);
-                return response;
+                self.read_budget.spend(cost.work());
+                budget.spend(cost.work());
+                self.read_bytes_left = self.read_bytes_left.saturating_sub(response.encoded_len() as u64);
+                return Ok(response);
             }
+
             let path = self.open.iter().map(|txn| txn.response.responses.len()).collect();
-            self.deferred.push(DeferredRead::new(path, view, request));
+            self.deferred.push(DeferredRead::new(path, cost, view, request));
         }
         Ok(RangeResponse::default())
     }

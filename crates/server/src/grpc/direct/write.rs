@@ -3,47 +3,18 @@
 use std::sync::Arc;
 
 use http2::Connection;
-use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 
 use super::DirectCalls;
-use super::encode::{Part, Sender};
+use super::encode::Sender;
 use crate::auth::Caller;
 use crate::grpc::Api;
 use crate::grpc::call::Call;
 use crate::grpc::kv::{Execute, KvRequest as _};
-use crate::grpc::limits::Billable;
 use crate::grpc::propose::unexpected;
-use crate::handle::{Error, Response};
-use crate::member::Member;
+use crate::handle::Response;
 
-pub(super) trait Unary: Execute + Default + 'static {
-    /// Sends the message of a response of the service.
-    fn send_response(
-        response: Self::Response,
-        member: &Member,
-        sender: &Sender,
-    ) -> impl Future<Output = Result<(), Error>> + Send;
-}
-
-macro_rules! whole {
-    ($($request:ty),*) => {
-        $(impl Unary for $request {
-            async fn send_response(response: Self::Response, member: &Member, sender: &Sender) -> Result<(), Error> {
-                sender.whole(response, &member.long_reads).await
-            }
-        })*
-    };
-}
-whole!(PutRequest, DeleteRangeRequest, TxnRequest);
-
-impl Unary for RangeRequest {
-    async fn send_response(listing: Self::Response, member: &Member, sender: &Sender) -> Result<(), Error> {
-        sender.listing(listing, &member.long_reads).await
-    }
-}
-
-pub(super) trait Write: Unary {
+pub(super) trait Write: Execute {
     /// The field of `InternalRaftRequest` for this request.
     const FIELD: u32;
 }
@@ -85,29 +56,18 @@ pub(super) fn respond(calls: &mut DirectCalls, stream: u32, call: Call, response
 
 /// Executes the deferred reads of a write, and sends its response.
 async fn respond_later(api: Arc<Api>, call: Call, response: Response, sender: Sender) {
-    let error = match api.complete(response).await {
-        Ok(Response::Put(response)) => return send(&api, call, response, &sender).await,
-        Ok(Response::DeleteRange(response)) => return send(&api, call, response, &sender).await,
-        Ok(Response::Txn(response)) => return send(&api, call, response, &sender).await,
-        Ok(other) => unexpected(&other),
-        Err(error) => error,
-    };
-    sender.send(Part::Rejected(api.fail_unary(call, error)));
+    let reply = api.finish_reply(call, api.complete(response).await);
+    sender.respond(&api.member, reply).await;
 }
 
-/// Serves a short range that needs the disk.
+/// Serves a short range that needs the disk, or has large values.
 pub(super) async fn range_later(api: Arc<Api>, call: Call, caller: Caller, request: RangeRequest, sender: Sender) {
-    match api.member.range_later(call.started(), &caller, &request).await {
-        Ok(response) => {
-            api.origin(&caller).inspect(|origin| origin.reads(request.operation()));
-            send(&api, call, response, &sender).await;
-        }
-        Err(error) => sender.send(Part::Rejected(api.fail_unary(call, error))),
+    let result = api
+        .member
+        .range_later(call.started(), &api.connection, &caller, &request)
+        .await;
+    if result.is_ok() {
+        api.origin(&caller).inspect(|origin| origin.reads(request.operation()));
     }
-}
-
-async fn send(api: &Api, mut call: Call, response: impl Message + Billable + 'static, sender: &Sender) {
-    call.read(response.receipt());
-    api.finish_unary(call);
-    sender.send(Part::End(sender.whole(response, &api.member.long_reads).await));
+    sender.respond(&api.member, api.finish_reply(call, result)).await;
 }

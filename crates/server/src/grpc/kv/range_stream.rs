@@ -2,29 +2,37 @@
 
 use std::time::Duration;
 
-use disk::RealDisk;
 use proto::etcdserverpb::{RangeRequest, RangeStreamResponse};
+use proto::fields::{field_len, put_field_prefix};
 use replica::state_machine::mvcc::RangeStream;
 use replica::state_machine::txn;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use super::KvRequest as _;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
-use crate::grpc::Api;
 use crate::grpc::call::Call;
-use crate::grpc::generator::{Generator, Items};
+use crate::grpc::encoded::{self, Frames, NoMessages};
 use crate::grpc::limits::{Billable as _, patience};
 use crate::grpc::method::Method;
+use crate::grpc::{Api, streaming};
 use crate::handle::Error;
+use crate::member::{Order, Reply, Stage};
+use crate::memory::Lane;
 use crate::metadata::Metadata;
 
-type Item = Result<RangeStreamResponse, Status>;
+/// The field of `RangeStreamResponse` for the chunk.
+const CHUNK_FIELD: u32 = 1;
 
-pub(super) async fn serve(api: &Api, metadata: Metadata, request: RangeRequest) -> Result<Generator<Item>, Status> {
+pub(super) async fn serve(
+    api: &Api,
+    metadata: Metadata,
+    request: RangeRequest,
+) -> Result<Response<NoMessages<RangeStreamResponse>>, Status> {
     let (mut call, caller) = api.stream(Method::RangeStream, metadata.clone()).await?;
     call.subject = request.operation().subject();
     call.received();
+
     let open = async {
         let member = &api.member;
         txn::check_range_stream(&request)?;
@@ -38,51 +46,72 @@ pub(super) async fn serve(api: &Api, metadata: Metadata, request: RangeRequest) 
         member.check_not_corrupt()?;
         api.origin(&caller).inspect(|origin| origin.reads(request.operation()));
         let chunk_bytes = usize::try_from(member.config.max_request_bytes).unwrap_or(usize::MAX);
-        Ok(member.kv.range_stream(request, chunk_bytes)?)
+        Ok(RangeStream::new(request, chunk_bytes)?)
     };
     let chunks = match open.await {
         Ok(chunks) => chunks,
         Err(error) => return Err(call.fail(error)),
     };
+
     let api = api.clone();
-    Ok(Generator::new(|responses| async move {
-        if let Err(error) = send_chunks(&api, &caller, chunks, &mut call, &responses).await {
-            return responses.send(Err(call.fail(error))).await;
+    Ok(encoded::respond_from_task(tokio_stream::empty(), |frames| async move {
+        if let Err(error) = send_chunks(&api, &caller, chunks, &mut call, &frames).await {
+            return Err(call.fail(error));
         }
         call.finish(Code::Ok);
+        Ok(())
     }))
 }
 
 async fn send_chunks(
     api: &Api,
     caller: &Caller,
-    mut chunks: RangeStream<RealDisk>,
+    mut chunks: RangeStream,
     call: &mut Call,
-    responses: &Items<Item>,
+    frames: &Frames,
 ) -> Result<(), Error> {
     let member = &api.member;
-    while let (Some(chunk), rest) = member.long_reads.resume(move || (chunks.next(), chunks)).await? {
-        let mut chunk = chunk?;
-        let is_last = chunk.header.is_some();
-        if is_last {
-            member.fill_header(&mut chunk.header);
+    loop {
+        let kv = member.kv.clone();
+        kv.counts().read(1);
+        let order = Order {
+            client: &api.connection,
+            cost: kv.view().range_cost(chunks.next_request()),
+            stage: Stage::Streaming,
+        };
+        let (mut chunk, rest) = member.list(order, move || chunks.clone().read(&kv.view())).await?;
+        if rest.is_none() {
+            member.fill_header(chunk.listing.header_mut());
         }
+
         let receipt = chunk.receipt();
         call.read(receipt);
         call.sent();
-        responses
-            .send(Ok(RangeStreamResponse {
-                range_response: Some(chunk),
-            }))
-            .await;
-        if is_last {
-            break;
-        }
+        send_chunk(api, chunk, frames).await?;
+
+        let Some(rest) = rest else { break };
         call.charge = api
             .admit(caller, Demand::Read(receipt.response_bytes as u64), Duration::MAX)
             .await?;
         chunks = rest;
     }
+
     // Permissions may have changed during the read.
     member.check_auth_revision(caller.info()?.revision)
+}
+
+/// Returns once the connection has taken the whole chunk.
+async fn send_chunk(api: &Api, Reply { listing, flow }: Reply, frames: &Frames) -> Result<(), Error> {
+    let (len, mut prefix) = (listing.encoded_len(), Vec::new());
+    encoded::check_len(field_len(len)).map_err(|status| Error::Internal(status.message().into()))?;
+    encoded::write_prefix(field_len(len), &mut prefix);
+    put_field_prefix(CHUNK_FIELD, len, &mut prefix);
+
+    let flow = flow.unwrap_or_else(|| api.member.budget.flow(Lane::Pages, &api.connection));
+    streaming::send(&api.member, &flow, listing.into_parts(prefix), |frame| {
+        frames.send(frame)
+    })
+    .await?;
+    flow.drain_to(0).await;
+    Ok(())
 }

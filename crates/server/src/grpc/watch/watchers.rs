@@ -128,6 +128,10 @@ impl ClientWatchers {
         Err(Error::Limited(Limit::Watchers))
     }
 
+    pub fn has_limits(&self) -> bool {
+        self.count.is_some()
+    }
+
     fn account(&self) -> Option<&Arc<Account>> {
         self.count.as_ref().map(WatcherCount::account)
     }

@@ -1,89 +1,116 @@
 //! Converts the response frames of a gRPC call to JSON.
 //!
-//! Invariant: the stream of a failed call ends with its status, whether it was in the headers or in the trailers.
+//! Invariants:
+//! - The text of a failed call ends with its status, whether that was in the headers or in the trailers.
+//! - Text keeps the frame from which it was made, so the response sees how fast the HTTP client reads.
 
-use std::collections::VecDeque;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::Bytes;
 use http::{HeaderMap, Response};
-use hyper::body::Body as _;
-use prost_reflect::MessageDescriptor;
-use tokio_stream::Stream;
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
+use parking_lot::Mutex;
+use prost_reflect::MethodDescriptor;
+use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::json;
+use super::transcoder::{Transcoder, WHOLE_BYTES_MAX};
+use crate::member::Member;
 
 #[derive(Debug)]
 pub(super) struct JsonResponses {
-    body: Option<Body>,
-    unread: BytesMut,
-    descriptor: MessageDescriptor,
-    ready: VecDeque<Result<Bytes, Status>>,
+    member: Arc<Member>,
+    body: Body,
+    /// Set once the call has ended.
+    end: Option<Result<(), Status>>,
+    transcoder: Arc<Mutex<Transcoder>>,
+}
+
+struct Text {
+    text: Vec<u8>,
+    _frame: Bytes,
+}
+
+impl AsRef<[u8]> for Text {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
 }
 
 impl JsonResponses {
-    pub fn new(response: Response<Body>, descriptor: MessageDescriptor) -> JsonResponses {
+    pub fn new(member: Arc<Member>, response: Response<Body>, method: &MethodDescriptor) -> JsonResponses {
         let (head, body) = response.into_parts();
-        let mut responses = JsonResponses {
-            body: Some(body),
-            unread: BytesMut::new(),
-            descriptor,
-            ready: VecDeque::new(),
+        JsonResponses {
+            member,
+            body,
+            // A call that fails before its first response has its status in the headers, and no body.
+            end: head
+                .headers
+                .contains_key("grpc-status")
+                .then(|| result_of(&head.headers)),
+            transcoder: Arc::new(Mutex::new(Transcoder::new(
+                method.output(),
+                method.is_server_streaming(),
+            ))),
+        }
+    }
+
+    /// The next piece of text. An error is returned once, and is the end.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        while self.end.is_none() {
+            self.end = match self.body.frame().await.map(|frame| frame.map(Frame::into_data)) {
+                Some(Ok(Ok(frame))) => match self.convert(frame).await {
+                    Ok(text) if text.is_empty() => None,
+                    Ok(text) => return Ok(Some(text)),
+                    Err(status) => Some(Err(status)),
+                },
+                Some(Ok(Err(trailers))) => trailers.trailers_ref().map(result_of),
+                Some(Err(status)) => Some(Err(status)),
+                None => Some(Ok(())),
+            };
+        }
+        self.end.replace(Ok(())).transpose().map(|_| None)
+    }
+
+    pub fn is_within_message(&self) -> bool {
+        self.transcoder.lock().is_within_message()
+    }
+
+    async fn convert(&mut self, frame: Bytes) -> Result<Bytes, Status> {
+        let is_large = frame.len() > WHOLE_BYTES_MAX || self.is_within_message();
+        let transcoder = self.transcoder.clone();
+        let convert = move || {
+            let text = transcoder.lock().push(&frame)?;
+            Ok(Bytes::from_owner(Text { text, _frame: frame }))
         };
-        // A call that fails before its first response has its status in the headers, and no body.
-        if head.headers.contains_key("grpc-status") {
-            responses.finish(&head.headers);
+
+        // Heartbeats and probes share the async threads.
+        if is_large {
+            let converted = self.member.read_threads.encode(convert).await;
+            return converted.map_err(|error| Status::internal(error.to_string()))?;
         }
-        responses
+        convert()
     }
 
-    fn finish(&mut self, trailers: &HeaderMap) {
-        self.body = None;
-        if let Some(status) = Status::from_header_map(trailers).filter(|status| status.code() != Code::Ok) {
-            self.ready.push_back(Err(status));
-        }
-    }
-
-    fn decode(&mut self, data: &[u8]) {
-        self.unread.extend_from_slice(data);
-        while self.unread.len() >= 5 {
-            let len = u32::from_be_bytes([self.unread[1], self.unread[2], self.unread[3], self.unread[4]]) as usize;
-            if self.unread.len() - 5 < len {
-                return;
-            }
-            self.unread.advance(5);
-            let message = self.unread.split_to(len).freeze();
-            self.ready.push_back(json::write(message, &self.descriptor));
-        }
+    /// A body with `first` and the remaining text. An error within a message aborts it, so that it looks incomplete.
+    pub fn into_body(self, first: Bytes) -> Body {
+        let rest = futures_util::stream::unfold(self, async |mut responses| {
+            let text = match responses.next().await.transpose()? {
+                Err(status) if !responses.is_within_message() => Ok(json::line("error", &json::status(&status))),
+                other => other,
+            };
+            Some((text, responses))
+        });
+        let text = tokio_stream::once(Ok(first)).chain(rest).fuse();
+        Body::new(StreamBody::new(text.map(|text| text.map(Frame::data))))
     }
 }
 
-impl Stream for JsonResponses {
-    type Item = Result<Bytes, Status>;
-
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let this = self.get_mut();
-        loop {
-            if let Some(response) = this.ready.pop_front() {
-                return Poll::Ready(Some(response));
-            }
-            let Some(body) = &mut this.body else {
-                return Poll::Ready(None);
-            };
-            match ready!(Pin::new(body).poll_frame(cx)) {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.decode(&data),
-                    Err(frame) => this.finish(frame.trailers_ref().unwrap_or(&HeaderMap::new())),
-                },
-                Some(Err(status)) => {
-                    this.body = None;
-                    this.ready.push_back(Err(status));
-                }
-                None => this.body = None,
-            }
-        }
-    }
+fn result_of(trailers: &HeaderMap) -> Result<(), Status> {
+    Status::from_header_map(trailers)
+        .filter(|status| status.code() != Code::Ok)
+        .map_or(Ok(()), Err)
 }

@@ -7,7 +7,7 @@
 //! - Windows start at different watchers in turn, so a watcher that is far behind does not delay the others.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 use disk::Disk;
 
@@ -30,7 +30,7 @@ pub struct StepBudget {
     pub watchers_max: usize,
     /// Number of revisions in one window, and therefore in one delivery.
     pub revisions_max: usize,
-    /// Size of the records in one window.
+    /// Size of the records in one window, while there is enough memory.
     pub bytes_max: usize,
 }
 
@@ -40,7 +40,7 @@ impl Default for StepBudget {
         StepBudget {
             watchers_max: 512,
             revisions_max: 1000,
-            bytes_max: 16 << 20,
+            bytes_max: 2 << 20,
         }
     }
 }
@@ -52,7 +52,7 @@ pub enum CatchUpStatus {
     Done,
     /// There is more to read: call the next step immediately.
     More,
-    /// The queues of all unsynced watchers are full: wait until the driver is notified.
+    /// The queues of all unsynced watchers are full, or the memory is: wait for the next step.
     Blocked,
 }
 
@@ -74,7 +74,7 @@ pub(super) fn step<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<Ca
         watchers.is_paused = watchers.current - from < budget.revisions_max as i64;
         (choose(&watchers, from, budget), from..=watchers.current, view)
     };
-    let result = Window::read(&view, &group, revisions, budget).map(|window| deliver(shared, &group, &window));
+    let result = read_and_deliver(shared, &view, &group, revisions, budget);
     let mut watchers = shared.watchers();
     watchers.is_paused = false;
     result?;
@@ -98,27 +98,65 @@ pub(super) fn deliver_revision<D: Disk>(
         if group.is_empty() {
             return Ok(());
         }
-        deliver(
-            shared,
-            &group,
-            &Window::read(view, &group, revision..=revision, budget)?,
-        );
+        read_and_deliver(shared, view, &group, revision..=revision, budget)?;
     }
+}
+
+/// Cancels the watchers whose events of the first revision cannot fit in memory. Reading them would end the member,
+/// and then each member to which the client connects.
+fn read_and_deliver<D: Disk>(
+    shared: &Shared<D>,
+    view: &ReadView<D>,
+    group: &[(WatcherId, Watcher)],
+    revisions: RangeInclusive<i64>,
+    budget: StepBudget,
+) -> Result<(), Error> {
+    let (memory, from) = (shared.watchers().memory.clone(), *revisions.start());
+    if let Some(window) = Window::read(view, group, revisions, budget, &memory)? {
+        deliver(shared, group, &window);
+        return Ok(());
+    }
+
+    // Watchers of other keys, or without previous values, may need less. They get their turn in the next steps.
+    let Some((_, first)) = group.first() else { return Ok(()) };
+    let is_alike = |other: &Watcher| (other.next, &other.keys, other.prev_kv) == (from, &first.keys, first.prev_kv);
+    let alike: Group = group.iter().filter(|(_, other)| is_alike(other)).cloned().collect();
+    if alike.len() < group.len() {
+        return read_and_deliver(shared, view, &alike, from..=from, budget);
+    }
+
+    let reason = format!(
+        "rpc error: code = ResourceExhausted desc = the events of revision {from} do not fit in this member's \
+         memory: watch fewer keys, omit prev_kv, or raise the memory limit"
+    );
+    let mut watchers = shared.watchers();
+    for (id, before) in group {
+        if watchers.watcher(*id).is_some_and(|now| now.serial == before.serial) {
+            watchers.cancel(id.0, id.1, reason.clone(), view.current_revision());
+        }
+    }
+    Ok(())
 }
 
 /// The first revision of the next window: the one needed by the next watcher with room in its queue.
 fn next_window_start(watchers: &mut Watchers, compacted: i64) -> Option<i64> {
-    let mut room = BTreeMap::new();
+    let (is_short, is_full) = (watchers.memory.is_short(), watchers.memory.is_full());
+    let (mut room, mut waits_for_memory) = (BTreeMap::new(), false);
     let mut free = |(next, id): &&(i64, WatcherId)| {
         // Watchers below the compacted revision are still waiting for room in their queue to be cancelled.
-        *next >= compacted && *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0))
+        let is_ready = *next >= compacted && *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0));
+        let lacks_memory = is_full || (is_short && !watchers.watcher(*id).is_some_and(|watcher| watcher.was_synced));
+        waits_for_memory |= is_ready && lacks_memory;
+        is_ready && !lacks_memory
     };
+
     let after = (Bound::Excluded(watchers.last_start), Bound::Unbounded);
     let found = watchers
         .unsynced
         .range(after)
         .find(&mut free)
         .or_else(|| watchers.unsynced.iter().find(&mut free));
+    watchers.waits_for_memory = waits_for_memory;
     watchers.last_start = *found?;
     Some(watchers.last_start.0)
 }
@@ -134,7 +172,7 @@ fn choose(watchers: &Watchers, from: i64, budget: StepBudget) -> Group {
 }
 
 /// Delivers a window to its watchers, except to those that have changed since or have no room.
-fn deliver<D: Disk>(shared: &Shared<D>, group: &Group, window: &Window) {
+fn deliver<D: Disk>(shared: &Shared<D>, group: &[(WatcherId, Watcher)], window: &Window) {
     let mut events_left = STEP_EVENTS_MAX.max(DELIVERIES_MIN * window.len());
     let mut full_stream = None;
     for (id, before) in group {

@@ -22,7 +22,7 @@ use super::super::read::ReadView;
 use super::super::store::Shared;
 use super::super::write::Changes;
 use super::catch_up::{self, StepBudget};
-use super::delivery::Event;
+use super::delivery::{Event, has_previous};
 use super::matcher::WatcherId;
 use super::previous_of;
 use super::queue::Notify;
@@ -221,16 +221,17 @@ fn match_events(
         if matching.is_empty() {
             continue;
         }
-        let mut event = Event {
-            kv: change.kv.clone(),
-            deleted: change.deleted,
-            previous: None,
+
+        let reads_previous = needs_previous && has_previous(&change.kv, change.deleted);
+        let previous = if reads_previous {
+            previous(&change.kv.key)?
+        } else {
+            None
         };
-        if needs_previous && !event.creates() {
-            event.previous = previous(&event.kv.key)?;
+        let event = Event::new(change.kv.clone(), change.deleted, previous, &watchers.memory);
+        if reads_previous {
             budget.spend(cost::work(PREVIOUS_WORK, event.cost() as u64));
         }
-        let event = Arc::new(event);
         for id in matching.drain(..) {
             due.entry(id).or_default().push(event.clone());
         }

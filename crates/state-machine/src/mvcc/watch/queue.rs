@@ -10,6 +10,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::delivery::{DELIVERY_BYTES, Delivery};
+use super::memory::EventMemory;
 use crate::lease::Uptime;
 
 /// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one response.
@@ -27,7 +28,7 @@ pub trait Notify: Send + Sync {
 pub struct StreamOptions {
     /// Maximum number of queued deliveries. It exceeds the entries of one round, so that a burst leaves the watchers synced.
     pub deliveries_max: usize,
-    /// Maximum size of the queued deliveries. A single delivery may exceed it.
+    /// Maximum size of the queued deliveries, while there is enough memory. A single delivery may exceed it.
     pub bytes_max: usize,
     /// Interval of progress notifications. Add jitter, so that not all streams send them at the same time.
     pub progress_interval: Uptime,
@@ -46,6 +47,7 @@ impl Default for StreamOptions {
 pub(super) struct Queue {
     options: StreamOptions,
     consumer: Arc<dyn Notify>,
+    memory: Arc<EventMemory>,
     state: Mutex<QueueState>,
 }
 
@@ -60,16 +62,25 @@ struct QueueState {
 }
 
 impl Queue {
-    pub(super) fn new(options: StreamOptions, consumer: Arc<dyn Notify>) -> Self {
+    pub(super) fn new(options: StreamOptions, consumer: Arc<dyn Notify>, memory: Arc<EventMemory>) -> Self {
         Queue {
             options,
             consumer,
+            memory,
             state: Mutex::default(),
         }
     }
 
     fn state(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock()
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.options.bytes_max.min(self.memory.queue_bytes())
+    }
+
+    fn is_below_limits(&self, state: &QueueState) -> bool {
+        state.deliveries.len() < self.options.deliveries_max && state.bytes < self.bytes_max()
     }
 
     pub(super) fn progress_interval(&self) -> Uptime {
@@ -91,7 +102,7 @@ impl Queue {
     /// Whether there is room for events. If not, `driver` is notified once there is.
     pub(super) fn has_room(&self, driver: &Arc<dyn Notify>) -> bool {
         let mut state = self.state();
-        let room = state.has_room(&self.options);
+        let room = self.is_below_limits(&state);
         if !room {
             state.blocked_driver = Some(driver.clone());
         }
@@ -121,7 +132,7 @@ impl Queue {
     /// Adds a delivery if there is room. Otherwise returns `false` and notifies `driver` once there is.
     pub(super) fn push(&self, delivery: Delivery, driver: &Arc<dyn Notify>) -> bool {
         let mut state = self.state();
-        if !state.has_room(&self.options) {
+        if !self.is_below_limits(&state) {
             state.blocked_driver = Some(driver.clone());
             return false;
         }
@@ -144,7 +155,7 @@ impl Queue {
             *old = revision;
             return true;
         }
-        if !state.has_room(&self.options) {
+        if !self.is_below_limits(&state) {
             return false;
         }
         state.push(Delivery::Progress { watch_id, revision });
@@ -158,7 +169,7 @@ impl Queue {
         let delivery = state.deliveries.pop_front()?;
         state.bytes -= delivery.cost();
         let half_empty =
-            state.deliveries.len() <= self.options.deliveries_max / 2 && state.bytes <= self.options.bytes_max / 2;
+            state.deliveries.len() <= self.options.deliveries_max / 2 && state.bytes <= self.bytes_max() / 2;
         let blocked_driver = if half_empty { state.blocked_driver.take() } else { None };
         drop(state);
         if let Some(driver) = blocked_driver {
@@ -169,10 +180,6 @@ impl Queue {
 }
 
 impl QueueState {
-    fn has_room(&self, options: &StreamOptions) -> bool {
-        self.deliveries.len() < options.deliveries_max && self.bytes < options.bytes_max
-    }
-
     fn push(&mut self, delivery: Delivery) {
         let cost = delivery.cost();
         let may_merge = self.deliveries.len() >= MERGE_FROM && self.last_bytes + cost <= MERGED_BYTES_MAX;

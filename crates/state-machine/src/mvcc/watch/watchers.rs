@@ -17,6 +17,7 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::delivery::{Delivery, Event};
 use super::matcher::{Keys, Matcher, WatcherId};
+use super::memory::EventMemory;
 use super::queue::{Notify, Queue, StreamOptions};
 use crate::error::Error;
 use crate::lease::Uptime;
@@ -38,6 +39,8 @@ pub(crate) struct Watchers {
     pub(super) current: i64,
     /// The writer must leave its transactions in the backlog, because watchers are about to reach `current`.
     pub(super) is_paused: bool,
+    /// The last step skipped a watcher for lack of memory.
+    pub(super) waits_for_memory: bool,
     streams: BTreeMap<u64, Stream>,
     next_stream: u64,
     next_serial: u64,
@@ -51,6 +54,7 @@ pub(crate) struct Watchers {
     /// Streams that have requested progress, by the revision that must be dispatched first.
     progress_requests: BTreeSet<(i64, u64)>,
     pub(super) driver: Arc<dyn Notify>,
+    pub(super) memory: Arc<EventMemory>,
 }
 
 struct Stream {
@@ -78,6 +82,8 @@ pub(super) struct Watcher {
     /// The next revision to deliver.
     pub(super) next: i64,
     synced: bool,
+    /// The watcher has been current, so it does not wait for those that read history.
+    pub(super) was_synced: bool,
     puts: bool,
     deletes: bool,
     pub(super) prev_kv: bool,
@@ -126,6 +132,7 @@ impl Watchers {
         Watchers {
             current,
             is_paused: false,
+            waits_for_memory: false,
             streams: BTreeMap::new(),
             next_stream: 0,
             next_serial: 0,
@@ -135,6 +142,7 @@ impl Watchers {
             timers: BTreeSet::new(),
             progress_requests: BTreeSet::new(),
             driver: Arc::new(NoDriver),
+            memory: Arc::default(),
         }
     }
 
@@ -146,7 +154,7 @@ impl Watchers {
         let id = self.next_stream;
         self.next_stream += 1;
         let due = now + options.progress_interval;
-        let queue = Arc::new(Queue::new(options, consumer));
+        let queue = Arc::new(Queue::new(options, consumer, self.memory.clone()));
         if self.next_progress().is_none_or(|next| due < next) {
             self.driver.notify();
         }
@@ -251,6 +259,7 @@ impl Watchers {
             start_revision: start,
             next: if synced { start.max(current + 1) } else { start },
             synced,
+            was_synced: synced,
             puts: !filtered(FilterType::Noput),
             deletes: !filtered(FilterType::Nodelete),
             prev_kv: request.prev_kv,
@@ -453,7 +462,7 @@ impl Watchers {
         }
         let next = watcher.next;
         if next > current {
-            watcher.synced = true;
+            (watcher.synced, watcher.was_synced) = (true, true);
             stream.unsynced -= 1;
             self.synced.insert(&watcher.keys, id);
         } else {

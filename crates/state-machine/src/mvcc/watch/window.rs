@@ -10,18 +10,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use disk::Disk;
+use proto::mvccpb::KeyValue;
 
 use super::super::cost::INDEXED_CHANGES_MAX;
-use super::super::index::Modification;
+use super::super::index::{KeyRange, Modification};
 use super::super::read::{ReadView, missing};
 use super::super::revision::Revision;
 use super::super::store::decode_record;
 use super::catch_up::StepBudget;
-use super::delivery::Event;
+use super::delivery::{Event, has_previous};
 use super::matcher::{Matcher, WatcherId};
+use super::memory::EventMemory;
 use super::watchers::Watcher;
 use super::{copy_of, previous_of};
 use crate::error::Error;
+
+/// The most changes that are looked up in the index for keys that take most of the database.
+const DENSE_CHANGES_MAX: usize = 1024;
 
 pub(super) struct Window {
     /// The last revision that was read completely.
@@ -34,6 +39,9 @@ pub(super) struct Window {
 
 struct Reader<'a, D: Disk> {
     view: &'a ReadView<D>,
+    memory: &'a Arc<EventMemory>,
+    /// The size of the events of the `current` revision.
+    revision_bytes: usize,
     watched: Matcher,
     with_previous: Matcher,
     /// What is left of the budget.
@@ -45,16 +53,21 @@ struct Reader<'a, D: Disk> {
 }
 
 impl Window {
-    /// Reads the first of these revisions, as many as the budget allows.
+    /// Reads the first of these revisions, as many as the budget allows. Returns `None` if not even the first one
+    /// fits in memory.
     pub fn read<D: Disk>(
         view: &ReadView<D>,
         group: &[(WatcherId, Watcher)],
         revisions: RangeInclusive<i64>,
-        budget: StepBudget,
-    ) -> Result<Window, Error> {
+        mut budget: StepBudget,
+        memory: &Arc<EventMemory>,
+    ) -> Result<Option<Window>, Error> {
+        budget.bytes_max = budget.bytes_max.min(memory.window_bytes());
         let (from, end) = revisions.into_inner();
         let mut reader = Reader {
             view,
+            memory,
+            revision_bytes: 0,
             watched: Matcher::default(),
             with_previous: Matcher::default(),
             budget,
@@ -68,16 +81,21 @@ impl Window {
                 reader.with_previous.insert(&watcher.keys, *id);
             }
         }
+
         if from <= end {
             match indexed_changes(view, group, from) {
                 Some(changes) => reader.look_up(&changes)?,
                 None => reader.scan(from)?,
             }
+            if reader.end < from {
+                return Ok(None);
+            }
         }
+
         let Reader { end, events, .. } = reader;
         let mut by_key: Vec<usize> = (0..events.len()).collect();
         by_key.sort_by_key(|position| &events[*position].kv.key);
-        Ok(Window { end, events, by_key })
+        Ok(Some(Window { end, events, by_key }))
     }
 
     pub fn len(&self) -> usize {
@@ -104,12 +122,20 @@ fn indexed_changes<D: Disk>(
     from: i64,
 ) -> Option<Vec<Modification>> {
     let ranges: BTreeSet<_> = group.iter().map(|(_, watcher)| &watcher.keys).collect();
+    // The search is repeated for each window. If much of the history is watched, a scan wastes less time than that.
+    let stored = |range| view.totals(range).stored_bytes;
+    let is_dense = ranges
+        .iter()
+        .any(|keys| 2 * stored(keys.range()) >= stored(KeyRange::From(b"")));
+    let changes_max = if is_dense {
+        DENSE_CHANGES_MAX
+    } else {
+        INDEXED_CHANGES_MAX
+    };
+
     let mut changes = Vec::new();
     for keys in ranges {
-        if !view
-            .index
-            .changes_since(keys.range(), from, INDEXED_CHANGES_MAX, &mut changes)
-        {
+        if !view.index.changes_since(keys.range(), from, changes_max, &mut changes) {
             return None;
         }
     }
@@ -156,25 +182,33 @@ impl<D: Disk> Reader<'_, D> {
                 self.end = revision.main - 1;
                 return Ok(ControlFlow::Break(()));
             }
-            self.current = revision.main;
+            (self.current, self.revision_bytes) = (revision.main, 0);
             self.budget.revisions_max -= 1;
         }
+
         let mut bytes = record.len();
         let kv = decode_record(revision, record)?;
         if self.watched.matches(&kv.key) {
-            let mut event = Event {
-                kv: copy_of(kv),
-                deleted,
-                previous: None,
+            let kv = KeyValue {
+                mod_revision: revision.main,
+                ..copy_of(kv)
             };
-            event.kv.mod_revision = revision.main;
-            if !event.creates() && self.with_previous.matches(&event.kv.key) {
-                event.previous = previous_of(self.view, &event.kv.key, revision.main)?;
+            let mut previous = None;
+            if has_previous(&kv, deleted) && self.with_previous.matches(&kv.key) {
+                previous = previous_of(self.view, &kv.key, revision.main)?;
             }
+            let event = Event::new(kv, deleted, previous, self.memory);
             bytes = event.cost();
-            self.events.push(Arc::new(event));
+            self.revision_bytes += bytes;
+            self.events.push(event);
         }
         self.budget.bytes_max = self.budget.bytes_max.saturating_sub(bytes);
+
+        if self.revision_bytes > self.memory.revision_bytes_max() {
+            self.events.retain(|event| event.kv.mod_revision < revision.main);
+            self.end = revision.main - 1;
+            return Ok(ControlFlow::Break(()));
+        }
         Ok(ControlFlow::Continue(()))
     }
 }

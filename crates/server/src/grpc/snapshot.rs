@@ -1,0 +1,164 @@
+//! Sends a snapshot of the database to a client.
+//!
+//! Invariant: the stream ends with the SHA-256 of the database, which `etcdutl snapshot restore` checks.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use disk::RealDisk;
+use proto::etcdserverpb::SnapshotResponse;
+use replica::state_machine::FileView;
+use sha2::{Digest, Sha256};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Code, Response, Status};
+
+use super::Api;
+use super::call::Call;
+use super::encoded::{self, Item, NoMessages};
+use super::method::Method;
+use crate::member::{BUFFER_BYTES, Member};
+use crate::memory::{Flow, Lane};
+use crate::metadata::Metadata;
+
+/// The size of a snapshot chunk in one message.
+const CHUNK_BYTES: usize = 32 * 1024;
+/// The size of a read from the database. As much may wait for the socket.
+const READ_BYTES: usize = 256 * 1024;
+/// The checksums of the pages take this fraction of the database's size.
+const CHECKSUM_RATIO: u64 = 256;
+
+pub(super) async fn serve(api: &Api, metadata: Metadata) -> Result<Response<NoMessages<SnapshotResponse>>, Status> {
+    let (call, _) = api.stream(Method::Snapshot, metadata).await?;
+    call.received();
+
+    let member = api.member.clone();
+    let open = async {
+        let buffers = 2 * READ_BYTES as u64 + BUFFER_BYTES;
+        let grant = member.budget.reserve(Lane::Snapshots, buffers, &api.connection).await?;
+        let flow = grant.settle(buffers + member.kv.size() / CHECKSUM_RATIO);
+        Ok((member.handle.snapshot().await?, flow))
+    };
+    let (snapshot, flow) = match open.await {
+        Ok(opened) => opened,
+        Err(error) => return Err(call.fail(error)),
+    };
+
+    let (frames, items) = mpsc::unbounded_channel();
+    tokio::task::spawn_blocking(move || {
+        let code = transfer(&member, &snapshot, &call, &flow, &frames);
+        call.finish(code);
+    });
+    Ok(encoded::respond(
+        tokio_stream::empty(),
+        UnboundedReceiverStream::new(items),
+    ))
+}
+
+/// Blocks until the client has taken the snapshot.
+fn transfer(
+    member: &Member,
+    snapshot: &FileView<RealDisk>,
+    call: &Call,
+    flow: &Flow,
+    frames: &mpsc::UnboundedSender<Item>,
+) -> Code {
+    let (started, total_bytes) = (Instant::now(), snapshot.size());
+    let version = member.cluster_version().unwrap_or_default();
+    tracing::info!(
+        total_bytes,
+        storage_version = version,
+        "sending database snapshot to client"
+    );
+
+    let send = |remaining_bytes: u64, blob: Bytes| {
+        let response = SnapshotResponse {
+            header: None,
+            remaining_bytes,
+            blob,
+            version: version.clone(),
+        };
+        tokio::runtime::Handle::current().block_on(flow.drain_to(READ_BYTES));
+        call.sent();
+        frames.send(Ok(flow.frame(encoded::message(&response)))).is_ok()
+    };
+
+    match send_snapshot(snapshot.stream(READ_BYTES), total_bytes, send) {
+        Ok(true) => {
+            member.metrics.backend_snapshot.observe_duration(started.elapsed());
+            tracing::info!(total_bytes, took = ?started.elapsed(), "successfully sent database snapshot to client");
+            Code::Ok
+        }
+        Ok(false) => Code::Cancelled,
+        Err(error) => {
+            tracing::warn!(error, "failed to send database snapshot to client");
+            // Another member can serve the snapshot if this one is damaged.
+            let is_damaged = member.kv.file().damage().is_some();
+            let code = if is_damaged { Code::Unavailable } else { Code::Unknown };
+            frames.send(Err(Status::new(code, error))).ok();
+            code
+        }
+    }
+}
+
+/// Sends a snapshot in chunks, followed by its digest. Returns `false` if the client has disconnected.
+fn send_snapshot<E: std::fmt::Display>(
+    chunks: impl Iterator<Item = Result<Bytes, E>>,
+    total: u64,
+    send: impl Fn(u64, Bytes) -> bool,
+) -> Result<bool, String> {
+    let mut digest = Sha256::new();
+    let mut sent = 0u64;
+    for chunk in chunks {
+        let mut chunk = chunk.map_err(|error| error.to_string())?;
+        while !chunk.is_empty() {
+            let part = chunk.split_to(chunk.len().min(CHUNK_BYTES));
+            digest.update(&part);
+            sent += part.len() as u64;
+            if !send(total.saturating_sub(sent), part) {
+                return Ok(false);
+            }
+        }
+    }
+    if sent != total {
+        return Err(format!("unexpected end of the snapshot after {sent} of {total} bytes"));
+    }
+    Ok(send(0, Bytes::copy_from_slice(&digest.finalize())))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn snapshots_are_chunked_and_end_with_a_digest() {
+        let database: Vec<u8> = (0..100_000u32).map(|i| i as u8).collect();
+        let chunks = database
+            .chunks(70_000)
+            .map(|chunk| Ok::<_, String>(Bytes::copy_from_slice(chunk)));
+        let sent = RefCell::new(Vec::new());
+        let send = |remaining, blob| {
+            sent.borrow_mut().push((remaining, blob));
+            true
+        };
+        assert_eq!(send_snapshot(chunks, 100_000, send), Ok(true));
+        let sent = sent.into_inner();
+        let (_, digest) = sent.last().unwrap();
+        assert_eq!(digest.as_ref(), Sha256::digest(&database).as_slice());
+        let data: Vec<u8> = sent[..sent.len() - 1]
+            .iter()
+            .flat_map(|(_, blob)| blob.to_vec())
+            .collect();
+        assert_eq!(data, database);
+        assert_eq!(sent[0].0, 100_000 - CHUNK_BYTES as u64);
+        assert_eq!(sent[sent.len() - 2].0, 0);
+        let short = [Ok::<_, String>(Bytes::from_static(b"ab"))];
+        assert!(
+            send_snapshot(short.into_iter(), 3, |_, _| true)
+                .unwrap_err()
+                .contains("2 of 3")
+        );
+    }
+}

@@ -1,0 +1,109 @@
+//! Sends a large response as fast as its client takes it.
+//!
+//! Invariant: a response pins pages of the database for at most [`PINNED_TIME_MAX`] of waiting for its client. The
+//! file would otherwise grow up to the quota.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use replica::state_machine::mvcc::Records;
+use replica::state_machine::mvcc::listing::Part;
+use tokio::time::{Instant, timeout_at};
+
+use super::call::status;
+use super::encoded;
+use crate::handle::Error;
+use crate::member::Member;
+use crate::memory::Flow;
+
+/// Every response has reserved enough for batches of this size.
+const BATCH_BYTES_MIN: usize = 64 << 10;
+/// Larger batches do not make large values faster.
+const FRAME_BYTES_MAX: usize = 256 << 10;
+const BATCH_BYTES_MAX: usize = 64 << 20;
+/// The frames that may wait for the socket before the next one.
+const FRAMES_AHEAD: usize = 2;
+/// The request timeout of Kubernetes.
+const PINNED_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// A unary response with the message in these parts.
+pub(super) fn respond<T: Default>(member: Arc<Member>, flow: Flow, parts: Vec<Part>) -> tonic::Response<T> {
+    encoded::respond_from_task(T::default(), |frames| async move {
+        send(&member, &flow, parts, |frame| frames.send(frame))
+            .await
+            .map_err(status)
+    })
+}
+
+/// Passes the parts of a message to `send`, in frames.
+pub(super) async fn send(member: &Member, flow: &Flow, parts: Vec<Part>, send: impl Fn(Bytes)) -> Result<(), Error> {
+    let batch_bytes = batch_bytes(member, flow, &parts);
+    let frame_bytes = batch_bytes.min(FRAME_BYTES_MAX);
+    let (mut parts, mut pinned_until) = (VecDeque::from(parts), Some(Instant::now() + PINNED_TIME_MAX));
+
+    while let Some(part) = parts.pop_front() {
+        let mut data = Bytes::from(match part {
+            Part::Encoded(data) => data,
+            Part::Records { records, .. } if records.keys() == 0 => continue,
+            Part::Records { field, records } => {
+                let (data, records) = read(member, records, field, batch_bytes).await?;
+                parts.push_front(Part::Records { field, records });
+                data
+            }
+        });
+
+        while !data.is_empty() {
+            let room = || flow.drain_to(FRAMES_AHEAD * frame_bytes);
+            if let Some(deadline) = pinned_until
+                && timeout_at(deadline, room()).await.is_err()
+            {
+                (parts, pinned_until) = (unpin(member, flow, parts).await?, None);
+            }
+            room().await;
+            send(flow.frame(data.split_to(data.len().min(frame_bytes))));
+        }
+    }
+    Ok(())
+}
+
+/// The largest useful batch for which there is spare memory.
+fn batch_bytes(member: &Member, flow: &Flow, parts: &[Part]) -> usize {
+    let useful = parts.iter().map(|part| match part {
+        Part::Records { records, .. } if records.share_pages() => records.encoded_len().min(BATCH_BYTES_MAX),
+        Part::Records { .. } => FRAME_BYTES_MAX,
+        Part::Encoded(_) => 0,
+    });
+
+    // A batch is read while the end of the previous one waits for the socket.
+    let memory = |batch: usize| 2 * batch + (FRAMES_AHEAD + 1) * FRAME_BYTES_MAX;
+    std::iter::successors(useful.max(), |batch| Some(batch / 2))
+        .take_while(|batch| *batch > BATCH_BYTES_MIN)
+        .find(|batch| member.budget.try_extend(flow, memory(*batch)))
+        .unwrap_or(BATCH_BYTES_MIN)
+}
+
+async fn read(member: &Member, mut records: Records, field: u32, bytes: usize) -> Result<(Vec<u8>, Records), Error> {
+    let read = move || records.encode_next(field, bytes).map(|data| (data, records));
+    let result = member.read_threads.stream(read).await?;
+    Ok(result.inspect_err(|error| tracing::warn!(%error, "cannot complete a large response"))?)
+}
+
+/// Reads the rest of a response if there is spare memory. Otherwise a compaction may end it, as it ends a paged list.
+async fn unpin(member: &Member, flow: &Flow, parts: VecDeque<Part>) -> Result<VecDeque<Part>, Error> {
+    let mut unpinned = VecDeque::new();
+    for part in parts {
+        unpinned.push_back(match part {
+            Part::Records { field, records } if member.budget.try_extend(flow, records.encoded_len()) => {
+                Part::Encoded(read(member, records, field, usize::MAX).await?.0)
+            }
+            Part::Records { field, mut records } => {
+                records.unpin(&member.kv);
+                Part::Records { field, records }
+            }
+            encoded @ Part::Encoded(_) => encoded,
+        });
+    }
+    Ok(unpinned)
+}

@@ -1,0 +1,206 @@
+//! Encodes the messages of a watch stream as fast as its client takes them.
+//!
+//! Invariant: a stream has only a few frames in memory, however large its messages and values are.
+
+use bytes::Bytes;
+use prost::Message as _;
+use proto::fields::put_field_prefix;
+use proto::mvccpb::KeyValue;
+use tonic::Status;
+
+use super::message::{EventView, Message};
+use crate::grpc::encoded::{self, Item, PREFIX_BYTES};
+use crate::grpc::generator::Items;
+use crate::memory::Flow;
+
+/// Small messages share a frame up to this size.
+const FRAME_BYTES: usize = 32 << 10;
+const UNSENT_BYTES_MAX: usize = 96 << 10;
+/// The field of `WatchResponse` for the events, and that of `KeyValue` for the value.
+const EVENTS_FIELD: u32 = 11;
+const VALUE_FIELD: u32 = 5;
+
+pub(super) struct Output {
+    items: Items<Item>,
+    flow: Flow,
+    buffer: Vec<u8>,
+}
+
+impl Output {
+    pub fn new(items: Items<Item>, flow: Flow) -> Output {
+        Output {
+            items,
+            flow,
+            buffer: Vec::new(),
+        }
+    }
+
+    pub fn is_flushed(&self) -> bool {
+        self.buffer.is_empty()
+    }
+
+    /// The end of the message may stay in the buffer until [`Output::flush`].
+    pub async fn write(
+        &mut self,
+        Message {
+            head,
+            events,
+            prev_kv,
+            len,
+        }: Message,
+    ) -> Result<(), Status> {
+        encoded::check_len(len)?;
+        self.buffer.reserve(FRAME_BYTES.min(PREFIX_BYTES + len));
+        encoded::write_prefix(len, &mut self.buffer);
+        head.encode_raw(&mut self.buffer);
+
+        for event in events {
+            let event = EventView { event: &event, prev_kv };
+            put_field_prefix(EVENTS_FIELD, event.encoded_len(), &mut self.buffer);
+            event.head().encode_raw(&mut self.buffer);
+            for (field, kv) in event.pairs() {
+                self.write_pair(field, kv).await;
+            }
+        }
+        self.make_room(0).await;
+        Ok(())
+    }
+
+    async fn write_pair(&mut self, field: u32, kv: &KeyValue) {
+        let len = kv.encoded_len();
+        put_field_prefix(field, len, &mut self.buffer);
+        if kv.value.len() < FRAME_BYTES {
+            self.make_room(len).await;
+            return kv.encode_raw(&mut self.buffer);
+        }
+
+        KeyValue {
+            value: Bytes::new(),
+            lease: 0,
+            ..kv.clone()
+        }
+        .encode_raw(&mut self.buffer);
+        put_field_prefix(VALUE_FIELD, kv.value.len(), &mut self.buffer);
+        for piece in kv.value.chunks(FRAME_BYTES) {
+            self.make_room(piece.len()).await;
+            self.buffer.extend_from_slice(piece);
+        }
+        KeyValue {
+            lease: kv.lease,
+            ..KeyValue::default()
+        }
+        .encode_raw(&mut self.buffer);
+    }
+
+    /// Starts a new frame if the current one cannot take this many bytes.
+    async fn make_room(&mut self, bytes: usize) {
+        if self.buffer.len() + bytes > FRAME_BYTES {
+            self.flush().await;
+            self.buffer.reserve(FRAME_BYTES);
+        }
+    }
+
+    pub async fn flush(&mut self) {
+        if !self.is_flushed() {
+            self.flow.drain_to(UNSENT_BYTES_MAX).await;
+            self.items
+                .send(Ok(self.flow.frame(std::mem::take(&mut self.buffer))))
+                .await;
+        }
+    }
+
+    /// Ends the stream without waiting for the client.
+    pub async fn close(self, status: Status) {
+        if !self.is_flushed() {
+            self.items.send(Ok(self.buffer.into())).await;
+        }
+        self.items.send(Err(status)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Buf as _;
+    use proto::etcdserverpb::{ResponseHeader, WatchResponse};
+    use replica::state_machine::mvcc::{Delivery, Event};
+    use tokio_stream::StreamExt as _;
+
+    use super::super::message::of_delivery;
+    use super::*;
+    use crate::grpc::generator::Generator;
+    use crate::listener::Connection;
+    use crate::memory::{Budget, Lane};
+
+    /// What a client receives for a delivery, with fragments of 1,000 bytes.
+    async fn received(count: usize, value_bytes: usize, prev_kv: bool, fragment: bool) -> Vec<WatchResponse> {
+        let kv = |n: usize| KeyValue {
+            key: format!("k{n}").into(),
+            value: vec![n as u8; value_bytes].into(),
+            mod_revision: 5,
+            lease: 3,
+            ..KeyValue::default()
+        };
+        let events = (0..count)
+            .map(|n| Event::new(kv(n), n % 2 == 1, Some(kv(n + 1)), &Arc::default()))
+            .collect();
+        let delivery = Delivery::Events {
+            watch_id: 7,
+            revision: 9,
+            events,
+            prev_kv,
+            fragment,
+        };
+        let frames = Generator::new(|items| async move {
+            let mut output = Output::new(
+                items,
+                Budget::new(Arc::default()).flow(Lane::Events, &Connection::default()),
+            );
+            for message in of_delivery(delivery, ResponseHeader::default(), 1000) {
+                output.write(message).await.unwrap();
+            }
+            output.flush().await;
+        });
+        let frames: Vec<Vec<u8>> = frames.map(|frame| frame.unwrap().to_vec()).collect().await;
+        assert!(frames.iter().all(|frame| frame.len() < FRAME_BYTES + 100));
+
+        let (mut body, mut responses) = (Bytes::from(frames.concat()), Vec::new());
+        while !body.is_empty() {
+            let (_, len) = (body.get_u8(), body.get_u32());
+            responses.push(WatchResponse::decode(body.split_to(len as usize)).unwrap());
+        }
+
+        let events = responses.iter().flat_map(|response| response.events.clone());
+        let expected = (0..count).map(|n| (n as i32 % 2, Some(kv(n)), prev_kv.then(|| kv(n + 1))));
+        assert!(events.map(|event| (event.r#type, event.kv, event.prev_kv)).eq(expected));
+        responses
+    }
+
+    #[tokio::test]
+    async fn large_messages_arrive_whole_in_small_frames() {
+        for (count, value_bytes) in [(5000, 10), (20, FRAME_BYTES - 1), (3, 200_000)] {
+            assert_eq!(received(count, value_bytes, true, false).await.len(), 1);
+        }
+    }
+
+    #[tokio::test]
+    async fn fragments_only_on_request() {
+        for (fragment, count, pieces) in [(false, 10, 1), (true, 10, 10), (true, 1, 1)] {
+            let responses = received(count, 600, false, fragment).await;
+            assert_eq!(responses.len(), pieces);
+            for (i, response) in responses.iter().enumerate() {
+                assert_eq!(response.fragment, i + 1 < pieces);
+                assert_eq!((response.watch_id, response.header.unwrap().revision), (7, 9));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn fragments_use_the_allowed_size() {
+        let responses = received(100, 90, true, true).await;
+        assert!(responses.len() > 10 && responses.iter().all(|response| response.encoded_len() < 1000));
+        let one_more = responses[0].encoded_len() + responses[1].events[0].encoded_len();
+        assert!(one_more + 3 >= 1000, "the first piece had room for another event");
+    }
+}

@@ -1,0 +1,104 @@
+//! Selects the keys of a response: at once if they are few, and otherwise when the budget has room.
+
+use replica::state_machine::Error as Refusal;
+use replica::state_machine::mvcc::cost::SMALL_READ_BYTES;
+use replica::state_machine::mvcc::{Listing, ReadCost, Records};
+
+use super::Member;
+use crate::handle::Error;
+use crate::listener::Connection;
+use crate::memory::{Flow, Lane};
+
+/// The frames of a response that wait for the socket, and the buffers of its connection.
+pub(crate) const BUFFER_BYTES: u64 = 512 << 10;
+
+/// The response to a range, a put, a deletion or a transaction.
+#[derive(Debug)]
+pub(crate) struct Reply {
+    pub listing: Listing,
+    /// `None` if the response is small, and completely in memory.
+    pub flow: Option<Flow>,
+}
+
+impl<T: Into<Listing>> From<T> for Reply {
+    fn from(complete: T) -> Reply {
+        Reply {
+            listing: complete.into(),
+            flow: None,
+        }
+    }
+}
+
+/// Who a response is for, and what it will cost.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Order<'a> {
+    pub client: &'a Connection,
+    pub cost: ReadCost,
+    pub stage: Stage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The request can still be refused.
+    NewRead,
+    /// The next chunk of a stream.
+    Streaming,
+    /// The write has taken effect.
+    Applied,
+}
+
+impl Member {
+    /// Runs `select` on another thread, and returns its second result too. It may run twice, and takes its view only
+    /// then, so that a waiting request pins no pages.
+    pub(crate) async fn list<T: Send + 'static>(
+        &self,
+        Order { client, cost, stage }: Order<'_>,
+        select: impl Fn() -> Result<(Listing, T), Refusal> + Send + 'static,
+    ) -> Result<(Reply, T), Error> {
+        let mut select = move || {
+            let (listing, more) = select()?;
+            Ok::<_, Refusal>((listing.load_if_small()?, more))
+        };
+
+        // The cost is an estimate. A response that turns out to be large starts again with a reservation.
+        if cost.bytes() <= SMALL_READ_BYTES {
+            let result;
+            let may_refuse = stage == Stage::NewRead;
+            (result, select) = self.read_threads.small(may_refuse, move || (select(), select)).await?;
+            let (listing, more) = result?;
+            if memory_of(&listing).is_none() {
+                return Ok((listing.into(), more));
+            }
+        }
+
+        if stage == Stage::NewRead {
+            self.budget.check_fits(cost.memory_bytes)?;
+        }
+        let lane = if stage == Stage::Applied {
+            Lane::Writes
+        } else {
+            Lane::of_read(cost.bytes())
+        };
+        let grant = self
+            .budget
+            .reserve(lane, cost.memory_bytes + BUFFER_BYTES, client)
+            .await?;
+
+        // The thread keeps the grant, because it continues if the client disconnects.
+        let reply = move || {
+            let (listing, more) = select()?;
+            let flow = memory_of(&listing).map(|bytes| grant.settle(bytes));
+            Ok((Reply { listing, flow }, more))
+        };
+        super::read_threads::spawn(reply).await?
+    }
+}
+
+/// The memory that a response keeps until it is sent; `None` if it is complete.
+fn memory_of(listing: &Listing) -> Option<u64> {
+    let largest = listing.lists().map(Records::largest).max()?;
+    let lists: usize = listing.lists().map(Records::memory_bytes).sum();
+    // A value is read while the end of the previous one waits for the socket.
+    let values = listing.encoded_len().min(2 * largest);
+    Some((lists + values) as u64 + BUFFER_BYTES)
+}

@@ -1,0 +1,134 @@
+//! The data of a response on its way to the socket.
+//!
+//! Invariant: a connection drops a frame once it has sent it, with either version of HTTP. That tells the response
+//! when to continue, and the last frame returns its memory.
+
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use super::Lane;
+use super::pool::Reservation;
+use crate::listener::Connection;
+
+/// A client that takes no frame for this long has stalled.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(crate) struct Flow(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    unsent_bytes: AtomicUsize,
+    sent_frames: AtomicUsize,
+    changed: Notify,
+    reservations: Mutex<Vec<Reservation>>,
+}
+
+impl Flow {
+    pub(super) fn new(lane: Lane, client: &Connection) -> (Flow, Progress) {
+        let state = Arc::default();
+        let progress = Progress {
+            lane,
+            state: Arc::downgrade(&state),
+            remote: client.remote,
+            disconnect: client.disconnect.clone(),
+            last_seen: (Instant::now(), 0),
+        };
+        (Flow(state), progress)
+    }
+
+    pub(super) fn hold(&self, reservation: Reservation) {
+        self.0.reservations.lock().push(reservation);
+    }
+
+    /// Counts data as unsent until the result is dropped.
+    pub fn frame(&self, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        self.0.unsent_bytes.fetch_add(data.as_ref().len(), Relaxed);
+        Bytes::from_owner(Frame {
+            data,
+            state: self.0.clone(),
+        })
+    }
+
+    /// Waits until at most `bytes` are unsent.
+    pub async fn drain_to(&self, bytes: usize) {
+        while self.0.unsent_bytes.load(Relaxed) > bytes {
+            self.0.changed.notified().await;
+        }
+    }
+}
+
+struct Frame<T: AsRef<[u8]>> {
+    data: T,
+    state: Arc<State>,
+}
+
+impl<T: AsRef<[u8]>> AsRef<[u8]> for Frame<T> {
+    fn as_ref(&self) -> &[u8] {
+        self.data.as_ref()
+    }
+}
+
+impl<T: AsRef<[u8]>> Drop for Frame<T> {
+    fn drop(&mut self) {
+        self.state.unsent_bytes.fetch_sub(self.data.as_ref().len(), Relaxed);
+        self.state.sent_frames.fetch_add(1, Relaxed);
+        self.state.changed.notify_one();
+    }
+}
+
+/// Observes whether the client of a flow reads.
+#[derive(Debug)]
+pub(super) struct Progress {
+    pub lane: Lane,
+    state: Weak<State>,
+    remote: Option<SocketAddr>,
+    disconnect: CancellationToken,
+    /// When the client was last seen to keep up, and the frames that it had taken by then.
+    last_seen: (Instant, usize),
+}
+
+impl Progress {
+    pub fn is_open(&self) -> bool {
+        self.state.strong_count() > 0
+    }
+
+    pub fn is_stalled(&mut self, now: Instant) -> bool {
+        let Some(state) = self.state.upgrade() else {
+            return false;
+        };
+        let sent = state.sent_frames.load(Relaxed);
+        if sent != self.last_seen.1 || state.unsent_bytes.load(Relaxed) == 0 {
+            self.last_seen = (now, sent);
+        }
+        now.duration_since(self.last_seen.0) >= STALL_TIMEOUT
+    }
+
+    pub fn holds_up_others(&self) -> bool {
+        self.state
+            .upgrade()
+            .is_some_and(|state| state.reservations.lock().iter().any(Reservation::holds_up_others))
+    }
+
+    /// Closes the whole connection, because an error would wait behind the unsent data. Returns whether it was open.
+    pub fn disconnect(&self) -> bool {
+        let is_open = !self.disconnect.is_cancelled();
+        if is_open {
+            let remote = self.remote.map(|address| address.to_string());
+            tracing::warn!(
+                remote,
+                "disconnecting a client that does not read its response, because memory is short"
+            );
+            self.disconnect.cancel();
+        }
+        is_open
+    }
+}

@@ -1,0 +1,222 @@
+//! Finds the keys that a range returns: its filters, its order and its limit.
+//!
+//! Invariants:
+//! - Only an order by value reads records. Everything else is in the index.
+//! - With a limit, the memory depends on that limit, and not on the number of keys in the range.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use disk::Disk;
+use mutant::Bug;
+use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+
+use super::index::{IndexEntry, KeyRange, Modification};
+use super::read::ReadView;
+use super::records::{Record, Rows};
+use crate::error::Error;
+
+/// A key that may be returned.
+struct Candidate<R, T> {
+    rank: R,
+    /// The position in key order, which decides between equal ranks.
+    position: usize,
+    row: T,
+}
+
+/// The memory that a selection needs for each key that it keeps, without a value by which it is sorted.
+pub(super) fn bytes_per_key(request: &RangeRequest) -> u64 {
+    let row = if request.keys_only {
+        size_of::<IndexEntry>()
+    } else {
+        size_of::<Record>()
+    };
+    let rank = match request.sort_target() {
+        SortTarget::Value => size_of::<Candidate<Box<[u8]>, ()>>(),
+        _ if is_in_key_order(request) => 0,
+        _ => size_of::<Candidate<i64, ()>>(),
+    };
+    (row + rank) as u64
+}
+
+impl<D: Disk> ReadView<D> {
+    /// Returns the response without its keys, and those keys. `count` covers keys beyond the limit only with `total`.
+    pub(super) fn select(&self, request: &RangeRequest, total: bool) -> Result<(RangeResponse, Rows), Error> {
+        let mut selection = Selection {
+            view: self,
+            request,
+            revision: self.resolve(request.revision)?,
+            total,
+            response: RangeResponse {
+                header: Some(ResponseHeader {
+                    revision: self.current,
+                    ..ResponseHeader::default()
+                }),
+                ..RangeResponse::default()
+            },
+        };
+
+        let rows = if request.count_only {
+            let range = KeyRange::new(&request.key, &request.range_end);
+            selection.response.count = self.index.count(range, selection.revision) as i64;
+            Rows::Records(Vec::new())
+        } else if request.keys_only {
+            let mut keys = selection.rows(|key, modification| IndexEntry {
+                key: key.clone(),
+                modification,
+            })?;
+            // The index forgets the lease of a write once its key is written again.
+            for entry in keys.iter_mut().filter(|entry| !entry.modification.knows_lease()) {
+                entry.modification.lease = self.load(&entry.modification)?.lease;
+            }
+            Rows::Keys(keys)
+        } else {
+            Rows::Records(selection.rows(|_, modification| Record::from(modification))?)
+        };
+        Ok((selection.response, rows))
+    }
+}
+
+struct Selection<'a, D: Disk> {
+    view: &'a ReadView<D>,
+    request: &'a RangeRequest,
+    revision: i64,
+    total: bool,
+    response: RangeResponse,
+}
+
+impl<D: Disk> Selection<'_, D> {
+    fn rows<T>(&mut self, row: impl Fn(&Bytes, Modification) -> T) -> Result<Vec<T>, Error> {
+        let view = self.view;
+        let rank: fn(usize, &Modification) -> i64 = match self.request.sort_target() {
+            _ if is_in_key_order(self.request) => return Ok(self.in_key_order(row)),
+            // The value is copied, because it would keep its whole page in memory.
+            SortTarget::Value => {
+                return self.sorted(row, |_, change| {
+                    Ok(Box::<[u8]>::from(view.load(change)?.value.as_ref()))
+                });
+            }
+            SortTarget::Key => |position, _| position as i64,
+            SortTarget::Version => |_, change| change.version,
+            SortTarget::Create => |_, change| change.created,
+            SortTarget::Mod => |_, change| change.revision.main,
+        };
+        self.sorted(row, |position, change| Ok(rank(position, change)))
+    }
+
+    fn in_key_order<T>(&mut self, row: impl Fn(&Bytes, Modification) -> T) -> Vec<T> {
+        let (mut rows, limit) = (Vec::new(), self.limit());
+        self.visit_matches(|position, key, modification| {
+            if position < limit {
+                rows.push(row(key, modification));
+            }
+        });
+        rows
+    }
+
+    fn sorted<R: Ord, T>(
+        &mut self,
+        row: impl Fn(&Bytes, Modification) -> T,
+        rank: impl Fn(usize, &Modification) -> Result<R, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let (limit, is_descending) = (self.limit(), self.request.sort_order() == SortOrder::Descend);
+        let compare = |a: &Candidate<R, T>, b: &Candidate<R, T>| -> Ordering {
+            let by_rank = if is_descending {
+                b.rank.cmp(&a.rank)
+            } else {
+                a.rank.cmp(&b.rank)
+            };
+            by_rank.then(a.position.cmp(&b.position))
+        };
+
+        let (mut candidates, mut result) = (Vec::new(), Ok(()));
+        self.visit_matches(|position, key, modification| {
+            if candidates.len() / 2 >= limit {
+                candidates.select_nth_unstable_by(limit, compare);
+                candidates.truncate(limit);
+            }
+            if result.is_ok() {
+                let row = row(key, modification);
+                result = rank(position, &modification).map(|rank| candidates.push(Candidate { rank, position, row }));
+            }
+        });
+        result?;
+
+        candidates.sort_unstable_by(compare);
+        let mut rows: Vec<T> = candidates
+            .into_iter()
+            .take(limit)
+            .map(|candidate| candidate.row)
+            .collect();
+        rows.shrink_to_fit();
+        Ok(rows)
+    }
+
+    /// Visits the keys that pass the filters, in key order, and sets `count` and `more`.
+    fn visit_matches(&mut self, mut visit: impl FnMut(usize, &Bytes, Modification)) {
+        let (request, index, mut matches) = (self.request, &self.view.index, 0);
+        let mut filter = |key: &Bytes, modification| {
+            if passes_filters(request, &modification) {
+                visit(matches, key, modification);
+                matches += 1;
+            }
+        };
+
+        let count = match KeyRange::new(&request.key, &request.range_end) {
+            // Most reads are of one key, which need not be copied.
+            KeyRange::Key(key) => index.get(key, self.revision).map_or(0, |modification| {
+                filter(&request.key, modification);
+                1
+            }),
+            range => index.for_each(range, self.revision, fetch_limit(request), self.total, filter),
+        };
+        self.response.count = count as i64;
+        self.response.more = request.limit > 0 && matches as i64 > request.limit;
+    }
+
+    fn limit(&self) -> usize {
+        match usize::try_from(self.request.limit) {
+            Ok(0) | Err(_) => usize::MAX,
+            Ok(limit) => limit + usize::from(mutant::planted(Bug::ExceedRangeLimit)),
+        }
+    }
+}
+
+fn is_in_key_order(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
+}
+
+fn passes_filters(request: &RangeRequest, change: &Modification) -> bool {
+    let within = |value: i64, min: i64, max: i64| (max == 0 || value <= max) && (min == 0 || value >= min);
+    within(change.revision.main, request.min_mod_revision, request.max_mod_revision)
+        && within(change.created, request.min_create_revision, request.max_create_revision)
+}
+
+/// The number of keys to select; 0 means all. One more than requested shows whether there are more.
+pub(super) fn fetch_limit(request: &RangeRequest) -> usize {
+    match request.limit {
+        limit if limit <= 0 || !default_order(request) || has_revision_filter(request) => 0,
+        limit => usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1),
+    }
+}
+
+/// Whether the requested order is that of the index. A sort target without an order counts as such, too: etcd first
+/// applies the limit in key order and then sorts the rest.
+pub(crate) fn default_order(request: &RangeRequest) -> bool {
+    match request.sort_order() {
+        SortOrder::None => true,
+        SortOrder::Ascend => request.sort_target() == SortTarget::Key,
+        SortOrder::Descend => false,
+    }
+}
+
+pub(crate) fn has_revision_filter(request: &RangeRequest) -> bool {
+    let bounds = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    bounds.into_iter().any(|bound| bound != 0)
+}
