@@ -525,3 +525,17 @@ tests:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 32h
     exp_samples: [{labels: '{alertname="QuorateNoVerifiedBackup"}', value: 1}]
+
+- name: memory alerts only if it stays near a limit
+  interval: 1m
+  input_series:
+  - {series: 'quorate_server_memory_anonymous_bytes{namespace="n", etcd_cluster="full", pod="a"}', values: '800x20'}
+  - {series: 'quorate_server_memory_limit_bytes{namespace="n", etcd_cluster="full", pod="a"}', values: '1000x20'}
+  - {series: 'quorate_server_memory_anonymous_bytes{namespace="n", etcd_cluster="burst", pod="a"}', values: '300x15 900x4'}
+  - {series: 'quorate_server_memory_limit_bytes{namespace="n", etcd_cluster="burst", pod="a"}', values: '1000x20'}
+  - {series: 'quorate_server_memory_anonymous_bytes{namespace="n", etcd_cluster="unlimited", pod="a"}', values: '800x20'}
+  - {series: 'quorate_server_memory_limit_bytes{namespace="n", etcd_cluster="unlimited", pod="a"}', values: '0x20'}
+  promql_expr_test:
+  - expr: count by (etcd_cluster) (ALERTS{alertstate="firing", alertname="EtcdMemoryNearLimit"})
+    eval_time: 20m
+    exp_samples: [{labels: '{etcd_cluster="full"}', value: 1}]

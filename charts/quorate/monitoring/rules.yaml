@@ -84,6 +84,15 @@ groups:
       description: 'At 100% writes are rejected. Run: kubectl quorate top {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
       runbook: docs/runbooks/nospace.md
       threshold: '0.5'
+  - alert: EtcdMemoryNearLimit
+    expr: max by (namespace, etcd_cluster) (quorate_server_memory_anonymous_bytes{etcd_cluster!=""} / (quorate_server_memory_limit_bytes{etcd_cluster!=""} > 0)) > 0.75
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: 'a member of etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} needs {{ $value | humanizePercentage }} of its memory limit'
+      description: 'At 100% the members are killed. Raise spec.resources.limits.memory. Run: kubectl quorate doctor {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
+      runbook: docs/runbooks/memory.md
+      threshold: '0.75'
   - alert: EtcdAuditLinesDropped
     expr: sum by (namespace, etcd_cluster) (increase(quorate_server_audit_lines_dropped_total{etcd_cluster!=""}[10m])) > 0
     for: 1m

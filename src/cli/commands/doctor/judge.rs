@@ -6,6 +6,7 @@
 
 mod debug_build;
 mod health;
+mod memory;
 mod monitoring;
 mod security;
 #[cfg(test)]
@@ -40,6 +41,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         monitoring::backend_commit,
         monitoring::round_trip,
         monitoring::size,
+        memory::memory,
         monitoring::outliers,
         security::client_tls,
         security::client_certificates,

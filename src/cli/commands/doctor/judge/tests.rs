@@ -27,7 +27,23 @@ fn samples(fsync_slow: u32, commit_slow: u32, trip_slow: u32, changes: u32) -> S
             1000 - slow
         ));
     }
-    Samples::parse(&text)
+    Samples::parse(&(text + &memory_metrics(300, 512)))
+}
+
+fn memory_metrics(anonymous_mib: u64, limit_mib: u64) -> String {
+    let [anonymous, limit] = [anonymous_mib << 20, limit_mib << 20];
+    format!("quorate_server_memory_anonymous_bytes {anonymous}\nquorate_server_memory_limit_bytes {limit}\n")
+}
+
+#[test]
+fn memory_is_judged_by_the_fullest_member() {
+    let verdict = |metrics: String| {
+        let mut facts = healthy();
+        facts.members[1].samples = Some(Samples::parse(&metrics));
+        super::memory::memory(&facts).verdict
+    };
+    let metrics = [memory_metrics(400, 512), memory_metrics(4000, 0), String::new()];
+    assert_eq!(metrics.map(verdict), [Verdict::Warn, Verdict::Pass, Verdict::Unseen]);
 }
 
 fn healthy() -> Facts {
@@ -129,7 +145,7 @@ fn healthy_cluster_passes_all_checks() {
     assert_eq!(not_passed(&healthy()), Vec::new());
     let all = judge(&healthy());
     let names: BTreeSet<&str> = all.iter().map(|finding| finding.check).collect();
-    assert_eq!((all.len(), names.len()), (28, 28), "duplicate or missing checks");
+    assert_eq!((all.len(), names.len()), (29, 29), "duplicate or missing checks");
     for section in [Section::Health, Section::Tuning, Section::Monitoring, Section::Security] {
         assert!(all.iter().any(|finding| finding.section == section));
     }
