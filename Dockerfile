@@ -3,7 +3,7 @@
 #   docker build -t quorate-server --target quorate-server .    a member; reuses the builder stage of the first command
 # `make images` compiles with the cargo of this machine instead, or takes prebuilt binaries (images/build.sh).
 
-# Needs Rust, a C compiler with static glibc, binutils, bash, and the public CA certificates.
+# Needs Rust, a C compiler with static glibc, binutils, bash, sed, awk, find, and the public CA certificates.
 ARG BUILDER_IMAGE=rust:1.95-bookworm
 # `builder`: the context is the source tree. `prebuilt`: it is the output of images/assemble.sh. Then no instruction runs a binary, so any
 # machine builds for amd64 and arm64 without emulation.
@@ -24,6 +24,11 @@ FROM ${FILES_FROM:-builder} AS files
 
 # A member. Called as etcd, etcdctl or etcdutl it is that program, at the paths of etcd's own image.
 FROM scratch AS quorate-server
+ARG PROFILE=dist
+LABEL org.opencontainers.image.title=quorate-server \
+      org.opencontainers.image.description="An etcd-compatible server" \
+      org.opencontainers.image.licenses=Apache-2.0 \
+      dev.quorate.profile=${PROFILE}
 COPY --from=files /files/quorate-server/ /
 ENV PATH=/usr/local/bin
 USER 65532:65532
@@ -33,6 +38,11 @@ ENTRYPOINT ["/usr/local/bin/quorate-server"]
 
 # The operator.
 FROM scratch AS quorate
+ARG PROFILE=dist
+LABEL org.opencontainers.image.title=quorate \
+      org.opencontainers.image.description="A Kubernetes operator for etcd" \
+      org.opencontainers.image.licenses=Apache-2.0 \
+      dev.quorate.profile=${PROFILE}
 COPY --from=files /files/quorate/ /
 USER 65532:65532
 ENTRYPOINT ["/usr/local/bin/quorate"]

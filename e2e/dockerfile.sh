@@ -16,10 +16,12 @@ base=$(buildah from scratch)
 files=$(buildah mount "$base")
 mkdir -p "$files"/{usr/{bin,sbin,lib,lib64},tmp}
 ln -s usr/{bin,sbin,lib,lib64} "$files/"
-packages=$(apt-cache depends --recurse --installed --important bash dash coreutils grep libc-bin gcc libc6-dev ca-certificates | grep '^[a-z]')
+packages=$(apt-cache depends --recurse --installed --important bash dash coreutils grep sed mawk findutils \
+  base-files libc-bin gcc libc6-dev ca-certificates | grep '^[a-z]')
 # shellcheck disable=SC2086 # several packages, of which some alternatives are not installed
 { dpkg --listfiles $packages 2> /dev/null || true; } | while read -r file; do [ ! -f "$file" ] || echo "${file#/}"; done |
   tar -C / -cf - -T - "${sysroot#/}"/{bin,lib} | tar -C "$files" -xf - --keep-directory-symlink
+ln -sf mawk "$files/usr/bin/awk"
 ln -sf gcc "$files/usr/bin/cc"
 buildah config --env "PATH=$sysroot/bin:/usr/bin" --env "CARGO_HOME=$cargo_home" --env CARGO_NET_OFFLINE=true \
   --env CARGO_INCREMENTAL=0 --env CARGO_PROFILE_DEV_DEBUG=false "$base"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Writes the whole file system of each image to DIR/quorate and DIR/quorate-server. The Dockerfile and images/build.sh call it.
 #   images/assemble.sh DIR
-# images/build.sh describes the variables PROFILE, BINARIES and CA_BUNDLE.
+# images/build.sh describes the variables PROFILE, BINARIES, NOTICES and CA_BUNDLE.
 set -euo pipefail
 umask 022
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -28,7 +28,7 @@ if [ -n "${BINARIES:-}" ]; then
 else
   programs=${CARGO_TARGET_DIR:-$root/target}/$([ "$profile" = dev ] && echo debug || echo "$profile")
   # Both packages at once: for one alone cargo chooses other features of shared libraries and builds them again.
-  build() { RUSTC_WRAPPER=$root/images/rustc-static cargo build --profile "$profile" -p quorate -p quorate-server --bins; }
+  build() { RUSTC_WRAPPER=$root/images/rustc-static cargo build --locked --profile "$profile" -p quorate{,-server} --bins; }
   build
   # cargo does not see the flags of the wrapper: a program that was linked without them needs a newer source.
   if is_dynamic quorate; then touch src/main.rs; fi
@@ -36,9 +36,18 @@ else
   build
 fi
 
+# The binaries of a release come with their notices.
+notices=${NOTICES:-$programs/THIRD-PARTY-NOTICES}
+if [ -z "${NOTICES:-}" ] && [ ! -f "$notices" ]; then
+  notices=$context/THIRD-PARTY-NOTICES
+  release/notices.sh > "$notices"
+fi
+
 rm -rf "$context"/{quorate,quorate-server}
 for image in quorate quorate-server; do
-  mkdir -p "$context/$image"/{etc,usr/local/bin}
+  mkdir -p "$context/$image"/{etc,licenses,usr/local/bin}
+  install -m 0644 LICENSE "$context/$image/licenses/"
+  install -m 0644 "$notices" "$context/$image/licenses/THIRD-PARTY-NOTICES"
   install -m 0755 "$programs/$image" "$context/$image/usr/local/bin/"
   # strip knows only this machine's architecture, and the programs of a release do not need it.
   [ "$(readelf -SW "$programs/$image" | grep -c '\.debug_')" = 0 ] || strip -g "$context/$image/usr/local/bin/$image"

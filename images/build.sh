@@ -2,12 +2,16 @@
 # Builds both images from static binaries: DIR/quorate.tar is localhost/quorate:dev, DIR/quorate-server.tar localhost/quorate-server:dev.
 #   images/build.sh [DIR]     default: target/images
 # Environment:
-#   PROFILE     cargo profile (default: dist; release builds sooner)
+#   PROFILE     cargo profile (default: dist; release builds sooner; dev is unoptimised). It becomes the label
+#               dev.quorate.profile
 #   BINARIES    directory of static quorate and quorate-server, such as those of a release; nothing is compiled then. The images
 #               get their architecture, amd64 or arm64, whatever this machine has
 #   BUILDER     buildah, podman or docker (default: the first that is installed)
 #   CA_BUNDLE   PEM file with the public CAs (default: those of this machine)
+#   NOTICES     file with the third-party notices (default: the one in BINARIES, or the output of release/notices.sh)
 #   TAG         default: dev
+#   IMAGE_PATH  registry and path in the image names (default: localhost)
+#   REPOSITORY_URL  for the label org.opencontainers.image.source
 # Fails if an image and images/contents.txt do not list the same files.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -32,11 +36,18 @@ platform_of() {
   esac
 }
 
+[ -z "${BINARIES:-}" ] || PROFILE=${PROFILE:-unknown}
+oci=org.opencontainers.image
+labels=(--build-arg "PROFILE=${PROFILE:-dist}" --label "$oci.version=$tag")
+if revision=$(git rev-parse HEAD 2> /dev/null); then labels+=(--label "$oci.revision=$revision"); fi
+[ -z "${REPOSITORY_URL:-}" ] || labels+=(--label "$oci.source=$REPOSITORY_URL")
+
 for image in quorate quorate-server; do
-  name=localhost/$image:$tag
+  name=${IMAGE_PATH:-localhost}/$image:$tag
   rm -f "$out/$image.tar"
   platform=$(platform_of "$image")
-  options=(-q --platform "$platform" --build-arg FILES_FROM=prebuilt --target "$image" -t "$name" -f Dockerfile "$context")
+  options=(-q --platform "$platform" --build-arg FILES_FROM=prebuilt --target "$image" "${labels[@]}"
+    -t "$name" -f Dockerfile "$context")
   case $builder in
     *buildah)
       "$builder" bud --isolation chroot --timestamp 0 "${options[@]}" > /dev/null
@@ -54,3 +65,4 @@ for image in quorate quorate-server; do
   echo "$name ($platform): $(stat -c %s "$out/$image.tar" | numfmt --to=iec-i --suffix=B) in $out/$image.tar," \
     "the program $(stat -c %s "$context/$image/usr/local/bin/$image" | numfmt --to=iec-i --suffix=B), $(echo "$held" | wc -l) files"
 done
+[ "${PROFILE:-}" != dev ] || echo "These images are unoptimised. For production and benchmarks, run: make images"

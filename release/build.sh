@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Builds everything that a release consists of into DIR, for the architecture of this machine:
-#   quorate-VERSION-linux-ARCH.tar.gz   static programs, also as kubectl plugin
+#   quorate-VERSION-linux-ARCH.tar.gz   static binaries and their licences. It has no links, which krew would reject
 #   quorate-image.tar, quorate-server-image.tar   both images, for `docker load`, `kind load image-archive` or `k3d image import`
 #   quorate-VERSION.tgz                 the Helm chart
 #   etcd-VERSION.tgz                    the Helm chart for one cluster, which contains the other
 #   install.yaml                        the same without Helm: kubectl apply --server-side -f install.yaml
 #   quorate.krew.yaml                   manifest for krew
-#   sbom.cdx.json                       all crates with versions and licences (CycloneDX)
+#   sbom.cdx.json                       the linked crates and libraries, with versions and licences (CycloneDX)
 #   SHA256SUMS
 #
 #   release/build.sh [DIR]     default: target/release-files
@@ -21,23 +21,21 @@ out=$(mkdir -p "${1:-target/release-files}" && cd "${1:-target/release-files}" &
 version=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 registry=${REGISTRY:-localhost}
 architecture=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
-command -v helm > /dev/null || { echo "release/build.sh: install helm" >&2; exit 1; }
-command -v cargo-cyclonedx > /dev/null || cargo install --quiet --locked --debug cargo-cyclonedx
+for tool in helm jq; do
+  command -v $tool > /dev/null || { echo "release/build.sh: install $tool" >&2; exit 1; }
+done
+stage=$(mktemp -d)
+trap 'rm -rf "$stage"' EXIT
 
-echo "1 of 4: programs and images"
-PROFILE=${PROFILE:-dist} TAG=$version images/build.sh target/images
-mv target/images/quorate.tar "$out/quorate-image.tar"
-mv target/images/quorate-server.tar "$out/quorate-server-image.tar"
+echo "1 of 4: binaries and images"
+IMAGE_PATH=$registry TAG=$version images/build.sh "$stage/images"
+for image in quorate quorate-server; do mv "$stage/images/$image.tar" "$out/$image-image.tar"; done
 
 echo "2 of 4: archive"
 name=quorate-$version-linux-$architecture
-stage=$(mktemp -d)
-trap 'rm -rf "$stage"' EXIT
 mkdir "$stage/$name"
-install -m 0755 target/images/context/quorate/usr/local/bin/quorate \
-  target/images/context/quorate-server/usr/local/bin/quorate-server "$stage/$name/"
-ln -s quorate "$stage/$name/kubectl-quorate"
-install -m 0644 LICENSE README.md config/samples/quick-start.yaml "$stage/$name/"
+install -m 0755 "$stage"/images/context/*/usr/local/bin/quorate* "$stage/$name/"
+install -m 0644 "$stage"/images/context/quorate/licenses/* README.md config/samples/quick-start.yaml "$stage/$name/"
 tar -C "$stage" --owner=0 --group=0 --sort=name --mtime=@0 -czf "$out/$name.tar.gz" "$name"
 
 echo "3 of 4: chart and manifests"
@@ -50,11 +48,13 @@ resolve_links() { # chart
   sed -i -E "s|\]\(\.\./([a-z])|](../../charts/\1|g; s|\[([^]]*)\]\(\.\./\.\./([^)#]*)([^)]*)\)|$link|g" "$stage/$1/README.md"
 }
 resolve_links quorate
+cp LICENSE "$stage/quorate"
 helm package "$stage/quorate" --version "$version" --app-version "$version" --destination "$out" > /dev/null
 cp -r charts/etcd "$stage/etcd"
 rm "$stage/etcd/charts/quorate"
 cp "$out/quorate-$version.tgz" "$stage/etcd/charts/"
 resolve_links etcd
+cp LICENSE "$stage/etcd"
 helm package "$stage/etcd" --version "$version" --app-version "$version" --destination "$out" > /dev/null
 {
   printf 'apiVersion: v1\nkind: Namespace\nmetadata:\n  name: quorate-system\n'
@@ -62,8 +62,6 @@ helm package "$stage/etcd" --version "$version" --app-version "$version" --desti
 } > "$out/install.yaml"
 
 echo "4 of 4: bill of materials, krew manifest and checksums"
-cargo cyclonedx --quiet --format json --override-filename quorate-sbom --manifest-path Cargo.toml
-mv quorate-sbom.json "$out/sbom.cdx.json"
-find . -name quorate-sbom.json -not -path './target/*' -delete
+release/sbom.sh > "$out/sbom.cdx.json"
 release/index.sh "$out" "$version"
 ls -l "$out"

@@ -35,6 +35,7 @@ for archive in "${archives[@]}"; do
     files:
     - {from: "$name/quorate", to: .}
     - {from: "$name/LICENSE", to: .}
+    - {from: "$name/THIRD-PARTY-NOTICES", to: .}
     bin: quorate
 END
 done

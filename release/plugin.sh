@@ -26,7 +26,7 @@ stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 mkdir "$stage/$name"
 install -m 0755 "${BINARIES:-${CARGO_TARGET_DIR:-target}/$target/dist}/quorate" "$stage/$name/"
-ln -s quorate "$stage/$name/kubectl-quorate"
+release/notices.sh "$target" > "$stage/$name/THIRD-PARTY-NOTICES"
 install -m 0644 LICENSE README.md config/samples/quick-start.yaml "$stage/$name/"
 # Without COPYFILE_DISABLE, macOS stores extended attributes as additional files.
 COPYFILE_DISABLE=1 tar -C "$stage" -czf "$out/$name.tar.gz" "$name"

@@ -14,12 +14,14 @@
 #   newest      the newest supported API server, as bin/kube-apiserver-newest
 #   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
 #   stores      MinIO and SeaweedFS (needs micromamba, so it is not part of all)
+#   helm4       Helm 4, as bin/helm-4
+#   krew        the plugin manager of kubectl
 #   helm, s3 (versitygw), prom (promtool), deny (cargo-deny), all
 # If micromamba is installed, binaries that conda-forge has are taken from there. Go's caches make later calls quick, and a stamp of the
 # versions skips a target that is up to date.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-dir=$(mkdir -p "${1:?usage: build.sh DIR [etcd|users|suite|benchmark|volume|previous|kube|newest|helm|s3|stores|clouds|prom|deny|all]...}" && cd "$1" && pwd)
+dir=$(mkdir -p "${1:?usage: build.sh DIR [TARGET...]}" && cd "$1" && pwd)
 shift
 bin=$dir/bin
 mkdir -p "$bin"
@@ -48,6 +50,8 @@ ADD_ON_MODULES="github.com/rancher/local-path-provisioner@$LOCAL_PATH"
 ADD_ON_MODULES+=" github.com/cloudnativelabs/kube-router/v2@$KUBE_ROUTER"
 GO_FUSE=v2.11.0
 HELM=3.19.0
+HELM_4=4.2.0
+KREW=v0.4.3
 VERSITYGW=v1.8.0
 MINIO=2025.01.20.14.49.07
 SEAWEEDFS=4.18
@@ -137,14 +141,14 @@ build_previous() {
 }
 
 # Copies binaries from conda-forge packages. Fails if micromamba or a package is not available.
-from_conda() { # packages binary...
+from_conda() { # packages binary[:new-name]...
   local prefix=$dir/conda name
   command -v micromamba > /dev/null || return 1
   rm -rf "$prefix"
   # shellcheck disable=SC2086 # several packages
   micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge $1 > "$dir/conda.log" 2>&1 ||
     { echo "build.sh: conda-forge does not provide $1 (see $dir/conda.log); building from source" >&2; return 1; }
-  for name in "${@:2}"; do install "$prefix/bin/$name" "$bin/" || return 1; done
+  for name in "${@:2}"; do install "$prefix/bin/${name%:*}" "$bin/${name#*:}" || return 1; done
   rm -rf "$prefix"
 }
 
@@ -222,6 +226,19 @@ build_helm() {
   finished helm "$HELM"
 }
 
+build_helm4() {
+  up_to_date helm4 "$HELM_4" && return
+  from_conda "kubernetes-helm=$HELM_4" helm:helm-4 ||
+    program helm-4 helm.sh/helm/v4/cmd/helm "helm.sh/helm/v4@v$HELM_4" "$QUICK"
+  finished helm4 "$HELM_4"
+}
+
+build_krew() {
+  up_to_date krew "$KREW" && return
+  program krew sigs.k8s.io/krew/cmd/krew "sigs.k8s.io/krew@$KREW" "$QUICK"
+  finished krew "$KREW"
+}
+
 build_s3() {
   up_to_date s3 "$VERSITYGW" && return
   program versitygw github.com/versity/versitygw/cmd/versitygw "github.com/versity/versitygw@$VERSITYGW" "$QUICK"
@@ -267,12 +284,11 @@ build_deny() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd users suite benchmark volume previous kube newest helm s3 prom deny
+[ "$*" != all ] || set -- etcd users suite benchmark volume previous kube newest helm helm4 krew s3 prom deny
 for target in "$@"; do
-  case $target in
-    etcd | users | suite | benchmark | volume | previous | kube | newest | helm | s3 | stores | clouds | prom | deny) "build_$target" ;;
-    kubeadm) build_kube ;;
-    *) echo "build.sh: unknown target $target: use etcd, users, suite, benchmark, volume, previous, kube, newest, helm, s3, stores, clouds, prom, deny or all" >&2; exit 2 ;;
-  esac
+  [ "$target" != kubeadm ] || target=kube
+  declare -F "build_$target" > /dev/null ||
+    { echo "build.sh: unknown target $target: the header of this file lists the targets" >&2; exit 2; }
+  "build_$target"
 done
 ls "$bin"

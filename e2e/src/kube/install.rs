@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 pub const NAMESPACE: &str = "quorate-system";
 /// Values for images that are loaded into the nodes. The operator runs on the only node that no case removes, and without
 /// a standby, so that cases can find its process.
-const VALUES: [&str; 14] = [
+pub const VALUES: [&str; 10] = [
     "--set",
     "replicas=1",
     "--set",
@@ -20,10 +20,6 @@ const VALUES: [&str; 14] = [
     "nodeSelector.kubernetes\\.io/hostname=n1",
     "--set",
     "image.pullPolicy=Never",
-    "--set",
-    "image.tag=dev",
-    "--set",
-    "serverImage.tag=dev",
     "--set",
     "statusPage.enabled=true",
 ];

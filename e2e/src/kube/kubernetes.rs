@@ -119,9 +119,10 @@ impl Kubernetes {
         ))
     }
 
-    /// Path of a program that build.sh made.
+    /// Path of a program that build.sh made. QUORATE_KUBE_HELM=helm-4 selects another Helm.
     pub fn program(&self, name: &str) -> anyhow::Result<PathBuf> {
-        let path = self.bin.join(name);
+        let helm = std::env::var("QUORATE_KUBE_HELM").ok().filter(|_| name == "helm");
+        let path = self.bin.join(helm.as_deref().unwrap_or(name));
         if path.is_file() {
             return Ok(path);
         }
