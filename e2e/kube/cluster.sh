@@ -2,7 +2,7 @@
 # A real Kubernetes with several nodes on one Linux machine, in network namespaces without an uplink.
 #   cluster.sh up [NODES]        start, by default 3 nodes; with 0 only the control plane, without images and containers
 #   cluster.sh net               create only the network of the control plane, for an etcd that is started before `up`
-#   cluster.sh down              stop everything, and delete all state but the images
+#   cluster.sh down              stop everything, and delete all state but the logs and the images that `up` builds
 #   cluster.sh ctl ARGS...       kubectl
 #   cluster.sh in N CMD...       run CMD in the network of node N (0: the control plane)
 #   cluster.sh load TAR...       import image archives into all nodes
@@ -168,7 +168,9 @@ make_node() { # N: network, cgroups and configuration of a node
   local n=$1 dir=$STATE/n$1 name=n$1 group
   mkdir -p "$dir"/{cni,containerd,state,kubelet,ipam,logs}
   ip netns add "$PREFIX-$name"
-  netns "$name" sysctl -qw "${ROUTING[@]}"
+  # Without br_netfilter, the traffic between the pods of one node would bypass the rules of Services and policies.
+  [ -d /proc/sys/net/bridge ] || modprobe br_netfilter
+  netns "$name" sysctl -qw "${ROUTING[@]}" net.bridge.bridge-nf-call-{iptables,ip6tables}=1
   ip link add "ve$name" netns "$PREFIX-cp" type veth peer name eth0 netns "$PREFIX-$name"
   cp_ ip link set "ve$name" master br0 up
   netns "$name" ip link set lo up
@@ -185,6 +187,12 @@ make_node() { # N: network, cgroups and configuration of a node
       cat "/sys/fs/cgroup/cpuset/cpuset.$group" > "/sys/fs/cgroup/cpuset/$PREFIX-$name/cpuset.$group" 2> /dev/null || true
     done
   else
+    # The kubelet requires these controllers in its cgroupRoot. A cgroup has only those that its parent enables.
+    for group in cpu cpuset memory hugetlb pids; do
+      grep -qw "$group" /sys/fs/cgroup/cgroup.controllers || continue
+      echo "+$group" > /sys/fs/cgroup/cgroup.subtree_control ||
+        { echo "cluster.sh: cannot enable $group: in a container, first empty the root cgroup" >&2; exit 1; }
+    done
     mkdir -p "/sys/fs/cgroup/$PREFIX-$name"
   fi
   certificate "kubelet-$name" "/O=system:nodes/CN=system:node:$name" "subjectAltName=DNS:$name,IP:${HOSTS}1$n"
@@ -285,9 +293,6 @@ kill_node() { # N: like a power failure
 # --- NetworkPolicies and zonal volumes --------------------------------------------------------------------------------
 
 start_policies() { # node
-  # Without br_netfilter, the traffic between the pods of one node would bypass the rules.
-  [ -d /proc/sys/net/bridge ] || modprobe br_netfilter
-  netns "$1" sysctl -qw net.bridge.bridge-nf-call-iptables=1
   # The suites run on node 1, and inspect the pods of all nodes. kube-router admits packets that have this mark.
   netns "$1" nft -f - <<N
 table inet suite
@@ -446,7 +451,7 @@ down() {
     ip -n "$name" addr 2> /dev/null | grep -qE "inet6? ${PODS}[.:]" && ip netns del "$name" || true
   done
   for name in $(ip netns list | awk -v p="^$PREFIX-" '$1 ~ p {print $1}'); do ip netns del "$name"; done
-  rm -rf "$STATE"/{etcd,pid,pki,volumes,settings,admin.kubeconfig} "$STATE"/n[0-9]*
+  rm -rf "$STATE"/{etcd,pid,pki,volumes,settings,admin.kubeconfig} "$STATE"/n[0-9]* "$STATE"/img/loaded-*
 }
 
 command=${1:-}
@@ -462,7 +467,7 @@ case $command in
       tar=$(cd "$from" && readlink -f "$tar")
       for n in $(nodes); do ctr -a "$STATE/n$n/containerd.sock" -n k8s.io images import "$tar" > /dev/null; done
       # Nodes import all images from here when they start.
-      cp "$tar" img/
+      cp "$tar" "img/loaded-${tar##*/}"
     done
     ;;
   cut) netns "n${1:?a node}" ip link set eth0 down ;;
