@@ -44,6 +44,7 @@ mod noisy_tenant;
 mod operator;
 mod platforms;
 mod plugin;
+mod previous_release;
 mod production;
 mod quorum_loss;
 mod rebuild;
@@ -117,6 +118,8 @@ pub struct Options {
 /// In the order in which they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 enum Case {
+    /// The previous release is upgraded, rolled back and upgraded again. `make e2e-upgrade` runs it
+    PreviousRelease,
     /// The CRDs are established and structural, and kubectl explains their fields
     Crds,
     /// The output of kustomize for config/ is accepted
@@ -388,6 +391,7 @@ impl Suite {
     async fn run(&mut self, case: Case) -> anyhow::Result<String> {
         let k8s = &self.k8s.clone();
         match case {
+            Case::PreviousRelease => previous_release::upgrade_and_roll_back(k8s).await,
             Case::Crds => crds::install(k8s).await,
             Case::Kustomize => install::kustomize(k8s).await,
             Case::Tutorial => tutorial::follow(k8s).await,
@@ -566,6 +570,7 @@ impl Options {
                     Case::Full
                         | Case::FullEtcd
                         | Case::Gitops
+                        | Case::PreviousRelease
                         | Case::NodeUpgrade
                         | Case::Zones
                         | Case::Soak

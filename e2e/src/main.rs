@@ -4,6 +4,7 @@
 
 mod adoption;
 mod ageing;
+mod arm64;
 mod bad_days;
 mod bad_input;
 mod bench;
@@ -73,6 +74,11 @@ enum Suite {
     Adoption,
     /// Clusters with members of real etcd and ours
     Mixed,
+    /// arm64 members under qemu beside native ones, and sealed backups restored across the architectures
+    Arm64 {
+        /// Directory of the arm64 binaries, built by e2e/tools/arm64.sh
+        binaries: PathBuf,
+    },
     /// Members of a running cluster changed to upstream etcd, to its previous minor version, and back
     Engines,
     /// Members killed and stalled under load: no acknowledged write is lost
@@ -184,6 +190,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Adoption => adoption::suite(&programs).await,
         Suite::External => external::suite(&programs).await,
         Suite::Mixed => mixed::suite(&programs).await,
+        Suite::Arm64 { binaries } => arm64::suite(&programs, &binaries).await,
         Suite::Engines => engines::suite(&programs).await,
         Suite::Chaos(options) => chaos::suite(&programs, &options).await,
         Suite::BadDays(options) => bad_days::suite(&programs, &options).await,

@@ -23,7 +23,8 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
     Ok(report.finish())
 }
 
-async fn mixed(title: &str, mix: &[PathBuf], directory: &Path, report: &mut Report) {
+/// Runs one member of each binary under load, kills leaders, and compares the writes and the hashes.
+pub async fn mixed(title: &str, mix: &[PathBuf], directory: &Path, report: &mut Report) {
     let result = async {
         // Few entries between snapshots, so that a restarted member receives a snapshot from the leader.
         let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=50"];

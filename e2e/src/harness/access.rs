@@ -66,6 +66,17 @@ impl Access {
         Ok(response.header().context("no header")?.revision())
     }
 
+    /// The key, value and revision of all keys with a prefix, at a revision or the latest (0). Fails if there are none.
+    pub async fn contents(&self, prefix: &str, revision: i64) -> anyhow::Result<Vec<(Vec<u8>, Vec<u8>, i64)>> {
+        let options = etcd_client::GetOptions::new().with_prefix().with_revision(revision);
+        let response = self.client().await?.get(prefix, Some(options)).await?;
+        anyhow::ensure!(response.count() > 0, "no key starts with {prefix}");
+        let keys = response.kvs().iter();
+        Ok(keys
+            .map(|kv| (kv.key().to_vec(), kv.value().to_vec(), kv.mod_revision()))
+            .collect())
+    }
+
     /// Reads a client.env, which has lines `export ETCDCTL_NAME=value`.
     pub fn from_client_env(path: &Path) -> anyhow::Result<Access> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;

@@ -251,20 +251,25 @@ impl Cluster {
 
     /// Access through the clients' Service and Secret.
     pub async fn access(&self) -> anyhow::Result<Access> {
-        self.access_at(None).await
+        self.access_as(&format!("{}-client", self.name)).await
+    }
+
+    /// Access with the Secret of an entry of `spec.clients`.
+    pub async fn access_as(&self, secret: &str) -> anyhow::Result<Access> {
+        self.access_at(None, secret).await
     }
 
     /// Access to each member by its pod's address.
     pub async fn member_access(&self) -> anyhow::Result<Access> {
         let addresses = self.pods().await?.into_iter().map(|pod| pod.ip).collect();
-        self.access_at(Some(addresses)).await
+        self.access_at(Some(addresses), &format!("{}-client", self.name)).await
     }
 
-    async fn access_at(&self, addresses: Option<Vec<String>>) -> anyhow::Result<Access> {
+    async fn access_at(&self, addresses: Option<Vec<String>>, secret: &str) -> anyhow::Result<Access> {
         let (cluster, service, secret) = (
             format!("etcdclusters.quorate.dev/{}", self.name),
             format!("services/{}", self.name),
-            format!("secrets/{}-client", self.name),
+            format!("secrets/{secret}"),
         );
         let names = ["-n", &self.namespace, &cluster, &service, &secret, "--ignore-not-found"];
         let objects = self.k8s.list(&names).await?;

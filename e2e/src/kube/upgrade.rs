@@ -1,6 +1,4 @@
 //! `helm upgrade` with bad and good default images, under three clusters with checked writes.
-//!
-//! It starts from the release that is installed. To start from an earlier one, install that, and run this case with `--running`.
 
 use super::cluster::{Cluster, find_condition};
 use super::install;
