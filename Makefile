@@ -20,16 +20,32 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
-  e2e-full e2e-zones e2e-ipv6 \
+  e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 \
   e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days ageing conformance
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
-  e2e-full e2e-zones e2e-ipv6 \
+  e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo test lint \
   e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days ageing bench bench-volumes bench-size large conformance
 
-help: ## list the targets
-	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:[^#]*## /\t/' | expand -t 24
+EVERYDAY = demo|test|lint|quick-images|images|ci
+TARGETS_HELP = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed 's/^/  /; s/:[^\#]*\#\# /\t/' | expand -t 24
+
+help:
+	@echo 'Everyday commands:'
+	@$(TARGETS_HELP) | grep -E '^  ($(EVERYDAY)) '
+	@printf '\nReleases, slow suites and benchmarks:\n'
+	@$(TARGETS_HELP) | grep -vE '^  ($(EVERYDAY)) '
+
+demo: ## show failures, a repair, a backup and a restore on this machine
+	cargo run -- demo
+
+test: ## run all tests that need only Rust
+	cargo test --workspace
+
+lint: ## check the format, and run clippy
+	cargo fmt --all --check
+	cargo clippy --locked --workspace --all-targets -- -D warnings
 
 ci: ## run what every change must pass (needs root and Go)
 	$(if $(SHARED),PROGRAMS=) .ci/run
@@ -49,13 +65,16 @@ endif
 explore: ## build all programs and simulators into target/explore: optimised, with assertions, and static
 	$(STATIC) cargo build --profile explore --workspace --bins --test life
 
+quick-images: ## build unoptimised images for the tutorial into target/quick-images, from the build of the demo
+	PROFILE=dev images/build.sh target/quick-images
+
 images: ## build both images, fully optimised, as localhost/quorate:dev and localhost/quorate-server:dev
 	images/build.sh target/images
 
 site: ## build the manual, with search, into target/site/book (needs mdbook)
 	release/site.sh target/site
 
-dist: ## build the files of a release into target/release-files (needs helm)
+dist: ## build the files of a release into target/release-files (needs helm and jq)
 	release/build.sh
 
 # A package has no [patch] section. Without it, etcd-client needs protoc (docs/decisions/0001).
@@ -141,8 +160,9 @@ e2e-stores: release ## back up to and restore from S3, Azure and Google servers 
 	$(E2E) stores
 
 # The programs of `release`, linked statically: they are built sooner than those of `images`.
+# They are never distributed, so they need no third-party notices.
 test-images: release
-	$(if $(filter target/release,$(PROGRAMS)),PROFILE=release,BINARIES=$(PROGRAMS)) images/build.sh target/test-images
+	NOTICES=/dev/null $(if $(filter target/release,$(PROGRAMS)),PROFILE=release,BINARIES=$(PROGRAMS)) images/build.sh target/test-images
 
 e2e-kube: kube-tools test-images ## run the suite on a local three-node Kubernetes (needs root; CASES= selects, TIMES=10 repeats, KILL=1 kills the operator during each case)
 	$(KUBE) kube --images target/test-images $(if $(TIMES),--times $(TIMES)) $(if $(KILL),--kill-operator) $(CASES)
@@ -160,6 +180,22 @@ e2e-zones: kube-tools test-images ## let each of three zones fail in turn, on si
 
 e2e-ipv6: kube-tools test-images ## run the main job on a Kubernetes with only IPv6 (needs root)
 	FAMILY=6 $(KUBE) kube --images target/test-images --without network-policies $(KUBE_SHORT)
+
+e2e-release: ## build the release files, and test them outside the checkout (needs root; PARTS= selects, see release/test.sh)
+	e2e/tools/packages.sh git:git
+	e2e/tools/build.sh $(TOOLS) helm
+	PATH="$(abspath $(TOOLS)/bin):$$PATH" release/build.sh target/release-files
+	TOOLS=$(TOOLS) DRIVER=$(if $(filter-out target/release target/explore,$(PROGRAMS)),$(PROGRAMS)/e2e) \
+	  CASES='$(or $(CASES),$(KUBE_SHORT))' release/test.sh target/release-files $(PARTS)
+
+e2e-upgrade: test-images ## upgrade from release/previous, roll back, upgrade again, and restore each phase (needs root)
+	e2e/tools/build.sh $(TOOLS) etcd kube helm4 s3
+	previous=$$(e2e/tools/previous-release.sh $(TOOLS)) && QUORATE_KUBE_PREVIOUS_RELEASE=$$previous \
+	  QUORATE_KUBE_HELM=helm-4 $(KUBE) kube --images target/test-images previous-release
+
+e2e-arm64: release ## run arm64 members and backups under qemu, beside amd64 ones (needs root to install the cross-compiler)
+	e2e/tools/arm64.sh $(TOOLS)
+	$(E2E) arm64 target/arm64/aarch64-unknown-linux-gnu/debug
 
 e2e-dockerfile: ## build both images from a fresh clone with the Dockerfile's builder stage (needs root and buildah)
 	e2e/dockerfile.sh
