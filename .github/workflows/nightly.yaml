@@ -21,10 +21,15 @@ jobs:
       matrix: {suite: "${{ fromJSON(needs.list.outputs.suites) }}"}
     steps:
     - uses: actions/checkout@v7
+      # e2e-upgrade builds an earlier commit.
+      with: {fetch-depth: 0}
     - uses: ./.github/actions/rust
-    # MinIO and SeaweedFS come from conda-forge.
-    - uses: mamba-org/setup-micromamba@v2
-      if: matrix.suite == 'store-contract'
-    - uses: actions/setup-go@v7
-      with: {go-version: stable, cache: false}
-    - run: sudo env "PATH=$PATH" "HOME=$HOME" make test-all SUITES=${{ matrix.suite }}
+      if: matrix.suite == 'e2e-arm64'
+    - run: rustup target add aarch64-unknown-linux-gnu
+      if: matrix.suite == 'e2e-arm64'
+    - uses: actions/cache@v5
+      if: matrix.suite == 'e2e-upgrade'
+      with: {path: target/e2e-tools/release-*, key: "previous-${{ hashFiles('release/previous', 'e2e/tools/prev*') }}"}
+    # Without build caches, which would evict those of pull requests.
+    - uses: ./.github/actions/suite
+      with: {name: "${{ matrix.suite }}", run: "make test-all SUITES=${{ matrix.suite }}"}
