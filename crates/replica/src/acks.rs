@@ -1,6 +1,7 @@
 //! Leaves out acknowledgements of entries that have no news for the leader.
 //!
-//! Invariant: the last acknowledgement is sent by the next tick, even if it repeats another one, which may have been lost.
+//! Invariant: the last acknowledgement is sent by the next tick, even if it repeats another one, which may have been
+//! lost.
 
 use proto::raftpb::{Message, MessageType};
 
@@ -8,7 +9,8 @@ use proto::raftpb::{Message, MessageType};
 pub(crate) struct AckFilter {
     /// Receiver, term and index of the last acknowledgement since the last tick.
     sent: Option<(u64, u64, u64)>,
-    /// Raft answers each new commit index with the same acknowledgement again: a quarter of the messages for a single write.
+    /// Raft answers each new commit index with the same acknowledgement again: a quarter of the messages for a single
+    /// write.
     repeated: Option<Message>,
 }
 

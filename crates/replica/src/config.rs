@@ -52,8 +52,8 @@ pub struct Identity {
 pub struct Incarnation {
     /// A random number; 0 for none.
     pub name: u128,
-    /// The directory already had a member's log when it was named, because etcd wrote it or the name was not copied along. Then a new name
-    /// does not mean that data was lost. A restored snapshot is not adopted.
+    /// The directory already had a member's log when it was named, because etcd wrote it or the name was not copied
+    /// along. Then a new name does not mean that data was lost. A restored snapshot is not adopted.
     pub adopted: bool,
 }
 
@@ -79,7 +79,8 @@ pub struct Config {
     pub election_ticks: u64,
     /// `--pre-vote`.
     pub pre_vote: bool,
-    /// The feature gate FastLeaseKeepAlive: recent heartbeats are enough to renew a lease. Otherwise a quorum confirms the leadership.
+    /// The feature gate FastLeaseKeepAlive: recent heartbeats are enough to renew a lease. Otherwise a quorum confirms
+    /// the leadership.
     pub fast_renewals: bool,
     /// `--snapshot-count`: entries between two `.snap` files.
     pub snapshot_count: u64,
@@ -96,8 +97,8 @@ pub struct Config {
     pub commit_interval: Duration,
     /// Entries between two compactions of the log in memory (etcd 3.6 and later). Set by tests only.
     pub memory_interval: u64,
-    /// The log in memory is not compacted for this long after a snapshot was sent, so that the receiver can catch up from it. Set by tests
-    /// only.
+    /// The log in memory is not compacted for this long after a snapshot was sent, so that the receiver can catch up
+    /// from it. Set by tests only.
     pub release_delay: Duration,
     /// Maximum size of the entries in a message to a follower, which has at least one. Set by tests only.
     pub append_bytes: u64,
@@ -109,7 +110,8 @@ pub struct Config {
     pub snapshots_max: usize,
     /// `--compaction-batch-limit`: keys or records per compaction step.
     pub compaction_batch: usize,
-    /// `--compaction-sleep-interval`: the time between two batches of a compaction. They start on ticks, several at once if this is shorter.
+    /// `--compaction-sleep-interval`: the time between two batches of a compaction. They start on ticks, several at
+    /// once if this is shorter.
     pub compaction_pause: Duration,
     /// Pages rewritten by one step of a defragmentation, which delays commits for as long.
     pub defragment_pages: u64,

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The class depends on the type of an error, never on its message.
-//! - An error that a configuration change or another binary can fix is not damage, because the operator replaces damaged members.
+//! - An error that a configuration change or another binary can fix is not damage, because the operator replaces
+//!   damaged members.
 
 use std::io;
 

@@ -23,11 +23,15 @@ pub enum OpenError {
     Raft(#[from] raft::Error),
     #[error("--initial-cluster has no member named {name:?}; give this member's --name and URL there")]
     NotInInitialCluster { name: String },
-    #[error("{}: the log's metadata is unreadable ({reason}); replace this member, or restore it from a backup; keep its files until the others have a quorum", dir.display())]
+    #[error(
+        "{}: the log's metadata is unreadable ({reason}); replace this member, or restore it from a backup; keep its \
+         files until the others have a quorum",
+        dir.display()
+    )]
     Metadata { dir: PathBuf, reason: String },
     #[error(
-        "{}: the data belongs to member {found_member:x} of cluster {found_cluster:x}, not to member {member:x} of cluster \
-         {cluster:x}; mount the right volume, or add a new member with an empty directory",
+        "{}: the data belongs to member {found_member:x} of cluster {found_cluster:x}, not to member {member:x} of \
+         cluster {cluster:x}; mount the right volume, or add a new member with an empty directory",
         dir.display()
     )]
     OtherIdentity {
@@ -38,16 +42,16 @@ pub enum OpenError {
         found_cluster: u64,
     },
     #[error(
-        "{}: the database does not know member {member:x} of the log: they belong to different members; copy both from the \
-         same source, or add a new member with an empty directory",
+        "{}: the database does not know member {member:x} of the log: they belong to different members; copy both \
+         from the same source, or add a new member with an empty directory",
         path.display()
     )]
     ForeignDatabase { path: PathBuf, member: u64 },
     /// The log has lost its database.
     #[error(
-        "{}: the database ends at index {applied}, but the log starts after {snapshot}: failed to find database snapshot file \
-         (snap: snapshot file doesn't exist); bring back the database that belongs to the log, or add a new member with an empty \
-         directory",
+        "{}: the database ends at index {applied}, but the log starts after {snapshot}: failed to find database \
+         snapshot file (snap: snapshot file doesn't exist); bring back the database that belongs to the log, or add a \
+         new member with an empty directory",
         path.display()
     )]
     DatabaseBehindLog {
@@ -75,8 +79,8 @@ pub enum OpenError {
     )]
     LogElsewhere { wal_dir: PathBuf, found: PathBuf },
     #[error(
-        "{}: the database ends at index {applied}, but the log ends at 0: {} has no log file; set --wal-dir to the directory of the \
-         member's log, or choose another --data-dir for a new member",
+        "{}: the database ends at index {applied}, but the log ends at 0: {} has no log file; set --wal-dir to the \
+         directory of the member's log, or choose another --data-dir for a new member",
         path.display(),
         wal_dir.display()
     )]
@@ -92,9 +96,9 @@ pub enum OpenError {
     )]
     LogDirectoryInUse { wal_dir: PathBuf, found: String },
     #[error(
-        "--force-new-cluster: member {member:x} is not a voter according to its log (it is a learner, was removed or has not joined \
-         yet), and its data is unchanged; use the flag on a voter, or restore member/snap/db with 'etcdutl snapshot restore \
-         --skip-hash-check'"
+        "--force-new-cluster: member {member:x} is not a voter according to its log (it is a learner, was removed or \
+         has not joined yet), and its data is unchanged; use the flag on a voter, or restore member/snap/db with \
+         'etcdutl snapshot restore --skip-hash-check'"
     )]
     ForcedWithoutVote { member: u64 },
     #[error(
@@ -119,8 +123,8 @@ impl OpenError {
     }
 }
 
-/// The member must stop now, because its state may no longer be correct. Never retry; restart from what is durable. The exception is a full
-/// disk, see [`Fatal::is_no_space`].
+/// The member must stop now, because its state may no longer be correct. Never retry; restart from what is durable. The
+/// exception is a full disk, see [`Fatal::is_no_space`].
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
     #[error("write-ahead log: {0}")]
@@ -164,8 +168,8 @@ pub enum Fatal {
 }
 
 impl Fatal {
-    /// Whether a job of the log or the database failed only because the disk is full. Nothing is lost: run the same job again once there is
-    /// space.
+    /// Whether a job of the log or the database failed only because the disk is full. Nothing is lost: run the same job
+    /// again once there is space.
     pub fn is_no_space(&self) -> bool {
         match self {
             Fatal::Log(error) => error.is_no_space(),

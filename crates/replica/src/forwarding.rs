@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A bound proposal is appended by the leader of its term or not at all. It is never forwarded again.
-//! - It has a message type of its own. A member that was restarted with a binary that does not enforce terms therefore ignores it.
+//! - It has a message type of its own. A member that was restarted with a binary that does not enforce terms therefore
+//!   ignores it.
 
 use bytes::Bytes;
 use proto::raftpb::{Entry, Message, MessageType};
@@ -25,7 +26,8 @@ pub(crate) fn bound_proposal(from: u64, to: u64, term: u64, data: impl Iterator<
     }
 }
 
-/// Marks a leader's message to announce that it accepts bound proposals. etcd uses `vote` only in local storage messages.
+/// Marks a leader's message to announce that it accepts bound proposals. etcd uses `vote` only in local storage
+/// messages.
 pub(crate) fn announce_support(message: &mut Message) {
     if is_from_leader(message) {
         message.vote = message.from;

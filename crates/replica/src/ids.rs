@@ -1,7 +1,8 @@
 //! Request ids that are unique in a cluster and across restarts (etcd pkg/idutil/id.go).
 //!
-//! Invariants: the top two bytes are the low bits of the member id, the next five the start time in milliseconds, the last one a counter that
-//! overflows into the time. An id can repeat after a restart a second later only above 256,000 requests per second.
+//! Invariants: the top two bytes are the low bits of the member id, the next five the start time in milliseconds, the
+//! last one a counter that overflows into the time. An id can repeat after a restart a second later only above 256,000
+//! requests per second.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

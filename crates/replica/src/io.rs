@@ -57,8 +57,8 @@ pub enum Input<D: Disk> {
     ProposeConfChange(ConfChange),
     /// A linearizable read. Reads are numbered in ascending order; [`Output::ReadsReady`] confirms them.
     Read(u64),
-    /// Asks a quorum whether this member still leads after this time, which must have passed. If so, [`Output::LeadershipConfirmed`]
-    /// follows.
+    /// Asks a quorum whether this member still leads after this time, which must have passed. If so,
+    /// [`Output::LeadershipConfirmed`] follows.
     ConfirmLeadership(Uptime),
     /// The log writer has persisted jobs.
     Persisted(PersistReport),
@@ -82,7 +82,8 @@ pub enum Input<D: Disk> {
     },
     /// Requests the current database; [`Output::SnapshotTaken`] follows.
     TakeSnapshot,
-    /// Returns unused space of the database to the file system; [`Output::Defragmented`] follows. Joins a run in progress.
+    /// Returns unused space of the database to the file system; [`Output::Defragmented`] follows. Joins a run in
+    /// progress.
     Defragment,
     TransferLeader(u64),
     /// The server versions of all members; `None` for those that did not answer.
@@ -98,7 +99,8 @@ pub enum Output<D: Disk> {
     Persist(PersistJob),
     /// Run this job on any thread, one at a time and in order; return [`Input::Database`].
     Database(DatabaseJob<D>),
-    /// Run this job on a thread that may wait for the disk; return [`Input::Prefetched`]. No entry is applied meanwhile.
+    /// Run this job on a thread that may wait for the disk; return [`Input::Prefetched`]. No entry is applied
+    /// meanwhile.
     Prefetch(state_machine::txn::Prefetch),
     /// Send these to the members that they name.
     Send(Vec<Message>),
@@ -110,7 +112,8 @@ pub enum Output<D: Disk> {
     Defragmented(Result<(), String>),
     /// Results of this member's proposals, by request id.
     Applied(Vec<(u64, Result<Response, Error>)>),
-    /// These proposals were probably lost with a leader. They cannot be retried, because they may have been applied or may still be.
+    /// These proposals were probably lost with a leader. They cannot be retried, because they may have been applied or
+    /// may still be.
     OutcomeUnknown(Vec<u64>),
     /// The result of a membership change: all members after it.
     Configured {
@@ -183,6 +186,7 @@ impl<D: Disk> DatabaseJob<D> {
                 observer,
             } => {
                 disk.sync_dir(directory).map_err(Fatal::io("syncing", directory))?;
+
                 if let Some(observer) = observer {
                     observer.started(Work::Restore);
                 }
@@ -190,6 +194,7 @@ impl<D: Disk> DatabaseJob<D> {
                 if let Some(observer) = observer {
                     observer.finished(Work::Restore);
                 }
+
                 let source = |source| Fatal::Database {
                     path: path.clone(),
                     source: Box::new(source),
@@ -206,6 +211,7 @@ impl<D: Disk> DatabaseJob<D> {
             // The file is unchanged. If it is damaged, the next tick stops the member.
             JobKind::Defragment(step) => JobResult::Defragmented(step()),
         };
+
         Ok(DatabaseReport {
             generation: self.generation,
             result,

@@ -1,5 +1,5 @@
-//! One etcd member without I/O: raft, the log and the state machine, driven by [`Input`]s and producing [`Output`]s. No socket, thread,
-//! clock or randomness; the disk is a trait.
+//! One etcd member without I/O: raft, the log and the state machine, driven by [`Input`]s and producing [`Output`]s. No
+//! socket, thread, clock or randomness; the disk is a trait.
 //!
 //! ```text
 //! bootstrap  opens a data directory            writer    LogWriter: writes the log on its own thread
@@ -12,7 +12,7 @@
 //!
 //! replica    Replica::feed and Replica::poll
 //!   round       the order of a round: decide, then apply     persist    entries on their way to the log
-//!   apply       committed entries into the state             snapshots  commits, .snap files, snapshots to and from peers
+//!   apply       committed entries into the state             snapshots  commits, .snap files, transfers between peers
 //!   background  what a member proposes by itself                 overload   limits what waits for a disk
 //!   stalls      detects disks and quorums that hang          handover   a stalled leader yields
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone

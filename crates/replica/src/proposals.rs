@@ -1,12 +1,14 @@
 //! Proposals from their arrival until they are committed.
 //!
 //! Invariants:
-//! - At most one copy of a proposal can commit. It is sent again only if it was bound to a term, and every committed entry up to one of a
-//!   later term was seen without it. Terms never decrease along the log, so the first copy can then never commit.
+//! - At most one copy of a proposal can commit. It is sent again only if it was bound to a term, and every committed
+//!   entry up to one of a later term was seen without it. Terms never decrease along the log, so the first copy can
+//!   then never commit.
 //! - Retried proposals keep their order, and later ones do not overtake them.
-//! - No proposal of this member is sent, for the first time or again, after its deadline or its cancellation. Its client may have
-//!   written a newer value since.
-//! - This member cannot know whether the client of a forwarded proposal still waits, so it passes one on promptly or not at all.
+//! - No proposal of this member is sent, for the first time or again, after its deadline or its cancellation. Its
+//!   client may have written a newer value since.
+//! - This member cannot know whether the client of a forwarded proposal still waits, so it passes one on promptly or
+//!   not at all.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -20,7 +22,8 @@ use state_machine::Uptime;
 /// Where a proposal may be appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// By any leader. This member awaits the result of the request with this id, and retries the proposal if that is safe.
+    /// By any leader. This member awaits the result of the request with this id, and retries the proposal if that is
+    /// safe.
     Awaited(u64),
     /// By any leader. Nobody waits for the result.
     Unattended,
@@ -94,8 +97,8 @@ impl Proposals {
         !self.queued.is_empty() && (self.committed_term == term || !self.in_flight.values().any(is_undecided))
     }
 
-    /// Drops the queued proposals that must not be sent now. `leads` is the term that this member leads. Forwarded proposals are passed on
-    /// only within `relay_time` of their arrival.
+    /// Drops the queued proposals that must not be sent now. `leads` is the term that this member leads. Forwarded
+    /// proposals are passed on only within `relay_time` of their arrival.
     pub fn drop_stale(&mut self, leads: Option<u64>, relay_time: Duration, now: Uptime) {
         self.queued.retain(|proposal| {
             let is_in_scope = match proposal.scope {

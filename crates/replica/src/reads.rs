@@ -1,9 +1,10 @@
 //! Linearizable reads, confirmed in batches (etcd server/etcdserver/read, the loop of 3.7).
 //!
 //! Invariants:
-//! - A read is confirmed by a read index request that was sent after it arrived: reads that arrive while a request is in progress wait for
-//!   the next one.
-//! - Every request has an id of its own, retries too. A response counts if it belongs to any request of the current batch.
+//! - A read is confirmed by a read index request that was sent after it arrived: reads that arrive while a request is
+//!   in progress wait for the next one.
+//! - Every request has an id of its own, retries too. A response counts if it belongs to any request of the current
+//!   batch.
 //! - A confirmed read is ready once everything that was committed at its confirmation is applied.
 
 use std::collections::VecDeque;

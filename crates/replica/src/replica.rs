@@ -2,10 +2,11 @@
 //!
 //! Invariants:
 //! - Nothing here blocks: work for a disk or a peer leaves as an [`Output`], and its result comes back as an [`Input`].
-//! - Acknowledgements and votes are sent only after they are durable; raft's storage messages ensure that. A leader sends its appends before
-//!   its own write.
-//! - A candidate requests votes only once its own vote is durable. Otherwise it could be elected, lose its vote in a crash and be elected
-//!   again in the same term: one term would have two logs. (etcd stores before it sends unless it leads.)
+//! - Acknowledgements and votes are sent only after they are durable; raft's storage messages ensure that. A leader
+//!   sends its appends before its own write.
+//! - A candidate requests votes only once its own vote is durable. Otherwise it could be elected, lose its vote in a
+//!   crash and be elected again in the same term: one term would have two logs. (etcd stores before it sends unless it
+//!   leads.)
 //! - An entry is applied only once it is durable here, so the database never gets ahead of the log.
 
 mod apply;
@@ -133,6 +134,7 @@ impl<D: Disk> Replica<D> {
             members,
             incarnation,
         } = bootstrap::open(&disk, &config)?;
+
         let raft_config = raft::Config {
             id: identity.member_id,
             election_tick: config.election_ticks,
@@ -148,14 +150,17 @@ impl<D: Disk> Replica<D> {
             seed: config.seed ^ identity.member_id,
             ..raft::Config::default()
         };
+
         let snapshot_index = log.first_index() - 1;
         let mut lease_entries = LeaseEntries::new(state.leases().clone());
         let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX);
         lease_entries.append(&entries.map_err(raft::Error::from)?);
         lease_entries.applied(state.applied().index);
+
         let raft = RawNode::new(raft_config, log)?;
         let writer = LogWriter::new(wal, snapshotter.clone(), &config);
         let stored = raft.storage().hard_state();
+
         let mut replica = Replica {
             disk,
             ids: Arc::new(RequestIds::new(identity.member_id, config.unix_ms)),
@@ -199,6 +204,7 @@ impl<D: Disk> Replica<D> {
             state,
             snapshotter,
         };
+
         if replica.state.membership().is_removed(identity.member_id) {
             replica.outputs.push_back(Output::Removed);
         }
@@ -241,8 +247,8 @@ impl<D: Disk> Replica<D> {
         Ok(())
     }
 
-    /// The last message of a leader that stops after a [`Fatal`] error. It makes the most recent follower campaign without
-    /// waiting for its election timeout.
+    /// The last message of a leader that stops after a [`Fatal`] error. It makes the most recent follower campaign
+    /// without waiting for its election timeout.
     pub fn resign(&self) -> Option<Message> {
         let followers = self
             .raft

@@ -1,7 +1,7 @@
 //! Decides the cluster version (etcd etcdserver/version/monitor.go).
 //!
-//! Invariants: the cluster version follows the oldest server, is lowered only by a downgrade job, and does not change while any member's
-//! version is unknown.
+//! Invariants: the cluster version follows the oldest server, is lowered only by a downgrade job, and does not change
+//! while any member's version is unknown.
 
 use state_machine::version::{DowngradeInfo, Version};
 

@@ -2,11 +2,12 @@
 //!
 //! Invariants:
 //! - Jobs are written in order, and reported only after one sync that covers them all.
-//! - A snapshot is recorded in this order: `.snap` file durable, record in the log durable, then what depends on it. A restart in between
-//!   finds either the old snapshot or the new one, complete.
-//! - A snapshot record is valid once the log has a commit index that reaches it. That index is written right after the record at the latest,
-//!   before any entry that follows the snapshot. Records never go back to an older snapshot.
-//! - Any failure is fatal: the writer must not be used after one. The exception is a full disk: the same jobs are written again later.
+//! - A snapshot is recorded in this order: `.snap` file durable, record in the log durable, then what depends on it. A
+//!   restart in between finds either the old snapshot or the new one, complete.
+//! - A snapshot record is valid once the log has a commit index that reaches it. That index is written right after the
+//!   record at the latest, before any entry that follows the snapshot. Records never go back to an older snapshot.
+//! - Any failure is fatal: the writer must not be used after one. The exception is a full disk: the same jobs are
+//!   written again later.
 
 use std::sync::Arc;
 
@@ -88,11 +89,12 @@ impl<D: Disk> LogWriter<D> {
         }
     }
 
-    /// Writes and syncs jobs, which must follow the previous ones, and takes them. [`LogWriter::write`] and [`LogWriter::sync`] are its two
-    /// halves.
+    /// Writes and syncs jobs, which must follow the previous ones, and takes them. [`LogWriter::write`] and
+    /// [`LogWriter::sync`] are its two halves.
     ///
     /// # Errors
-    /// The member must stop, unless [`Fatal::is_no_space`]: then call this again with the same jobs once there is space.
+    /// The member must stop, unless [`Fatal::is_no_space`]: then call this again with the same jobs once there is
+    /// space.
     pub fn persist(&mut self, jobs: &mut Vec<PersistJob>) -> Result<PersistReport, Fatal> {
         self.write(jobs)?;
         self.sync(jobs)
@@ -117,26 +119,31 @@ impl<D: Disk> LogWriter<D> {
                     self.wal.sync()?;
                 }
                 self.save_snapshot(snapshot)?;
-                // Before the entries that follow it: a power cut between the two would leave a gap in the log.
+                // The commit index makes the snapshot's record valid, so it is written before the entries that follow.
+                // Otherwise a power cut between the two would leave a gap in the log.
                 let hard_state = HardState {
                     commit: index_of(snapshot),
                     ..job.hard_state
                 };
                 self.wal.append(&hard_state, &[])?;
             }
+
             due |= self.wal.append(&job.hard_state, &job.entries)?;
             if let Some(snapshot) = &job.received {
                 // The hard state must be durable before the segments with the old one are removed (etcd #10219).
                 self.wal.sync()?;
                 self.release_before(snapshot)?;
             }
+
             // On a slow disk, a newer snapshot from the leader may have been recorded first.
             if let Some(snapshot) = job.own.as_ref().filter(|own| index_of(own) > self.recorded) {
                 self.save_snapshot(snapshot)?;
                 self.release_before(snapshot)?;
-                // Databases that raft did not use. One that is still to be loaded is newer than this snapshot.
+                // This removes the databases that raft did not use. One that is still to be loaded is newer than this
+                // snapshot.
                 self.snapshotter.remove_databases_before(index_of(snapshot))?;
             }
+
             self.sync_due = due;
             self.written += 1;
         }

@@ -167,7 +167,8 @@ fn snapshot_taken_right_after_a_restart_is_valid() {
     for n in 0..60 {
         world.must_put(only, "k", &n.to_string());
     }
-    // The database has the last entry, but the log does not know yet that it was committed: that waits for the next sync.
+    // The database has the last entry, but the log does not know yet that it was committed: that waits for the next
+    // sync.
     world.node(only).replica.close().unwrap();
     let applied = world.node(only).replica.applied();
     let node = world.nodes.get_mut(&only).unwrap();

@@ -1,5 +1,5 @@
-//! Power cuts and failed writes at every disk operation of a member: acknowledged writes survive, and a member that could not store something
-//! stops.
+//! Power cuts and failed writes at every disk operation of a member: acknowledged writes survive, and a member that
+//! could not store something stops.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -140,7 +140,8 @@ fn assert_holds(disk: &MemoryDisk, keys: &[String], context: &str) {
 
 fn empty_disk(seed: u64) -> MemoryDisk {
     let disk = MemoryDisk::new(seed);
-    // A record that lacks only its last byte is rejected, because damage looks the same. `crates/wal` tests torn sectors.
+    // A record that lacks only its last byte is rejected, because damage looks the same. `crates/wal` tests torn
+    // sectors.
     disk.set_tear_sectors(false);
     disk.create_dir_all(Path::new("/data")).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();

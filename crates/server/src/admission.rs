@@ -26,7 +26,8 @@ const PERMITS_MIN: usize = 32;
 const ADMITTED_BYTES_MAX: usize = 32 << 20;
 /// Requests that arrive within this time after the queue was last empty are a burst. Later ones are sustained overload.
 const BURST_DURATION: Duration = Duration::from_secs(3);
-/// The longest wait under sustained overload: clients time out after 5 s, and an admitted request still takes some time.
+/// The longest wait under sustained overload: clients time out after 5 s, and an admitted request still takes some
+/// time.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The throughput measurement window. As many requests as finish in a window may wait, and half as many are admitted,
 /// so waiting and processing take about 1.5 s together.
@@ -95,7 +96,8 @@ pub struct Permit {
     bytes: usize,
 }
 
-/// How long a request that arrives `now` may wait in a queue that has not been empty since `busy_since`. A burst has no limit.
+/// How long a request that arrives `now` may wait in a queue that has not been empty since `busy_since`. A burst has no
+/// limit.
 pub fn wait_limit(busy_since: Instant, now: Instant) -> Option<Duration> {
     (now.saturating_duration_since(busy_since) >= BURST_DURATION).then_some(WAIT_MAX)
 }
@@ -246,8 +248,8 @@ impl State {
         Ok(admitted)
     }
 
-    /// Adapts the limits to the throughput, once per [`WINDOW`]. It is measured only while requests wait: at other times
-    /// it shows the load, not the capacity.
+    /// Adapts the limits to the throughput, once per [`WINDOW`]. It is measured only while requests wait: at other
+    /// times it shows the load, not the capacity.
     fn update_limits(&mut self, now: Instant) {
         if self.queues.is_empty() {
             (self.busy_since, self.window) = (now, (now, self.released));

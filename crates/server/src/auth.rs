@@ -51,7 +51,8 @@ impl Caller {
         }
     }
 
-    /// The header of the caller's raft entries, without a request id. Permissions are checked by it when an entry is applied.
+    /// The header of the caller's raft entries, without a request id. Permissions are checked by it when an entry is
+    /// applied.
     ///
     /// # Errors
     /// `invalid auth token`.

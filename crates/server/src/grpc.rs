@@ -110,6 +110,7 @@ impl Grpc {
             connection,
             queue,
         });
+
         macro_rules! limited {
             ($server:ident) => {
                 $server::from_arc(api.clone())
@@ -118,6 +119,7 @@ impl Grpc {
                     .max_encoding_message_size(SEND_BYTES_MAX)
             };
         }
+
         Grpc {
             api: api.clone(),
             message_bytes_max: receive_max,
@@ -158,6 +160,7 @@ impl Grpc {
                 server.call(request).await
             }};
         }
+
         let path = request.uri().path();
         let Some((service, name)) = path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) else {
             return Status::unimplemented(format!("malformed method name: {path:?}")).into_http();
@@ -165,6 +168,7 @@ impl Grpc {
         if is_unknown_method(service, name) {
             return Status::unimplemented(format!("unknown method {name} for service {service}")).into_http();
         }
+
         let result: Result<Response<Body>, Infallible> = match service {
             "etcdserverpb.KV" => call!(kv),
             "etcdserverpb.Watch" => call!(watch),

@@ -37,7 +37,8 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Adds an item without waking the task, so that the caller can add more before it runs. The first call returns the waker.
+    /// Adds an item without waking the task, so that the caller can add more before it runs. The first call returns the
+    /// waker.
     #[must_use = "the task may sleep until it is woken"]
     pub fn push(&self, item: T) -> Option<Waker> {
         let mut state = self.state.lock();

@@ -49,8 +49,8 @@ pub fn run(arguments: &[String]) -> ExitCode {
 ///
 /// By default glibc uses eight arenas per core, and memory that a burst of requests has freed stays scattered over
 /// them: that is 10 % more memory after a load of 1000 clients. A single arena is as fast on two cores, but allocations
-/// take an eighth of the CPU time, and on many cores all threads would wait for its lock. glibc reads the number from the
-/// environment when the process starts; the alternative, mallopt, requires unsafe code. (Measured alternatives:
+/// take an eighth of the CPU time, and on many cores all threads would wait for its lock. glibc reads the number from
+/// the environment when the process starts; the alternative, mallopt, requires unsafe code. (Measured alternatives:
 /// mimalloc takes twice the memory, jemalloc about as much, with a C build.)
 fn restart_with_few_malloc_arenas() {
     const VARIABLE: &str = "MALLOC_ARENA_MAX";
@@ -121,6 +121,7 @@ async fn run_until_stopped(config: Config) -> ExitCode {
         tracing::error!(fatal = true, "cannot listen for signals");
         return ExitCode::FAILURE;
     };
+
     let (name, data_dir) = (config.name.clone(), config.data_dir.display().to_string());
     let salvage = salvage_command(&config);
     let started = tokio::select! {
@@ -134,15 +135,25 @@ async fn run_until_stopped(config: Config) -> ExitCode {
             if let start::StartError::Data(_) = error {
                 tracing::warn!(
                     data_dir,
-                    "keep this member's directories until the cluster works again: they may hold the last copy of its data"
+                    "keep this member's directories until the cluster works again: they may hold the last copy \
+                     of its data"
                 );
             }
             let damage = error.damage();
             let remedy = remedy(damage, &salvage);
-            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), remedy, "failed to start");
+            tracing::error!(
+                fatal = true,
+                name,
+                %error,
+                damage = damage.name(),
+                damaged_part = damage.part(),
+                remedy,
+                "failed to start"
+            );
             return ExitCode::FAILURE;
         }
     };
+
     let ended = tokio::select! {
         ended = server.ended() => {
             if matches!(ended, ExitReason::Removed) {
@@ -159,6 +170,7 @@ async fn run_until_stopped(config: Config) -> ExitCode {
             server.stop().await
         }
     };
+
     match ended {
         ExitReason::Stopped => ExitCode::SUCCESS,
         ExitReason::Removed => {
@@ -175,7 +187,15 @@ async fn run_until_stopped(config: Config) -> ExitCode {
                 )),
                 _ => remedy(damage, &salvage),
             };
-            tracing::error!(fatal = true, name, %error, damage = damage.name(), damaged_part = damage.part(), remedy, "fatal error, shutting down");
+            tracing::error!(
+                fatal = true,
+                name,
+                %error,
+                damage = damage.name(),
+                damaged_part = damage.part(),
+                remedy,
+                "fatal error, shutting down"
+            );
             ExitCode::FAILURE
         }
     }
@@ -195,12 +215,12 @@ fn remedy(damage: Damage, salvage: &str) -> Option<String> {
         return None;
     };
     let mut remedy = format!(
-        "if no other member has the data, run `{salvage}` (Quorate's etcdutl), which changes nothing and reports what is lost, and then `etcdutl snapshot \
-         restore` with that file or a backup"
+        "if no other member has the data, run `{salvage}` (Quorate's etcdutl), which changes nothing and reports what \
+         is lost, and then `etcdutl snapshot restore` with that file or a backup"
     );
     if part == Part::Database {
-        remedy += "; --on-damage=report, a compaction and a defragmentation remove damage in old revisions without a restore, but \
-                   would keep a damaged current value unnoticed";
+        remedy += "; --on-damage=report, a compaction and a defragmentation remove damage in old revisions without a \
+            restore, but would keep a damaged current value unnoticed";
     }
     Some(remedy)
 }

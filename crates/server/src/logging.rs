@@ -68,6 +68,7 @@ pub fn init(config: &Config) -> Result<(), String> {
     } else {
         Format::Json
     };
+
     let mut targets = Vec::new();
     for output in &config.log_outputs {
         targets.push(match output.as_str() {
@@ -80,6 +81,7 @@ pub fn init(config: &Config) -> Result<(), String> {
     if targets.is_empty() {
         targets.push(Target::Stderr);
     }
+
     let level = match config.log_level.as_str() {
         "debug" => LevelFilter::DEBUG,
         "warn" => LevelFilter::WARN,
@@ -91,10 +93,11 @@ pub fn init(config: &Config) -> Result<(), String> {
         .iter()
         .fold(filter, |filter, target| filter.with_target(*target, level));
     let layer = LogLayer { format }.with_filter(filter);
-    // Fails on later calls, when a test runs several members in one process.
+    // This fails on later calls, when a test runs several members in one process.
     if tracing_subscriber::registry().with(layer).try_init().is_err() {
         return Ok(());
     }
+
     let write_lines = move || {
         loop {
             QUEUE.write_next(|line| write(&mut targets, line));
@@ -206,6 +209,7 @@ fn line(format: Format, event: &Event<'_>, now: Timestamp) -> String {
     if fields.fatal && !fields.rest.iter().any(|(name, _)| name == "damage") {
         fields.rest.push(("damage".into(), replica::Damage::None.name().into()));
     }
+
     let metadata = event.metadata();
     let level = match *metadata.level() {
         _ if fields.fatal => "fatal",
@@ -220,12 +224,14 @@ fn line(format: Format, event: &Event<'_>, now: Timestamp) -> String {
         metadata.line().unwrap_or(0)
     );
     let ts = format!("{now:.6}");
+
     let json = |text: &str| Value::from(text).to_string();
     let mut rest = String::new();
     for (name, value) in &fields.rest {
         // Writing to a String cannot fail.
         let _ = write!(rest, "{}{}:{value}", if rest.is_empty() { "" } else { "," }, json(name));
     }
+
     match format {
         Format::Json => {
             let comma = if rest.is_empty() { "" } else { "," };

@@ -60,7 +60,8 @@ impl DiskPacer {
         self.0.lock().allowance = ALLOWANCE_MIN.saturating_mul(factor).min(ALLOWANCE_MAX);
     }
 
-    /// When the commit that has just ended began to write its last window. That part has two syncs, as etcd's commits do.
+    /// When the commit that has just ended began to write its last window. That part has two syncs, as etcd's commits
+    /// do.
     pub fn last_window_start(&self, commit_start: Instant) -> Instant {
         self.0.lock().synced_at[0].max(commit_start)
     }

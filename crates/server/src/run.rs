@@ -1,12 +1,15 @@
-//! The run loop runs the replica, on a thread of its own or on those of the connections. Worker threads do what may block: they write the log and
-//! the database, and update watchers that are behind.
+//! The run loop runs the replica, on a thread of its own or on those of the connections. Worker threads do what may
+//! block: they write the log and the database, and update watchers that are behind.
 //!
 //! Invariants:
-//! - The run loop uses no disk or socket, except to read what entries read, so ticks and heartbeats continue during a slow sync.
-//! - Everything that waits is handled at once: one round proposes all requests that have arrived, and one sync covers all log jobs.
+//! - The run loop uses no disk or socket, except to read what entries read, so ticks and heartbeats continue during a
+//!   slow sync.
+//! - Everything that waits is handled at once: one round proposes all requests that have arrived, and one sync covers
+//!   all log jobs.
 //! - A full disk is not fatal: its thread waits for space. Requests that need a database commit fail meanwhile.
 //! - Nothing waits for a disk that hangs, except the requests that need it.
-//! - The first fatal error ends the loop. Clients whose requests are pending get the error "server stopped", never a wrong result.
+//! - The first fatal error ends the loop. Clients whose requests are pending get the error "server stopped", never a
+//!   wrong result.
 
 mod commands;
 mod drain;
@@ -45,13 +48,16 @@ pub(crate) use self::threads::STACK_BYTES;
 
 /// Commands handled before a round, so that ticks are not late under load.
 const COMMANDS_MAX: usize = 4096;
-/// Time without peers after which a new process no longer tries to elect a leader early (etcd rafthttp.ConnReadTimeout).
+/// Time without peers after which a new process no longer tries to elect a leader early (etcd
+/// rafthttp.ConnReadTimeout).
 const EARLY_ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two checks for clients that have disconnected.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for the last jobs of the log and the database on shutdown. A restart finds everything acknowledged without them.
+/// Time for the last jobs of the log and the database on shutdown. A restart finds everything acknowledged without
+/// them.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the transport to send the last message of a failed leader. If it is lost, the others hold a regular election.
+/// Time for the transport to send the last message of a failed leader. If it is lost, the others hold a regular
+/// election.
 const RESIGN_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
@@ -78,7 +84,8 @@ pub enum ExitReason {
     Failed(Fatal),
 }
 
-/// Starts the threads, within a tokio runtime. The receiver gets the reason once they have ended and all files are closed.
+/// Starts the threads, within a tokio runtime. The receiver gets the reason once they have ended and all files are
+/// closed.
 ///
 /// # Errors
 /// A thread could not be created.
@@ -94,11 +101,13 @@ pub fn start(
     let runtime = tokio::runtime::Handle::current();
     let shared = Arc::new(shared_state(&replica, &peers, &settings));
     let handle = Handle::new(shared.clone(), sender.clone());
+
     let database_jobs = Arc::new(AtomicUsize::new(0));
     let stopping = threads::Stopping::new(shared.status.waiting_for_space.clone());
     let log = threads::start_log_writer(writer, sender.clone(), settings.metrics.clone(), stopping.clone())?;
     let database = threads::start_database_writer(sender.clone(), &settings, database_jobs.clone(), stopping.clone())?;
     let watches = threads::WatchThread::start(replica.state().store().watch_hub(), settings.clock)?;
+
     let (exit, exited) = oneshot::channel();
     let mut run_loop = RunLoop {
         tick: replica.config().tick,
@@ -121,6 +130,7 @@ pub fn start(
         last_sweep: Instant::now(),
         stalled: false,
     };
+
     threads::spawn("replica", move || {
         run_loop.publish_membership();
         let (mut run_loop, ended) = match signal {
@@ -130,6 +140,7 @@ pub fn start(
                 (run_loop, ended)
             }
         };
+
         let mut reason = ended.unwrap_or_else(ExitReason::Failed);
         stopping.set();
         let closed = match reason {
@@ -144,12 +155,15 @@ pub fn start(
                 closed => closed,
             },
         };
-        // Dropping the job queues ends the worker threads. The log writer syncs its last records, and then all files are closed.
+
+        // Dropping the job queues ends the worker threads. The log writer syncs its last records, and then all files
+        // are closed.
         drop(run_loop);
         watches.stop();
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         let log_closed = threads::join_until(log.thread, deadline).unwrap_or(Ok(()));
         threads::join_until(database.thread, deadline);
+
         if !matches!(reason, ExitReason::Failed(_))
             && let Err(fatal) = closed.and(log_closed)
         {
@@ -237,7 +251,8 @@ impl RunLoop {
         }
     }
 
-    /// Handles a command and all others that are waiting, and a tick if it is due. Then carries out everything that follows.
+    /// Handles a command and all others that are waiting, and a tick if it is due. Then carries out everything that
+    /// follows.
     fn run_round(&mut self, mut command: Option<Command>) -> Result<Progress, Fatal> {
         let mut handled = 0;
         while let Some(next) = command {
@@ -295,6 +310,7 @@ impl RunLoop {
             self.settings.metrics.heartbeat_failures.inc();
             log_messages::heartbeat_late(self.tick, late);
         }
+
         // Missed ticks are skipped: a pause of this process is no reason for an election.
         self.next_tick = if late > self.tick {
             now + self.tick
@@ -302,12 +318,14 @@ impl RunLoop {
             self.next_tick + self.tick
         };
         self.feed(Input::Tick)?;
+
         *self.shared.status.stall.lock() = self.replica.stall();
         let stalled = self.replica.is_stalled();
         if stalled != self.stalled {
             self.stalled = stalled;
             log_messages::disk_stalled(stalled);
         }
+
         // The others no longer accept what a removed member forwards.
         let is_removed = self.removed_at.is_some();
         if stalled || is_removed {
@@ -315,6 +333,7 @@ impl RunLoop {
                 self.feed(Input::Cancel(id))?;
             }
         }
+
         self.drain.tick(self.waiters.finished_requests(), now);
         let is_draining = self.drain.is_active(now, self.shared.limits.election_timeout);
         let refuses = if is_removed {
@@ -332,11 +351,13 @@ impl RunLoop {
             }
             is_new
         });
+
         self.elect_early(now)?;
         if now.duration_since(self.last_sweep) > SWEEP_INTERVAL {
             self.last_sweep = now;
             self.waiters.remove_closed(2 * self.shared.limits.request_timeout);
         }
+
         self.settings
             .pacer
             .set_backlog(self.replica.state().backend().pending_bytes());
@@ -345,8 +366,8 @@ impl RunLoop {
         Ok(())
     }
 
-    /// Shortens the first election timeout after a restart: for a single member completely, for others once two peers are connected
-    /// (etcd etcdserver/server.go adjustTicks).
+    /// Shortens the first election timeout after a restart: for a single member completely, for others once two peers
+    /// are connected (etcd etcdserver/server.go adjustTicks).
     fn elect_early(&mut self, now: Instant) -> Result<(), Fatal> {
         if !self.early_election {
             return Ok(());
@@ -401,7 +422,8 @@ impl RunLoop {
         gauge.set(damage.is_some().into());
     }
 
-    /// Hands over the leadership after a fatal error. Nothing is committed, because an entry may be applied only partly.
+    /// Hands over the leadership after a fatal error. Nothing is committed, because an entry may be applied only
+    /// partly.
     fn resign(&mut self) {
         self.waiters.wake();
         self.waiters = Waiters::default();

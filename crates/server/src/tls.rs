@@ -104,6 +104,7 @@ impl Tls {
                 config.listen_peer_urls.iter().collect(),
             ),
         };
+
         if files.auto && files.is_empty() {
             let dir = config.data_dir.join("fixtures").join(name);
             let hosts: Vec<&str> = urls
@@ -113,11 +114,13 @@ impl Tls {
                 .collect();
             self_signed::load_or_generate(&dir, &hosts, config.self_signed_cert_validity, &mut files)?;
         }
+
         if files.is_empty() && files.trusted_ca_file.is_empty() {
             // An invalid cipher suite is an error even where it has no effect, as in etcd.
             cipher::provider(&config.cipher_suites)?;
             return Ok(None);
         }
+
         let tls = Tls {
             files,
             endpoint,

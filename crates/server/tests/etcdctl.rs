@@ -628,7 +628,8 @@ fn durations_ids_and_sizes_are_normalized() {
     );
 }
 
-/// Changes the storage version of a restored snapshot. Returns the messages, for which scripts wait, without time and caller.
+/// Changes the storage version of a restored snapshot. Returns the messages, for which scripts wait, without time and
+/// caller.
 fn migrate(program: &mut Program) -> Vec<String> {
     program.run("snapshot restore $DIR/file.db --data-dir $DIR/restored", "");
     let mut messages = Vec::new();

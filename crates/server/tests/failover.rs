@@ -43,7 +43,8 @@ async fn version(channel: &Channel, key: &str) -> i64 {
     response.get_ref().kvs.first().map_or(0, |kv| kv.version)
 }
 
-/// Kills member 0 as the leader while member 1 gets writes, and checks that none is applied twice. Returns the number of failures.
+/// Kills member 0 as the leader while member 1 gets writes, and checks that none is applied twice. Returns the number
+/// of failures.
 async fn kill_leader_during_writes(mut cluster: Cluster) -> i64 {
     start(&mut cluster).await;
     cluster.move_leader(0).await;

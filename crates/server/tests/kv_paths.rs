@@ -1,5 +1,5 @@
-//! The direct path and the service give the same results. Two members get the same requests: one plain, the other compressed, which
-//! only the service decodes.
+//! The direct path and the service give the same results. Two members get the same requests: one plain, the other
+//! compressed, which only the service decodes.
 
 use std::fmt::Debug;
 

@@ -604,7 +604,8 @@ async fn defragments_at_startup_above_the_threshold() {
         (size(&member) >= 5 << 20).then_some(())
     })
     .await;
-    // The last of eight values stays, so that there is free space everywhere but not at the end, where commits return it.
+    // The last of eight values stays, so that there is free space everywhere but not at the end, where commits return
+    // it.
     let mut revision = 0;
     for n in (0..80).step_by(8) {
         let request = DeleteRangeRequest {

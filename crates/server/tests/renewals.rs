@@ -17,7 +17,8 @@ async fn grant(channel: &Channel, id: i64) {
     LeaseClient::new(channel.clone()).lease_grant(request).await.unwrap();
 }
 
-/// Sends all renewals at once. The service handles streams that require a leader, and the connection handles the others.
+/// Sends all renewals at once. The service handles streams that require a leader, and the connection handles the
+/// others.
 async fn renew(channel: &Channel, ids: Vec<i64>, requires_leader: bool) -> Streaming<LeaseKeepAliveResponse> {
     let mut request = Request::new(tokio_stream::iter(
         ids.into_iter().map(|id| LeaseKeepAliveRequest { id }),
@@ -60,14 +61,16 @@ async fn waiting_renewal_does_not_block_its_stream() {
 
 /// Renews known and unknown leases through the leader, which is the first member, and through a follower.
 async fn assert_every_renewal_is_answered(mut cluster: Cluster, count: i64) {
-    // The request timeout grows with the election timeout. On a busy machine, the last renewal of a burst waits for many seconds.
+    // The request timeout grows with the election timeout. On a busy machine, the last renewal of a burst waits for
+    // many seconds.
     (0..3).for_each(|n| cluster.start(n, &["--election-timeout=8000"]));
     cluster.put(0, "ready", b"").await.unwrap();
     cluster.move_leader(0).await;
     grant(&cluster.channel(1), 1).await;
     let ids: Vec<i64> = (0..count).map(|n| 1 + n % 2).collect();
     for (member, requires_leader) in [(0, false), (0, true), (1, false), (1, true)] {
-        // The h2 library fails if more small frames are unread than its window suggests, and all responses may arrive at once.
+        // The h2 library fails if more small frames are unread than its window suggests, and all responses may arrive
+        // at once.
         let endpoint = Channel::from_shared(format!("http://{}", cluster.client_address(member))).unwrap();
         let channel = endpoint.initial_connection_window_size(64 << 20).connect_lazy();
         let mut responses = renew(&channel, ids.clone(), requires_leader).await;

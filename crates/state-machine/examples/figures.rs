@@ -33,6 +33,7 @@ fn main() {
     let mut backend = Backend::open(RealDisk, &path, Options::default()).unwrap();
     let (mut store, _) = Store::open(&backend).unwrap();
     let key = |i: u32| format!("/registry/pods/namespace-{:03}/pod-{i:08}", i % 100);
+
     let mut i = 0;
     timed("put of 256 bytes, including commits of 10,000", keys, || {
         let mut write = store.write(&mut backend);
@@ -44,6 +45,7 @@ fn main() {
         }
     });
     backend.commit().unwrap();
+
     let reader = store.reader();
     let all = RangeRequest {
         key: "/registry/".into(),
@@ -54,6 +56,7 @@ fn main() {
     let old = reader.current_revision();
     let count = timed("count of 200,000 keys", 1000, || reader.range(&all).unwrap().count);
     assert_eq!(count, i64::from(keys));
+
     for i in 0..1000 {
         let mut write = store.write(&mut backend);
         write.put(key(i * 150).into(), vec![b'w'; 256].into(), 0);
@@ -66,6 +69,7 @@ fn main() {
     timed("count at a revision 1,000 changes ago", 100, || {
         reader.range(&then).unwrap().count
     });
+
     let page = RangeRequest {
         limit: 500,
         count_only: false,
@@ -74,6 +78,7 @@ fn main() {
     timed("page of 500 keys with total count", 100, || {
         reader.range(&page).unwrap().kvs.len()
     });
+
     let names = RangeRequest {
         keys_only: true,
         count_only: false,
@@ -82,6 +87,7 @@ fn main() {
     timed("range of 200,000 keys without values", 3, || {
         reader.range(&names).unwrap().kvs.len()
     });
+
     let whole = RangeRequest {
         count_only: false,
         ..all
@@ -90,6 +96,7 @@ fn main() {
         reader.range(&whole).unwrap().kvs.len()
     });
     timed("hash of all keys", 3, || reader.hash_kv(0).unwrap());
+
     let hub = store.watch_hub();
     let streams: Vec<_> = (0..1000u32)
         .map(|i| {
@@ -105,6 +112,7 @@ fn main() {
             stream
         })
         .collect();
+
     let mut i = 0;
     timed("put with 1,000 range watchers, 10 of them matching", 2000, || {
         let mut write = store.write(&mut backend);
@@ -115,11 +123,13 @@ fn main() {
             streams.iter().for_each(|stream| while stream.pop().is_some() {});
         }
     });
+
     store.compact(&mut backend, reader.current_revision()).unwrap();
     timed("compaction in steps of 1,000", 1, || {
         while store.compact_step(&mut backend, 1000).unwrap() != CompactionStatus::Idle {}
     });
     backend.commit().unwrap();
+
     drop((streams, hub, reader, store, backend));
     timed("opening a file with 200,000 keys", 1, || {
         let backend = Backend::open(RealDisk, &path, Options::default()).unwrap();

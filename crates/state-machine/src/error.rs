@@ -44,14 +44,16 @@ macro_rules! errors {
             $($(#[$doc])* $name,)*
             /// Any error that etcd does not map: a plain message with [`Code::Unknown`].
             Other(String),
-            /// The file system of the database is full. Nothing was written, and the same call succeeds once there is space.
+            /// The file system of the database is full. Nothing was written, and the same call succeeds once there is
+            /// space.
             DiskFull(String),
             /// The member's disk or database failed. The member must stop, because its state may differ from that of
             /// the others.
             Storage(String),
             /// Like [`Error::Storage`], where the cause is that the content of the database is damaged or incomplete.
             StorageCorrupt(String),
-            /// Like [`Error::Storage`], where the cause is a full file system. Unlike after [`Error::DiskFull`], a retry is not safe.
+            /// Like [`Error::Storage`], where the cause is a full file system. Unlike after [`Error::DiskFull`], a
+            /// retry is not safe.
             StorageFull(String),
         }
 
@@ -64,7 +66,10 @@ macro_rules! errors {
                 match self {
                     $(Error::$name => Cow::Borrowed($text),)*
                     Error::Other(text) => Cow::Borrowed(text),
-                    Error::DiskFull(text) | Error::Storage(text) | Error::StorageCorrupt(text) | Error::StorageFull(text) => {
+                    Error::DiskFull(text)
+                    | Error::Storage(text)
+                    | Error::StorageCorrupt(text)
+                    | Error::StorageFull(text) => {
                         Cow::Owned(format!("etcdserver: storage failed: {text}"))
                     }
                 }

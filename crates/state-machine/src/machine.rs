@@ -91,7 +91,8 @@ pub enum OpenError {
     #[error(transparent)]
     Storage(#[from] Error),
     #[error(
-        "the storage version is {storage}, above this server's {server}: start a newer server, or downgrade the cluster first"
+        "the storage version is {storage}, above this server's {server}: start a newer server, or downgrade the \
+         cluster first"
     )]
     StorageTooNew { storage: Version, server: Version },
     #[error("the cluster version is {cluster}, above this server's {server}: start a newer server")]
@@ -180,16 +181,19 @@ impl<D: Disk> StateMachine<D> {
         let (store, leased) = Store::open(&backend)?;
         // This comes after reading, so that a file with malformed records stays unchanged.
         backend.add_checksums()?;
+
         let leases = Leases::new(config.lease);
         let mut leases_found = tables.leases;
         if mutant::planted(Bug::ForgetNegativeLeaseIdsOnRestart) {
             leases_found.retain(|lease| lease.id > 0);
         }
         leases.recover(leases_found, leased);
+
         let auth = Auth::new(leases.clone(), config.token_ttl);
         if !mutant::planted(Bug::ForgetAuthOnRestart) {
             tables.auth.recover(&auth)?;
         }
+
         let mut machine = StateMachine {
             config,
             backend,

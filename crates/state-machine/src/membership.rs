@@ -95,6 +95,7 @@ impl Membership {
             key: String::from_utf8_lossy(key).into_owned(),
             reason,
         };
+
         let mut cluster = Membership::new(learners_max);
         for (key, value) in members {
             let id = parse_id(key).ok_or_else(|| unreadable("members", key, "the key is not a hex id".into()))?;
@@ -111,11 +112,13 @@ impl Membership {
             member.id = id;
             cluster.members.insert(id, member);
         }
+
         for (key, _) in removed {
             let id =
                 parse_id(key).ok_or_else(|| unreadable("members_removed", key, "the key is not a hex id".into()))?;
             cluster.removed.insert(id);
         }
+
         if let Some(text) = version {
             let text = String::from_utf8_lossy(text);
             let version = text
@@ -123,6 +126,7 @@ impl Membership {
                 .map_err(|error| unreadable("cluster", b"clusterVersion", format!("{error}")))?;
             cluster.version = Some(version);
         }
+
         if let Some(value) = downgrade {
             let info: DowngradeInfo = serde_json::from_slice(value)
                 .map_err(|error| unreadable("cluster", b"downgrade", error.to_string()))?;
@@ -186,6 +190,7 @@ impl Membership {
             // etcd returns "member not found" for removed members, too.
             return Ok(Err(Error::MemberNotFound));
         }
+
         let kind = ConfChangeType::try_from(change.r#type).map_err(|_| ConfChangeError::Kind {
             node_id,
             kind: change.r#type,
@@ -202,6 +207,7 @@ impl Membership {
                 if let Err(rejection) = checked {
                     return Ok(Err(rejection));
                 }
+
                 check_context_id(node_id, context.member.id)?;
                 Ok(Ok(if context.is_promote {
                     Change::Promote(node_id)

@@ -291,6 +291,7 @@ fn upsert_in<S: Summary, K: AsRef<[u8]>>(
                     split: None,
                 };
             }
+
             let mut result = UpsertResult {
                 old: S::default(),
                 new: S::default(),
@@ -315,6 +316,7 @@ fn upsert_in<S: Summary, K: AsRef<[u8]>>(
                     child.first = child.node.first().cloned().unwrap_or_default();
                 });
             }
+
             let child = children.get_mut(at);
             child.update_summary(&changed.old, &changed.new);
             if let Some(right) = changed.split.take() {
@@ -333,7 +335,7 @@ fn update_in<S: Summary>(
     key: &[u8],
     change: impl FnOnce(&mut S::Value) -> bool,
 ) -> Option<(S, S, bool)> {
-    // Check first, so that a missing key does not copy the path.
+    // Check first, so that a missing key does not copy a shared leaf.
     match &**node {
         Node::Leaf(entries) => {
             entries.find(key)?;
@@ -341,6 +343,7 @@ fn update_in<S: Summary>(
         Node::Branch(children) if children.len() == 0 => return None,
         Node::Branch(_) => {}
     }
+
     match Arc::make_mut(node) {
         Node::Leaf(entries) => {
             let at = entries.find(key)?;
@@ -421,6 +424,7 @@ fn walk_in<S: Summary>(
                 if to.is_some_and(|to| child.first.as_ref() >= to) {
                     return ControlFlow::Break(());
                 }
+
                 let from = from.filter(|from| i == start && *from > child.first.as_ref());
                 let upper = children.get(i + 1).map(|next| next.first.as_ref()).or(upper);
                 let inside = from.is_none() && to.is_none_or(|to| upper.is_some_and(|upper| upper <= to));

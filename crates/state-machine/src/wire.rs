@@ -119,12 +119,14 @@ pub(crate) fn without_unknown_fields(name: &str, data: &[u8]) -> Option<Vec<u8>>
         /// Its field in the enclosing message.
         number: u64,
     }
+
     let open = |name, unread, number| Open {
         name,
         unread,
         output: Vec::new(),
         number,
     };
+
     let mut path = vec![open(name, data, 0)];
     while path.len() <= DEPTH_MAX {
         let message = path.last_mut()?;
@@ -136,6 +138,7 @@ pub(crate) fn without_unknown_fields(name: &str, data: &[u8]) -> Option<Vec<u8>>
             }
             continue;
         }
+
         let field = take_field(&mut message.unread)?;
         match SCHEMA.get(message.name)?.get(&(field.number, field.wire_type)) {
             Some(Some(nested)) => path.push(open(nested, field.value, field.number)),

@@ -39,8 +39,8 @@ impl<D: Disk> Replica<D> {
         !self.is_prefetching && (self.state.is_applying() || !(is_withheld || self.state.backend().is_full()))
     }
 
-    /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes several calls.
-    /// `usize::MAX` applies all of them in any case.
+    /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes
+    /// several calls. `usize::MAX` applies all of them in any case.
     pub(super) fn apply_entries(&mut self, budget: usize, now: Uptime) -> Result<(), Fatal> {
         let (mut left, mut work) = (budget, 0);
         let withheld = self.withheld_change();
@@ -53,6 +53,7 @@ impl<D: Disk> Replica<D> {
                 }
                 continue;
             }
+
             // The database cannot commit a partly applied entry, so that one continues even if the database is full.
             let continues = self.state.is_applying();
             let is_withheld = withheld == Some(task.entries.as_slice()[0].index);
@@ -63,6 +64,7 @@ impl<D: Disk> Replica<D> {
             if budget != usize::MAX && (left == 0 || must_wait) {
                 break;
             }
+
             let entry = task.entries.as_slice()[0].clone();
             match entry.r#type {
                 0 => work += self.apply_normal(&entry, budget == usize::MAX, now)?,
@@ -72,6 +74,7 @@ impl<D: Disk> Replica<D> {
                 self.apply_queue[0].entries.next();
                 self.snapshots.applied_bytes += entry.data.len() as u64;
             }
+
             // The last step of a long entry ends the round too, so that a commit can start before the next one.
             left = if continues || self.state.is_applying() {
                 0
@@ -79,6 +82,7 @@ impl<D: Disk> Replica<D> {
                 left.saturating_sub(1)
             };
         }
+
         self.lease_entries.applied(self.applied());
         self.compact_memory_log(now)
     }
@@ -136,7 +140,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// The empty entry of a new leader is committed: dropped reads can be retried, and the leader's leases start to run.
+    /// The empty entry of a new leader is committed: dropped reads can be retried, and the leader's leases start to
+    /// run.
     fn first_commit_in_term(&mut self, term: u64, now: Uptime) {
         self.reads.retry();
         if self.is_leader() && term == self.raft.term() {

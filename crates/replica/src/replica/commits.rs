@@ -21,7 +21,8 @@ use super::Replica;
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Changes that take this much memory are a reason to commit.
 const PENDING_BYTES: usize = 1 << 20;
-/// The quota is near if the file is within this size of it, which is well above what one commit of [`PENDING_BYTES`] adds.
+/// The quota is near if the file is within this size of it, which is well above what one commit of [`PENDING_BYTES`]
+/// adds.
 const QUOTA_MARGIN_BYTES: u64 = 16 << 20;
 /// The copies of a compaction may grow the file by one byte in so many.
 const FILE_BYTES_PER_GROWTH: u64 = 16;

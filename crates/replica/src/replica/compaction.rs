@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A compaction starts when it is applied, as in etcd: clients defragment and compare hashes right after one.
 //! - At most one step runs at a time, and none while a received database is loaded.
-//! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is waiting already.
+//! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is
+//!   waiting already.
 
 use disk::Disk;
 use parking_lot::Mutex;

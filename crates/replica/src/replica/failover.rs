@@ -1,6 +1,7 @@
 //! Replaces a leader that is known to be gone, without waiting for the election timeout.
 //!
-//! Invariant: the evidence only starts a pre-vote. Voters without evidence of their own ignore it, so it takes a quorum to depose a leader.
+//! Invariant: the evidence only starts a pre-vote. Voters without evidence of their own ignore it, so it takes a quorum
+//! to depose a leader.
 
 use disk::Disk;
 

@@ -65,6 +65,8 @@ impl<D: Disk> Replica<D> {
     /// Runs on every tick.
     pub(super) fn hand_over_if_stalled(&mut self, now: Uptime) -> Result<(), Fatal> {
         let timeout = self.config.election_ticks;
+        // The marks stop half an election timeout into a stall. Earlier entries prove nothing about a follower, whose
+        // disk may have stopped a moment later.
         if self.stalls.log.ticks <= timeout / 2 {
             self.handover.log_mark = self.last_index();
         }
@@ -74,20 +76,24 @@ impl<D: Disk> Replica<D> {
         if self.stalls.apply.ticks == 0 && !self.is_database_commit_overdue() {
             (self.handover.database_transfers, self.handover.database_pause) = (0, 0);
         }
+
         self.handover.abstention = match self.leader() {
             raft::NONE => self.handover.abstention.saturating_sub(1),
             _ => 0,
         };
+
         let yielding = std::mem::take(&mut self.handover.yielding);
         if !self.is_leader() || mutant::planted(Bug::LeadWithHangingDisk) {
             return Ok(());
         }
+
         if self.must_yield(now) {
             self.handover.yielding = yielding + 1;
             if yielding == 0 {
                 let best = self.successors(now).max_by_key(|(_, progress)| progress.matched);
                 self.transfer_to(best.map(|(id, _)| id))?;
             } else if yielding > timeout {
+                // The transfer has failed for an election timeout, so the others get to campaign first.
                 self.raft.step_down();
                 self.handover.abstention = ABSTENTION * timeout;
             }

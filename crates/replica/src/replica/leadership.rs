@@ -1,8 +1,10 @@
-//! The evidence that a leader still leads, for the decisions that it takes without the log: renewing and expiring leases.
+//! The evidence that a leader still leads, for the decisions that it takes without the log: renewing and expiring
+//! leases.
 //!
 //! Invariants:
 //! - Evidence never depends on this member's disk, or on how many entries it has applied.
-//! - Followers may replace a leader early, so it assumes that it may have been replaced right after a quorum last responded.
+//! - Followers may replace a leader early, so it assumes that it may have been replaced right after a quorum last
+//!   responded.
 //! - After a pause of the process, only a new confirmation counts: the responses that it reads then may be old.
 
 use std::collections::BTreeMap;
@@ -71,8 +73,8 @@ impl<D: Disk> Replica<D> {
         evidence.confirmations.tick(now);
     }
 
-    /// Whether proposals must wait because of a long pause. A leader may have been replaced, so they would be lost. Every member also
-    /// waits for a tick, in which it reads the cancellations that its clients have sent meanwhile.
+    /// Whether proposals must wait because of a long pause. A leader may have been replaced, so they would be lost.
+    /// Every member also waits for a tick, in which it reads the cancellations that its clients have sent meanwhile.
     pub(super) fn is_resuming(&self) -> bool {
         let evidence = &self.evidence;
         evidence.has_just_resumed || (self.is_leader() && evidence.confirmed_at < evidence.long_pause_at)
@@ -133,8 +135,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Until when this leader may renew leases without confirming its leadership. A successor extends all leases by an election timeout,
-    /// which covers these renewals. Half of that time is a margin for delayed responses.
+    /// Until when this leader may renew leases without confirming its leadership. A successor extends all leases by an
+    /// election timeout, which covers these renewals. Half of that time is a margin for delayed responses.
     fn trusts_heartbeats_until(&self, now: Uptime) -> Option<Uptime> {
         let may_trust = self.config.fast_renewals && self.evidence.is_current() && !self.raft.is_transferring();
         if !may_trust || mutant::planted(Bug::RenewOnlyAfterAllEntries) {

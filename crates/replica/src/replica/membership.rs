@@ -1,12 +1,12 @@
 //! Applies membership changes, and makes their commit durable before anybody relies on it.
 //!
-//! A member that restarts applies its log only up to the commit index on its disk. If it has forgotten that a removal was committed, it
-//! waits for the vote of a member that is gone.
+//! A member that restarts applies its log only up to the commit index on its disk. If it has forgotten that a removal
+//! was committed, it waits for the vote of a member that is gone.
 //!
 //! Invariants:
 //! - A member confirms a change to its client only once its own log has a durable commit index that covers the change.
-//! - Until then, a leader does not announce the commit either, because a follower could confirm it. It also delays applying the change,
-//!   after which it would no longer send anything to a removed member.
+//! - Until then, a leader does not announce the commit either, because a follower could confirm it. It also delays
+//!   applying the change, after which it would no longer send anything to a removed member.
 
 use std::collections::VecDeque;
 
@@ -37,7 +37,8 @@ struct UnsyncedChange {
 }
 
 impl<D: Disk> Replica<D> {
-    /// Syncs the commit index if newly committed entries contain a change. Call it after raft's storage message for them.
+    /// Syncs the commit index if newly committed entries contain a change. Call it after raft's storage message for
+    /// them.
     pub(super) fn sync_committed_change(&mut self, committed: &[Entry]) {
         let change = committed.iter().find(|entry| entry.r#type != 0);
         let Some(&Entry { index, .. }) = change else { return };

@@ -1,10 +1,12 @@
 //! Limits the memory of a member whose disks hang or cannot keep up.
 //!
 //! Invariants:
-//! - The entries in memory that are not durable or not applied are limited: a leader holds back proposals, and a follower ignores new entries,
-//!   which the leader sends again. Entries that are durable and not committed do not count on a follower, because only new ones replace them.
-//! - The changes in memory that are not in the database are limited, too: entries wait to be applied. A leader holds back proposals before
-//!   that, so that it can apply what is committed and serve linearizable reads while its database hangs or its disk is full.
+//! - The entries in memory that are not durable or not applied are limited: a leader holds back proposals, and a
+//!   follower ignores new entries, which the leader sends again. Entries that are durable and not committed do not
+//!   count on a follower, because only new ones replace them.
+//! - The changes in memory that are not in the database are limited, too: entries wait to be applied. A leader holds
+//!   back proposals before that, so that it can apply what is committed and serve linearizable reads while its database
+//!   hangs or its disk is full.
 //! - The responses that wait for a disk are limited: a follower ignores the messages that would cause more of them.
 
 use disk::Disk;

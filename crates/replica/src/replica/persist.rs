@@ -24,20 +24,25 @@ impl<D: Disk> Replica<D> {
             responses,
             ..
         } = message;
+
         let same_vote = hard_state == HardState::default() || (hard_state.term, hard_state.vote) == self.last_vote;
         if same_vote && entries.is_empty() && received.is_none() {
-            // A commit index need not be durable, unless it commits a membership change: it is written with the next job or tick.
+            // A commit index need not be durable, unless it commits a membership change: it is written with the next
+            // job or tick.
             if hard_state != HardState::default() {
                 self.deferred_commit = Some(hard_state);
             }
             if responses.is_empty() {
                 return Ok(());
             }
+
+            // Responses may acknowledge what earlier jobs store, so they must not overtake those jobs.
             let delays_jobs = |loading: &Loading| !loading.delayed_jobs.is_empty();
             if self.jobs_persisted == self.jobs_created && !self.snapshots.loading.as_ref().is_some_and(delays_jobs) {
                 return self.respond(responses);
             }
         }
+
         self.create_job(PersistJob {
             number: 0,
             received,

@@ -97,8 +97,9 @@ impl<D: Disk> Replica<D> {
         self.proposals.drop_stale(leads, self.config.tick, now);
     }
 
-    /// Runs on every tick. Reports proposals that were probably lost but cannot be retried, so that their clients do not wait for the
-    /// request timeout. They may still be on their way to the new leader, so they get an election timeout from its first entry on.
+    /// Runs on every tick. Reports proposals that were probably lost but cannot be retried, so that their clients do
+    /// not wait for the request timeout. They may still be on their way to the new leader, so they get an election
+    /// timeout from its first entry on.
     pub(super) fn time_out_proposals(&mut self, now: Uptime) {
         self.drop_stale_proposals(now);
         self.proposals.expire(now);

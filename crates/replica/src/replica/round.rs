@@ -8,12 +8,13 @@
 //! ```
 //!
 //! Invariants:
-//! - A round decides first and applies then. Everything that was decided is carried out before entries are applied here: followers that do not
-//!   hear from their leader elect another. For the same reason, a long entry is applied over several rounds.
-//! - A membership change is applied in its turn, like any entry. Votes are still counted in the right configuration, because raft does not
-//!   campaign while a committed change is not applied.
-//! - Within a round, outputs come in this order: jobs for the log, changes of members and leader, messages; then, after applying, reads,
-//!   results and commits of the database.
+//! - A round decides first and applies then. Everything that was decided is carried out before entries are applied
+//!   here: followers that do not hear from their leader elect another. For the same reason, a long entry is applied
+//!   over several rounds.
+//! - A membership change is applied in its turn, like any entry. Votes are still counted in the right configuration,
+//!   because raft does not campaign while a committed change is not applied.
+//! - Within a round, outputs come in this order: jobs for the log, changes of members and leader, messages; then, after
+//!   applying, reads, results and commits of the database.
 
 use disk::Disk;
 use mutant::Bug;
@@ -42,8 +43,8 @@ pub(super) enum Stage {
 }
 
 impl<D: Disk> Replica<D> {
-    /// The next output, to be carried out before the next call. `None` ends the round: feed new inputs, if any, and start another one
-    /// while [`Replica::has_work`].
+    /// The next output, to be carried out before the next call. `None` ends the round: feed new inputs, if any, and
+    /// start another one while [`Replica::has_work`].
     ///
     /// # Errors
     /// As [`Replica::feed`].
@@ -121,6 +122,7 @@ impl<D: Disk> Replica<D> {
         }
         self.lease_entries.append(&ready.entries);
         self.proposals.observe_committed(&ready.committed_entries);
+
         let mut vote_requests: Vec<Message> = Vec::new();
         for message in ready.messages {
             match message.to {
@@ -134,7 +136,8 @@ impl<D: Disk> Replica<D> {
             }
         }
         self.sync_committed_change(&ready.committed_entries);
-        // The campaign may be over already.
+
+        // Vote requests wait until this member's own vote is durable. The campaign may be over already.
         vote_requests.retain(|request| request.term == self.raft.term());
         if !vote_requests.is_empty() {
             self.create_job(PersistJob {

@@ -1,12 +1,13 @@
 //! Commits and defragmentation of the database, its snapshots, and the log that they make obsolete.
 //!
 //! Invariants:
-//! - A `.snap` file is recorded only after the database is durable up to its index. The log in memory keeps entries that a slow follower may
-//!   still need.
+//! - A `.snap` file is recorded only after the database is durable up to its index. The log in memory keeps entries
+//!   that a slow follower may still need.
 //! - A snapshot that is sent names exactly the last entry in its database.
 //! - A received database replaces the current one only after its snapshot is recorded in the log, by one rename.
-//! - Loading a received database may take seconds. Meanwhile this member continues to answer its peers and acknowledges what is durable. Raft
-//!   itself learns only afterwards that the snapshot is stored, so it neither emits entries to apply nor campaigns.
+//! - Loading a received database may take seconds. Meanwhile this member continues to answer its peers and acknowledges
+//!   what is durable. Raft itself learns only afterwards that the snapshot is stored, so it neither emits entries to
+//!   apply nor campaigns.
 
 use std::path::Path;
 
@@ -101,9 +102,11 @@ impl<D: Disk> Replica<D> {
     /// Starts a commit if something waits for one, or if one is due.
     pub(super) fn commit_if_due(&mut self, now: Uptime) -> Result<(), Fatal> {
         self.snapshots.to_send.truncate(TO_SEND_MAX);
+        // Commits run one at a time, and the database cannot commit a partly applied entry.
         if self.snapshots.committing || self.snapshots.pending.is_some() || self.state.is_applying() {
             return Ok(());
         }
+
         let record = self.snapshots.force
             || self.applied() - self.snapshots.own_index > self.config.snapshot_count
             || self.snapshots.applied_bytes > self.config.snapshot_bytes;
@@ -117,12 +120,16 @@ impl<D: Disk> Replica<D> {
             self.persist_own_snapshot(snapshot);
             return Ok(());
         }
+
         let needs_snapshot = record || self.snapshots.requested || !self.snapshots.to_send.is_empty();
         let defragments = self.snapshots.defragmentation == Defragmentation::Requested;
         let is_awaited = needs_snapshot || defragments || !self.background.finished_compactions.is_empty();
         if !is_awaited && !self.is_commit_due(now) {
             return Ok(());
         }
+
+        // A snapshot must name exactly the last entry in its database, so it is taken now. It is recorded or sent only
+        // once this commit is durable.
         if needs_snapshot {
             self.snapshots.pending = Some(PendingSnapshot {
                 snapshot: self.snapshot_of_state(),
@@ -132,6 +139,7 @@ impl<D: Disk> Replica<D> {
             });
             self.snapshots.force = false;
         }
+
         self.commits.start(now);
         self.snapshots.compactions = std::mem::take(&mut self.background.finished_compactions);
         match self.state.freeze() {
@@ -141,6 +149,7 @@ impl<D: Disk> Replica<D> {
             }
             None => self.commit_done()?,
         }
+
         if defragments {
             self.snapshots.defragmentation = Defragmentation::Running;
             self.start_defragment_step();
@@ -210,6 +219,7 @@ impl<D: Disk> Replica<D> {
         for revision in std::mem::take(&mut self.snapshots.compactions) {
             self.outputs.push_back(Output::Compacted(revision));
         }
+
         let Some(PendingSnapshot {
             snapshot,
             record,
@@ -222,12 +232,14 @@ impl<D: Disk> Replica<D> {
         if requested {
             self.outputs.push_back(Output::SnapshotTaken(self.state.snapshot()));
         }
+
         for mut message in to_send {
             // Peers ignore a message of an old term, and its database would be sent for nothing.
             if message.term != self.raft.term() || !self.is_leader() {
                 self.raft.report_snapshot(message.to, SnapshotStatus::Failure)?;
                 continue;
             }
+
             // Raft continues after the index that it has requested, which may be older than the database.
             let requested = message.snapshot.replace(snapshot.clone()).as_ref().map_or(0, index_of);
             let bytes = log_bytes(self.raft.storage(), requested, self.snapshots.memory_index);
@@ -240,6 +252,7 @@ impl<D: Disk> Replica<D> {
                 database: self.state.snapshot(),
             });
         }
+
         if record {
             self.snapshots.own_index = index_of(&snapshot);
             self.persist_own_snapshot(snapshot);
@@ -374,11 +387,13 @@ impl<D: Disk> Replica<D> {
         else {
             return Ok(());
         };
+
         let path = self.config.database();
         let applied = loaded.applied().index;
         if applied != index {
             return Err(Fatal::ReceivedDatabase { path, applied, index });
         }
+
         self.state.restore(loaded).map_err(|source| Fatal::Database {
             path,
             source: source.into(),
@@ -386,8 +401,9 @@ impl<D: Disk> Replica<D> {
         if mutant::planted(Bug::DeleteIncomingSnapshot) {
             self.snapshotter.remove_leftovers(index)?;
         }
-        // Keeps temporary files: another database may be arriving.
+        // Temporary files are kept, because another database may be arriving.
         self.snapshotter.remove_databases_before(index)?;
+
         self.stalls.database_committed();
         let snapshots = &mut self.snapshots;
         snapshots.committing = false;
@@ -397,6 +413,7 @@ impl<D: Disk> Replica<D> {
         snapshots.compactions.clear();
         (snapshots.own_index, snapshots.memory_index) = (index, index);
         snapshots.applied_bytes = 0;
+
         self.outputs.push_back(Output::Restored);
         self.outputs.push_back(Output::ClusterChanged);
         self.respond(responses)?;

@@ -114,6 +114,7 @@ impl Jwt {
         if !unknown.is_empty() {
             tracing::warn!(keys = ?unknown, "unknown JWT options");
         }
+
         let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
         let ttl = match option("ttl") {
             None => DEFAULT_TTL,
@@ -122,6 +123,7 @@ impl Jwt {
                 .positive()
                 .unwrap_or_default(),
         };
+
         let file = |name: &str| {
             option(name)
                 .map(|path| {
@@ -130,6 +132,7 @@ impl Jwt {
                 .transpose()
         };
         let (public, private) = (file("pub-key")?, file("priv-key")?);
+
         let name = option("sign-method").unwrap_or_default();
         let algorithm = match (name, algorithm(name)) {
             ("ES512", _) => {
@@ -138,11 +141,12 @@ impl Jwt {
             (_, Some(algorithm)) => algorithm,
             (_, None) => {
                 return Err(format!(
-                    "--auth-token: sign-method {name:?} is unknown: use RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, \
-                     EdDSA, HS256, HS384 or HS512"
+                    "--auth-token: sign-method {name:?} is unknown: use RS256, RS384, RS512, PS256, PS384, PS512, \
+                     ES256, ES384, EdDSA, HS256, HS384 or HS512"
                 ));
             }
         };
+
         let (signer, verifier) = keys(algorithm, public.as_deref(), private.as_deref())?;
         Ok(Jwt {
             name: name.to_owned(),
@@ -200,11 +204,13 @@ impl Jwt {
         if json(header)?.get("alg")?.as_str()? != self.name {
             return None;
         }
+
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
         match &self.verifier {
             Verifier::Hmac(key) => hmac::verify(key, message.as_bytes(), &signature).ok()?,
             Verifier::Public(key) => key.verify(message.as_bytes(), &signature).ok()?,
         }
+
         let claims = json(claims)?;
         let now = now().as_secs_f64();
         for (name, is_valid) in [
@@ -217,6 +223,7 @@ impl Jwt {
                 return None;
             }
         }
+
         Some(AuthInfo {
             username: claims.get("username")?.as_str()?.to_owned(),
             revision: claims.get("revision")?.as_f64()? as u64,
@@ -240,6 +247,7 @@ fn keys(
         let key = || hmac::Key::new(kind, secret);
         return Ok((Some(Signer::Hmac(key())), Verifier::Hmac(key())));
     }
+
     let signer = private.map(|pem| signer(algorithm, pem)).transpose()?;
     let own = signer.as_ref().and_then(|signer| match signer {
         Signer::Hmac(_) => None,
@@ -255,6 +263,7 @@ fn keys(
         }
         (Some(key), _) | (None, Some(key)) => key,
     };
+
     let kind: &'static dyn sig::VerificationAlgorithm = match algorithm {
         Algorithm::Hmac(_) | Algorithm::Ed => &sig::ED25519,
         Algorithm::Rsa(_, kind) => kind,
@@ -280,6 +289,7 @@ fn signer(algorithm: Algorithm, file: &[u8]) -> Result<Signer, String> {
             pem.label
         )
     };
+
     Ok(match algorithm {
         Algorithm::Rsa(encoding, _) => {
             let pair = match pem.label.as_str() {

@@ -1,4 +1,5 @@
-//! The permission that each method requires, when it is audited and how it is charged, for gRPC and the JSON gateway alike.
+//! The permission that each method requires, when it is audited and how it is charged, for gRPC and the JSON gateway
+//! alike.
 //!
 //! Invariants:
 //! - The match below has no wildcard, and a test compares the methods with those in the `.proto` files, so no method is

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A request that is rejected or cancelled before its admission costs nothing.
-//! - The bounds for entries, events, logins and watchers are derived from the configured limits, and apply to each member.
+//! - The bounds for entries, events, logins and watchers are derived from the configured limits, and apply to each
+//!   member.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,10 +1,12 @@
-//! The audit log: one JSON line for each change that was requested from this member, for refusals and administrative calls,
-//! and for reads under configured prefixes.
+//! The audit log: one JSON line for each change that was requested from this member, for refusals and administrative
+//! calls, and for reads under configured prefixes.
 //!
 //! Invariants:
-//! - A change is logged when it is applied, even if its client has disconnected. If the member does not learn the result, the outcome is logged as unknown.
+//! - A change is logged when it is applied, even if its client has disconnected. If the member does not learn the
+//!   result, the outcome is logged as unknown.
 //! - No line contains a value, a password or a token.
-//! - Requests only append to a buffer. If that is full, or the output fails, lines are dropped, counted, and marked by another line.
+//! - Requests only append to a buffer. If that is full, or the output fails, lines are dropped, counted, and marked by
+//!   another line.
 
 mod lines;
 mod record;
@@ -117,11 +119,13 @@ impl AuditLog {
             let is_idle = |buffer: &mut Buffer| buffer.lines.is_empty() && !buffer.is_closing;
             self.changed.wait_while(&mut self.lock(), is_idle);
             std::thread::sleep(WRITE_INTERVAL);
+
             let mut buffer = self.lock();
             std::mem::swap(&mut lines, &mut buffer.lines);
             missing += std::mem::take(&mut buffer.dropped);
             let is_last = buffer.is_closing;
             drop(buffer);
+
             let count = lines.len();
             if missing > 0 {
                 Line::dropped(missing).write(None, &mut lines);
@@ -139,6 +143,7 @@ impl AuditLog {
                     }
                 }
             }
+
             lines.clear();
             lines.shrink_to(BUFFER_BYTES_MAX / 32);
             if is_last {

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Limits are checked before a request is proposed, and raise no alarm.
-//! - Read and write rates apply to the cluster: members tell each other what was used ([`share`]). Without those messages, each enforces them alone.
+//! - Read and write rates apply to the cluster: members tell each other what was used ([`share`]). Without those
+//!   messages, each enforces them alone.
 //! - The limits are stored in the data directory. A file that cannot be read does not prevent a start.
 
 use std::collections::HashMap;
@@ -46,7 +47,11 @@ impl Limits {
             Ok(limits) => Some(limits),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(pb::Limits::default()),
             Err(error) => {
-                tracing::warn!(?path, %error, "cannot read the client limits: no limits apply until they are set again");
+                tracing::warn!(
+                    ?path,
+                    %error,
+                    "cannot read the client limits: no limits apply until they are set again"
+                );
                 None
             }
         };

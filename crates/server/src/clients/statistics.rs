@@ -90,6 +90,7 @@ impl Statistics {
         let (mut all, previous) = (windows.current.clone(), windows.previous.clone());
         let mut period = now.saturating_duration_since(windows.started);
         drop(windows);
+
         if let Some(previous) = previous {
             period += WINDOW;
             let pairs = [
@@ -101,6 +102,7 @@ impl Statistics {
                 earlier.into_rows(usize::MAX).iter().for_each(|row| table.merge(row));
             }
         }
+
         let slow = Counts {
             slow_watchers: 1,
             ..Counts::default()
@@ -110,6 +112,7 @@ impl Statistics {
                 all.count(&stream.client, &stream.key, &slow);
             }
         }
+
         StatisticsResponse {
             milliseconds: period.as_millis() as u64,
             clients: all.clients.into_rows(RESPONSE_ROWS_MAX),

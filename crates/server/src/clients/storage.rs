@@ -17,7 +17,8 @@ use super::operations::Operation;
 use crate::handle::Limit;
 use crate::member::Member;
 
-/// Existing keys may grow until the limit is exceeded by this part: Kubernetes updates many objects before it deletes them.
+/// Existing keys may grow until the limit is exceeded by this part: Kubernetes updates many objects before it deletes
+/// them.
 const UPDATE_RESERVE_DIVISOR: u64 = 10;
 /// This part of the quota does not count as free.
 const QUOTA_RESERVE_DIVISOR: u64 = 10;

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Requests are admitted in order. Each reserves its expected cost, so concurrent ones cannot spend the same tokens.
-//! - A request that would wait for longer than its patience is rejected immediately. The memory of the others is limited.
+//! - A request that would wait for longer than its patience is rejected immediately. The memory of the others is
+//!   limited.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

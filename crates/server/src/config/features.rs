@@ -56,11 +56,13 @@ gates! {
     stop_grpc_on_defrag "StopGRPCServiceOnDefrag" Alpha "Report NOT_SERVING while defragmenting.",
     initial_corrupt_check "InitialCorruptCheck" Alpha "Compare data with the peers before serving.",
     compact_hash_check "CompactHashCheck" Alpha "Compare compaction hashes of all members on the leader.",
-    txn_write_shared_buffer "TxnModeWriteWithSharedBuffer" Beta "No effect: reads in a transaction always share buffers.",
+    txn_write_shared_buffer "TxnModeWriteWithSharedBuffer" Beta
+        "No effect: reads in a transaction always share buffers.",
     lease_checkpoint "LeaseCheckpoint" Alpha "Replicate the remaining time of leases.",
     lease_checkpoint_persist "LeaseCheckpointPersist" Alpha "Store the remaining time of leases.",
     set_member_local_addr "SetMemberLocalAddr" Alpha "No effect: use the advertised address for connections to peers.",
-    fast_lease_keep_alive "FastLeaseKeepAlive" Beta "Renew a known lease without confirming the leadership with a quorum.",
+    fast_lease_keep_alive "FastLeaseKeepAlive" Beta
+        "Renew a known lease without confirming the leadership with a quorum.",
     priority_request "PriorityRequest" Alpha "Exempt lease revocations from the limit of unapplied entries.",
 }
 

@@ -2,8 +2,8 @@
 //! server/embed/config.go, configYAML).
 //!
 //! Invariants:
-//! - Unknown keys are ignored, as in etcd, and case does not matter. A value of the wrong type is an error that names the
-//!   key.
+//! - Unknown keys are ignored, as in etcd, and case does not matter. A value of the wrong type is an error that names
+//!   the key.
 //! - Durations are integers in nanoseconds, as in etcd, or strings in Go's syntax.
 
 use super::yaml::{self, Value};

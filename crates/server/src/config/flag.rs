@@ -71,6 +71,7 @@ pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<Command
         if body.starts_with('-') || body.starts_with('=') {
             return Err(format!("bad flag syntax: {argument}"));
         }
+
         let (name, value) = match body.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (body, None),
@@ -82,6 +83,7 @@ pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<Command
             }
             return Err(format!("flag provided but not defined: -{name}"));
         };
+
         let value = match (value, flag.kind) {
             (Some(value), _) => value,
             (None, Kind::Bool) => "true",
@@ -93,6 +95,7 @@ pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<Command
             Kind::Bool => format!("invalid boolean value {value:?} for -{name}: {error}"),
             _ => format!("invalid value {value:?} for flag -{name}: {error}"),
         })?;
+
         match flag.name {
             "config-file" => parsed.config_file = Some(value.to_owned()).filter(|path| !path.is_empty()),
             "version" => parsed.version = parse_bool(value) == Some(true),
@@ -229,7 +232,8 @@ pub(super) const DEPRECATED: &[(&str, &str)] = &[
     ),
     (
         "v2-deprecation",
-        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring user input.",
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
+         user input.",
     ),
 ];
 
@@ -256,43 +260,84 @@ macro_rules! flags {
 pub(super) static FLAGS: &[Flag] = flags! {
     "name" Text "Name of this member." => |c, v| text(&mut c.name, v);
     "data-dir" Text "Data directory. Default: ${name}.etcd." => |c, v| { c.data_dir = PathBuf::from(v); Ok(()) };
-    "wal-dir" Text "Separate directory for the write-ahead log." => |c, v| { c.wal_dir = (!v.is_empty()).then(|| PathBuf::from(v)); Ok(()) };
-    "snapshot-count" Number "Number of entries between two snapshots on disk." => |c, v| number(&mut c.snapshot_count, v);
+    "wal-dir" Text "Separate directory for the write-ahead log."
+        => |c, v| { c.wal_dir = (!v.is_empty()).then(|| PathBuf::from(v)); Ok(()) };
+    "snapshot-count" Number "Number of entries between two snapshots on disk."
+        => |c, v| number(&mut c.snapshot_count, v);
     "heartbeat-interval" Number "Heartbeat interval in milliseconds." => |c, v| number(&mut c.heartbeat_interval_ms, v);
     "election-timeout" Number "Election timeout in milliseconds." => |c, v| number(&mut c.election_timeout_ms, v);
-    "initial-election-tick-advance" Bool "Start the first election early." => |c, v| boolean(&mut c.initial_election_tick_advance, v);
+    "initial-election-tick-advance" Bool "Start the first election early."
+        => |c, v| boolean(&mut c.initial_election_tick_advance, v);
     "listen-peer-urls" List "URLs to listen on for peers." => |c, v| urls(&mut c.listen_peer_urls, v);
-    "listen-client-urls" List "URLs to listen on for clients. They serve gRPC, and HTTP unless listen-client-http-urls is set." => |c, v| urls(&mut c.listen_client_urls, v);
-    "listen-client-http-urls" List "URLs to serve HTTP to clients separately from gRPC." => |c, v| urls(&mut c.listen_client_http_urls, v);
-    "max-snapshots" Number "Maximum number of snapshot files to keep (0: unlimited). Deprecated." => |c, v| number(&mut c.max_snapshots, v);
+    "listen-client-urls" List
+        "URLs to listen on for clients. They serve gRPC, and HTTP unless listen-client-http-urls is set."
+        => |c, v| urls(&mut c.listen_client_urls, v);
+    "listen-client-http-urls" List "URLs to serve HTTP to clients separately from gRPC."
+        => |c, v| urls(&mut c.listen_client_http_urls, v);
+    "max-snapshots" Number "Maximum number of snapshot files to keep (0: unlimited). Deprecated."
+        => |c, v| number(&mut c.max_snapshots, v);
     "max-wals" Number "Maximum number of WAL files to keep (0: unlimited)." => |c, v| number(&mut c.max_wals, v);
-    "client-statistics" Bool "Count the load by client and by key prefix, for 'kubectl quorate top'. etcd does not have this flag." => |c, v| boolean(&mut c.client_statistics, v);
-    "audit-log-output" Text "Write a JSON line for every change to 'stdout', or to this file, which is rotated at 100 MB. etcd does not have this flag." => |c, v| text(&mut c.audit_log_output, v);
-    "audit-log-read-prefixes" List "Also log reads and watches of keys with these prefixes. Write other bytes, such as commas, as %2C. etcd does not have this flag." => |c, v| { c.audit_log_read_prefixes = v.split(',').filter(|prefix| !prefix.is_empty()).map(crate::percent::decode).collect(); Ok(()) };
-    "audit-log-maxbackup" Number "Number of rotated audit log files to keep (0: all). etcd does not have this flag." => |c, v| number(&mut c.audit_log_maxbackup, v);
-    "thread-layout" Text "'shared': one thread runs the replica and all connections. 'dedicated': the replica has its own thread, and connections have up to four, or as many as the CPU limit or GOMAXPROCS allows. 'auto': shared on up to two cores. etcd does not have this flag." => |c, v| { c.thread_layout = ThreadLayout::parse(v)?; Ok(()) };
-    "on-damage" Text "What happens when a database page does not match its checksum. 'stop': the member exits. 'report': it logs the damage and uses the page. etcd does not have this flag." => |c, v| on_damage(&mut c.on_damage, v);
-    "scrub-interval" Duration "Pause between two verifications of the whole database on the disk (0: disabled). etcd does not have this flag." => |c, v| duration(&mut c.scrub_interval, v);
+    "client-statistics" Bool
+        "Count the load by client and by key prefix, for 'kubectl quorate top'. etcd does not have this flag."
+        => |c, v| boolean(&mut c.client_statistics, v);
+    "audit-log-output" Text
+        "Write a JSON line for every change to 'stdout', or to this file, which is rotated at 100 MB. etcd does not \
+         have this flag."
+        => |c, v| text(&mut c.audit_log_output, v);
+    "audit-log-read-prefixes" List
+        "Also log reads and watches of keys with these prefixes. Write other bytes, such as commas, as %2C. etcd does \
+         not have this flag."
+        => |c, v| {
+            c.audit_log_read_prefixes =
+                v.split(',').filter(|prefix| !prefix.is_empty()).map(crate::percent::decode).collect();
+            Ok(())
+        };
+    "audit-log-maxbackup" Number "Number of rotated audit log files to keep (0: all). etcd does not have this flag."
+        => |c, v| number(&mut c.audit_log_maxbackup, v);
+    "thread-layout" Text
+        "'shared': one thread runs the replica and all connections. 'dedicated': the replica has its own thread, and \
+         connections have up to four, or as many as the CPU limit or GOMAXPROCS allows. 'auto': shared on up to two \
+         cores. etcd does not have this flag."
+        => |c, v| { c.thread_layout = ThreadLayout::parse(v)?; Ok(()) };
+    "on-damage" Text
+        "What happens when a database page does not match its checksum. 'stop': the member exits. 'report': it logs \
+         the damage and uses the page. etcd does not have this flag."
+        => |c, v| on_damage(&mut c.on_damage, v);
+    "scrub-interval" Duration
+        "Pause between two verifications of the whole database on the disk (0: disabled). etcd does not have this flag."
+        => |c, v| duration(&mut c.scrub_interval, v);
     "memory-mlock" Bool "No effect: the database is not mapped into memory." => |c, v| boolean(&mut c.memory_mlock, v);
-    "quota-backend-bytes" Number "Maximum size of the database (0: 2 GiB, negative: unlimited)." => |c, v| number(&mut c.quota_backend_bytes, v);
-    "backend-bbolt-freelist-type" Text "No effect: this server has one type of freelist." => |c, v| text(&mut c.backend_bbolt_freelist_type, v);
-    "backend-batch-interval" Duration "Maximum time between two commits of the database. 0 means 5s." => |c, v| duration(&mut c.backend_batch_interval, v);
-    "backend-batch-limit" Number "Maximum number of operations between two commits of the database." => |c, v| number(&mut c.backend_batch_limit, v);
+    "quota-backend-bytes" Number "Maximum size of the database (0: 2 GiB, negative: unlimited)."
+        => |c, v| number(&mut c.quota_backend_bytes, v);
+    "backend-bbolt-freelist-type" Text "No effect: this server has one type of freelist."
+        => |c, v| text(&mut c.backend_bbolt_freelist_type, v);
+    "backend-batch-interval" Duration "Maximum time between two commits of the database. 0 means 5s."
+        => |c, v| duration(&mut c.backend_batch_interval, v);
+    "backend-batch-limit" Number "Maximum number of operations between two commits of the database."
+        => |c, v| number(&mut c.backend_batch_limit, v);
     "max-txn-ops" Number "Maximum number of operations in a transaction." => |c, v| number(&mut c.max_txn_ops, v);
     "max-request-bytes" Number "Maximum size of a client request." => |c, v| number(&mut c.max_request_bytes, v);
-    "max-concurrent-streams" Number "Maximum number of concurrent streams per client connection." => |c, v| number(&mut c.max_concurrent_streams, v);
-    "grpc-keepalive-min-time" Duration "Minimum time between two pings of a client." => |c, v| duration(&mut c.grpc_keepalive_min_time, v);
-    "grpc-keepalive-interval" Duration "Interval of the server's pings to clients (0: disabled)." => |c, v| duration(&mut c.grpc_keepalive_interval, v);
-    "grpc-keepalive-timeout" Duration "How long to wait for the response to a ping." => |c, v| duration(&mut c.grpc_keepalive_timeout, v);
+    "max-concurrent-streams" Number "Maximum number of concurrent streams per client connection."
+        => |c, v| number(&mut c.max_concurrent_streams, v);
+    "grpc-keepalive-min-time" Duration "Minimum time between two pings of a client."
+        => |c, v| duration(&mut c.grpc_keepalive_min_time, v);
+    "grpc-keepalive-interval" Duration "Interval of the server's pings to clients (0: disabled)."
+        => |c, v| duration(&mut c.grpc_keepalive_interval, v);
+    "grpc-keepalive-timeout" Duration "How long to wait for the response to a ping."
+        => |c, v| duration(&mut c.grpc_keepalive_timeout, v);
     "socket-reuse-port" Bool "Set SO_REUSEPORT on listeners." => |c, v| boolean(&mut c.socket_reuse_port, v);
     "socket-reuse-address" Bool "Set SO_REUSEADDR on listeners." => |c, v| boolean(&mut c.socket_reuse_address, v);
     "enable-grpc-gateway" Bool "Enable the JSON gateway." => |c, v| boolean(&mut c.enable_grpc_gateway, v);
-    "raft-read-timeout" Duration "No effect: a peer connection without data for 5s is closed." => |c, v| duration(&mut c.raft_read_timeout, v);
-    "raft-write-timeout" Duration "No effect: messages that a peer does not read in time are dropped." => |c, v| duration(&mut c.raft_write_timeout, v);
+    "raft-read-timeout" Duration "No effect: a peer connection without data for 5s is closed."
+        => |c, v| duration(&mut c.raft_read_timeout, v);
+    "raft-write-timeout" Duration "No effect: messages that a peer does not read in time are dropped."
+        => |c, v| duration(&mut c.raft_write_timeout, v);
     "feature-gates" Text "Feature gates as Name=true,Name=false." => |c, v| c.features.apply(v);
-    "snapshot-catchup-entries" Number "Number of entries to keep for slow followers after a snapshot." => |c, v| number(&mut c.snapshot_catchup_entries, v);
+    "snapshot-catchup-entries" Number "Number of entries to keep for slow followers after a snapshot."
+        => |c, v| number(&mut c.snapshot_catchup_entries, v);
 
-    "initial-advertise-peer-urls" List "Peer URLs of this member to advertise to the other members." => |c, v| urls(&mut c.initial_advertise_peer_urls, v);
+    "initial-advertise-peer-urls" List "Peer URLs of this member to advertise to the other members."
+        => |c, v| urls(&mut c.initial_advertise_peer_urls, v);
     "initial-cluster" Text "Initial members as name=url,name=url." => |c, v| text(&mut c.initial_cluster, v);
     "initial-cluster-state" Text "'new' to bootstrap a cluster, 'existing' to join one." => |c, v| {
         let mut state = String::new();
@@ -300,13 +345,16 @@ pub(super) static FLAGS: &[Flag] = flags! {
         c.new_cluster = state == "new";
         Ok(())
     };
-    "initial-cluster-token" Text "Distinguishes clusters that have the same initial members." => |c, v| text(&mut c.initial_cluster_token, v);
-    "advertise-client-urls" List "Client URLs of this member to advertise to the cluster." => |c, v| urls(&mut c.advertise_client_urls, v);
+    "initial-cluster-token" Text "Distinguishes clusters that have the same initial members."
+        => |c, v| text(&mut c.initial_cluster_token, v);
+    "advertise-client-urls" List "Client URLs of this member to advertise to the cluster."
+        => |c, v| urls(&mut c.advertise_client_urls, v);
     "discovery-endpoints" List "Not supported: use initial-cluster." => |c, v| list(&mut c.discovery_endpoints, v);
     "discovery-token" Text "Not supported: use initial-cluster." => |c, v| text(&mut c.discovery_token, v);
     "discovery-srv" Text "Not supported: use initial-cluster." => |c, v| text(&mut c.discovery_srv, v);
     "discovery-srv-name" Text "Not supported: use initial-cluster." => |c, v| text(&mut c.discovery_srv_name, v);
-    "discovery-fallback" Text "Only 'exit' is supported." => |c, v| one_of(&mut c.discovery_fallback, v, &["exit", "proxy"]);
+    "discovery-fallback" Text "Only 'exit' is supported."
+        => |c, v| one_of(&mut c.discovery_fallback, v, &["exit", "proxy"]);
     "discovery-dial-timeout" Duration "Not supported: use initial-cluster." => |_, v| duration(&mut Nanos(0), v);
     "discovery-request-timeout" Duration "Not supported: use initial-cluster." => |_, v| duration(&mut Nanos(0), v);
     "discovery-keepalive-time" Duration "Not supported: use initial-cluster." => |_, v| duration(&mut Nanos(0), v);
@@ -318,34 +366,45 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "discovery-cacert" Text "Not supported: use initial-cluster." => ignored;
     "discovery-user" Text "Not supported: use initial-cluster." => ignored;
     "discovery-password" Text "Not supported: use initial-cluster." => ignored;
-    "strict-reconfig-check" Bool "Reject membership changes that would cause quorum loss." => |c, v| boolean(&mut c.strict_reconfig_check, v);
+    "strict-reconfig-check" Bool "Reject membership changes that would cause quorum loss."
+        => |c, v| boolean(&mut c.strict_reconfig_check, v);
     "pre-vote" Bool "Enable the pre-vote phase of elections." => |c, v| boolean(&mut c.pre_vote, v);
     "auto-compaction-mode" Text "'periodic' or 'revision'." => |c, v| text(&mut c.auto_compaction_mode, v);
-    "auto-compaction-retention" Text "History to keep: a duration (hours if it has no unit) or a number of revisions. 0 disables auto-compaction." => |c, v| text(&mut c.auto_compaction_retention, v);
+    "auto-compaction-retention" Text
+        "History to keep: a duration (hours if it has no unit) or a number of revisions. 0 disables auto-compaction."
+        => |c, v| text(&mut c.auto_compaction_retention, v);
     "max-learners" Number "Maximum number of learners in the cluster." => |c, v| number(&mut c.max_learners, v);
     "v2-deprecation" Text "No effect: the v2 API is not supported." => v2_stages;
 
     "cert-file" Text "TLS certificate for clients." => |c, v| text(&mut c.client_tls.cert_file, v);
     "key-file" Text "TLS key for clients." => |c, v| text(&mut c.client_tls.key_file, v);
     "client-cert-auth" Bool "Require client certificates." => |c, v| boolean(&mut c.client_tls.client_cert_auth, v);
-    "client-cert-file" Text "TLS certificate of this member for its own client connections." => |c, v| text(&mut c.client_tls.client_cert_file, v);
-    "client-key-file" Text "TLS key of this member for its own client connections." => |c, v| text(&mut c.client_tls.client_key_file, v);
+    "client-cert-file" Text "TLS certificate of this member for its own client connections."
+        => |c, v| text(&mut c.client_tls.client_cert_file, v);
+    "client-key-file" Text "TLS key of this member for its own client connections."
+        => |c, v| text(&mut c.client_tls.client_key_file, v);
     "client-crl-file" Text "Revocation list for client certificates." => |c, v| text(&mut c.client_tls.crl_file, v);
-    "client-cert-allowed-hostname" List "Host names that client certificates may be valid for." => |c, v| list(&mut c.client_tls.allowed_hostnames, v);
+    "client-cert-allowed-hostname" List "Host names that client certificates may be valid for."
+        => |c, v| list(&mut c.client_tls.allowed_hostnames, v);
     "trusted-ca-file" Text "CA bundle for client certificates." => |c, v| text(&mut c.client_tls.trusted_ca_file, v);
     "auto-tls" Bool "Generate a self-signed certificate for clients." => |c, v| boolean(&mut c.client_tls.auto, v);
     "peer-cert-file" Text "TLS certificate for peers." => |c, v| text(&mut c.peer_tls.cert_file, v);
     "peer-key-file" Text "TLS key for peers." => |c, v| text(&mut c.peer_tls.key_file, v);
     "peer-client-cert-auth" Bool "Require peer certificates." => |c, v| boolean(&mut c.peer_tls.client_cert_auth, v);
-    "peer-client-cert-file" Text "TLS certificate for connections to peers." => |c, v| text(&mut c.peer_tls.client_cert_file, v);
+    "peer-client-cert-file" Text "TLS certificate for connections to peers."
+        => |c, v| text(&mut c.peer_tls.client_cert_file, v);
     "peer-client-key-file" Text "TLS key for connections to peers." => |c, v| text(&mut c.peer_tls.client_key_file, v);
     "peer-trusted-ca-file" Text "CA bundle for peer certificates." => |c, v| text(&mut c.peer_tls.trusted_ca_file, v);
-    "peer-cert-allowed-cn" List "Common names that peer certificates may have." => |c, v| list(&mut c.peer_tls.allowed_cns, v);
-    "peer-cert-allowed-hostname" List "Host names that peer certificates may be valid for." => |c, v| list(&mut c.peer_tls.allowed_hostnames, v);
+    "peer-cert-allowed-cn" List "Common names that peer certificates may have."
+        => |c, v| list(&mut c.peer_tls.allowed_cns, v);
+    "peer-cert-allowed-hostname" List "Host names that peer certificates may be valid for."
+        => |c, v| list(&mut c.peer_tls.allowed_hostnames, v);
     "peer-auto-tls" Bool "Generate a self-signed certificate for peers." => |c, v| boolean(&mut c.peer_tls.auto, v);
     "peer-crl-file" Text "Revocation list for peer certificates." => |c, v| text(&mut c.peer_tls.crl_file, v);
-    "peer-skip-client-san-verification" Bool "Do not verify that a peer's certificate matches its address." => |c, v| boolean(&mut c.peer_tls.skip_client_san_verification, v);
-    "self-signed-cert-validity" Number "Validity of generated certificates in years." => |c, v| number(&mut c.self_signed_cert_validity, v);
+    "peer-skip-client-san-verification" Bool "Do not verify that a peer's certificate matches its address."
+        => |c, v| boolean(&mut c.peer_tls.skip_client_san_verification, v);
+    "self-signed-cert-validity" Number "Validity of generated certificates in years."
+        => |c, v| number(&mut c.self_signed_cert_validity, v);
     "cipher-suites" List "TLS 1.2 cipher suites." => |c, v| list(&mut c.cipher_suites, v);
     "tls-min-version" Text "Minimum TLS version: TLS1.2 or TLS1.3." => |c, v| text(&mut c.tls_min_version, v);
     "tls-max-version" Text "Maximum TLS version: TLS1.2 or TLS1.3." => |c, v| text(&mut c.tls_max_version, v);
@@ -356,33 +415,53 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "auth-token-ttl" Number "Lifetime of simple tokens in seconds." => |c, v| number(&mut c.auth_token_ttl, v);
     "bcrypt-cost" Number "Cost factor of password hashes." => |c, v| number(&mut c.bcrypt_cost, v);
 
-    "listen-metrics-urls" List "Additional URLs to serve metrics and health checks on." => |c, v| urls(&mut c.listen_metrics_urls, v);
+    "listen-metrics-urls" List "Additional URLs to serve metrics and health checks on."
+        => |c, v| urls(&mut c.listen_metrics_urls, v);
     "metrics" Text "'basic' or 'extensive'." => |c, v| text(&mut c.metrics, v);
-    "enable-pprof" Bool "Serve CPU profiles for go tool pprof at /debug/pprof/profile." => |c, v| boolean(&mut c.enable_pprof, v);
+    "enable-pprof" Bool "Serve CPU profiles for go tool pprof at /debug/pprof/profile."
+        => |c, v| boolean(&mut c.enable_pprof, v);
     "logger" Text "Only 'zap' is supported." => |c, v| text(&mut c.logger, v);
     "log-outputs" List "default, stderr, stdout or file paths." => |c, v| list(&mut c.log_outputs, v);
     "log-level" Text "debug, info, warn, error, panic or fatal." => |c, v| text(&mut c.log_level, &v.to_lowercase());
     "log-format" Text "json or console." => |c, v| text(&mut c.log_format, v);
     "enable-log-rotation" Bool "Rotate the log file in log-outputs." => |c, v| boolean(&mut c.enable_log_rotation, v);
-    "log-rotation-config-json" Text "Log rotation as JSON: maxsize (MB), maxage (days), maxbackups, localtime." => |c, v| text(&mut c.log_rotation_config_json, v);
-    "warning-unary-request-duration" Duration "Log requests that take longer." => |c, v| duration(&mut c.warning_unary_request_duration, v);
-    "warning-apply-duration" Duration "Log entries that take longer to apply." => |c, v| duration(&mut c.warning_apply_duration, v);
-    "watch-progress-notify-interval" Duration "Interval of watch progress notifications." => |c, v| duration(&mut c.watch_progress_notify_interval, v);
-    "enable-distributed-tracing" Bool "No effect: traces are not exported." => |c, v| boolean(&mut c.enable_distributed_tracing, v);
-    "distributed-tracing-address" Text "No effect: traces are not exported." => |c, v| text(&mut c.distributed_tracing_address, v);
-    "distributed-tracing-service-name" Text "No effect: traces are not exported." => |c, v| text(&mut c.distributed_tracing_service_name, v);
-    "distributed-tracing-instance-id" Text "No effect: traces are not exported." => |c, v| text(&mut c.distributed_tracing_instance_id, v);
-    "distributed-tracing-sampling-rate" Number "No effect: traces are not exported." => |c, v| number(&mut c.distributed_tracing_sampling_rate, v);
+    "log-rotation-config-json" Text "Log rotation as JSON: maxsize (MB), maxage (days), maxbackups, localtime."
+        => |c, v| text(&mut c.log_rotation_config_json, v);
+    "warning-unary-request-duration" Duration "Log requests that take longer."
+        => |c, v| duration(&mut c.warning_unary_request_duration, v);
+    "warning-apply-duration" Duration "Log entries that take longer to apply."
+        => |c, v| duration(&mut c.warning_apply_duration, v);
+    "watch-progress-notify-interval" Duration "Interval of watch progress notifications."
+        => |c, v| duration(&mut c.watch_progress_notify_interval, v);
+    "enable-distributed-tracing" Bool "No effect: traces are not exported."
+        => |c, v| boolean(&mut c.enable_distributed_tracing, v);
+    "distributed-tracing-address" Text "No effect: traces are not exported."
+        => |c, v| text(&mut c.distributed_tracing_address, v);
+    "distributed-tracing-service-name" Text "No effect: traces are not exported."
+        => |c, v| text(&mut c.distributed_tracing_service_name, v);
+    "distributed-tracing-instance-id" Text "No effect: traces are not exported."
+        => |c, v| text(&mut c.distributed_tracing_instance_id, v);
+    "distributed-tracing-sampling-rate" Number "No effect: traces are not exported."
+        => |c, v| number(&mut c.distributed_tracing_sampling_rate, v);
 
-    "corrupt-check-time" Duration "Interval of data corruption checks among all members (0: disabled)." => |c, v| duration(&mut c.corrupt_check_time, v);
-    "compact-hash-check-time" Duration "Interval of compaction hash checks." => |c, v| duration(&mut c.compact_hash_check_time, v);
-    "compaction-batch-limit" Number "Maximum number of revisions deleted in one compaction batch." => |c, v| number(&mut c.compaction_batch_limit, v);
-    "compaction-sleep-interval" Duration "Pause between two compaction batches." => |c, v| duration(&mut c.compaction_sleep_interval, v);
-    "downgrade-check-time" Duration "No effect: the leader checks every 4s." => |c, v| duration(&mut c.downgrade_check_time, v);
-    "bootstrap-defrag-threshold-megabytes" Number "Defragment the database at startup if that frees at least this much space." => |c, v| number(&mut c.bootstrap_defrag_threshold_megabytes, v);
-    "force-new-cluster" Bool "UNSAFE: start a new one-member cluster from this member's data." => |c, v| boolean(&mut c.force_new_cluster, v);
+    "corrupt-check-time" Duration "Interval of data corruption checks among all members (0: disabled)."
+        => |c, v| duration(&mut c.corrupt_check_time, v);
+    "compact-hash-check-time" Duration "Interval of compaction hash checks."
+        => |c, v| duration(&mut c.compact_hash_check_time, v);
+    "compaction-batch-limit" Number "Maximum number of revisions deleted in one compaction batch."
+        => |c, v| number(&mut c.compaction_batch_limit, v);
+    "compaction-sleep-interval" Duration "Pause between two compaction batches."
+        => |c, v| duration(&mut c.compaction_sleep_interval, v);
+    "downgrade-check-time" Duration "No effect: the leader checks every 4s."
+        => |c, v| duration(&mut c.downgrade_check_time, v);
+    "bootstrap-defrag-threshold-megabytes" Number
+        "Defragment the database at startup if that frees at least this much space."
+        => |c, v| number(&mut c.bootstrap_defrag_threshold_megabytes, v);
+    "force-new-cluster" Bool "UNSAFE: start a new one-member cluster from this member's data."
+        => |c, v| boolean(&mut c.force_new_cluster, v);
     "unsafe-no-fsync" Bool "UNSAFE: do not sync files to disk." => |c, v| boolean(&mut c.unsafe_no_fsync, v);
-    "config-file" Text "Read the configuration from a YAML file. Other flags and environment variables are ignored." => ignored;
+    "config-file" Text "Read the configuration from a YAML file. Other flags and environment variables are ignored."
+        => ignored;
     "version" Bool "Print the version and exit." => |_, v| boolean(&mut false, v);
 
     // names in etcd 3.6
@@ -394,11 +473,15 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "experimental-enable-lease-checkpoint-persist" Bool "" => |c, v| gate(c, "LeaseCheckpointPersist", v);
     "experimental-compaction-batch-limit" Number "" => |c, v| number(&mut c.compaction_batch_limit, v);
     "experimental-compaction-sleep-interval" Duration "" => |c, v| duration(&mut c.compaction_sleep_interval, v);
-    "experimental-peer-skip-client-san-verification" Bool "" => |c, v| boolean(&mut c.peer_tls.skip_client_san_verification, v);
-    "experimental-watch-progress-notify-interval" Duration "" => |c, v| duration(&mut c.watch_progress_notify_interval, v);
+    "experimental-peer-skip-client-san-verification" Bool ""
+        => |c, v| boolean(&mut c.peer_tls.skip_client_san_verification, v);
+    "experimental-watch-progress-notify-interval" Duration ""
+        => |c, v| duration(&mut c.watch_progress_notify_interval, v);
     "experimental-warning-apply-duration" Duration "" => |c, v| duration(&mut c.warning_apply_duration, v);
-    "experimental-warning-unary-request-duration" Duration "" => |c, v| duration(&mut c.warning_unary_request_duration, v);
-    "experimental-bootstrap-defrag-threshold-megabytes" Number "" => |c, v| number(&mut c.bootstrap_defrag_threshold_megabytes, v);
+    "experimental-warning-unary-request-duration" Duration ""
+        => |c, v| duration(&mut c.warning_unary_request_duration, v);
+    "experimental-bootstrap-defrag-threshold-megabytes" Number ""
+        => |c, v| number(&mut c.bootstrap_defrag_threshold_megabytes, v);
     "experimental-max-learners" Number "" => |c, v| number(&mut c.max_learners, v);
     "experimental-snapshot-catchup-entries" Number "" => |c, v| number(&mut c.snapshot_catchup_entries, v);
     "experimental-memory-mlock" Bool "" => |c, v| boolean(&mut c.memory_mlock, v);
@@ -409,7 +492,8 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "experimental-distributed-tracing-address" Text "" => |c, v| text(&mut c.distributed_tracing_address, v);
     "experimental-distributed-tracing-service-name" Text "" => |c, v| text(&mut c.distributed_tracing_service_name, v);
     "experimental-distributed-tracing-instance-id" Text "" => |c, v| text(&mut c.distributed_tracing_instance_id, v);
-    "experimental-distributed-tracing-sampling-rate" Number "" => |c, v| number(&mut c.distributed_tracing_sampling_rate, v);
+    "experimental-distributed-tracing-sampling-rate" Number ""
+        => |c, v| number(&mut c.distributed_tracing_sampling_rate, v);
     "experimental-set-member-localaddr" Bool "" => |c, v| gate(c, "SetMemberLocalAddr", v);
 
     // ignored (etcd server/etcdmain/config.go, `ignored`)

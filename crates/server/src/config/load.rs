@@ -77,6 +77,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
     if command_line.version {
         return Ok(Invocation::Version);
     }
+
     let mut notices = Vec::new();
     let file_variable = environment
         .iter()
@@ -89,7 +90,8 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
         Some(path) => {
             config = file::read(&path).map_err(Error::Invalid)?;
             notices.push(Notice::info(
-                "loaded server configuration, other configuration command line flags and environment variables will be ignored if provided",
+                "loaded server configuration, other configuration command line flags and environment variables will \
+                 be ignored if provided",
                 vec![("path", path)],
             ));
         }
@@ -104,12 +106,14 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
             }
         }
     }
+
     let is_set = |variable: &&str| {
         environment
             .iter()
             .any(|(name, value)| name == variable && !value.is_empty())
     };
     config.root_password_variable = ROOT_PASSWORD_VARIABLES.into_iter().find(is_set);
+
     apply_derived_defaults(&mut config, &mut notices);
     validate::validate(&config, &mut notices).map_err(Error::Invalid)?;
     Ok(Invocation::Run { config, notices })
@@ -140,6 +144,7 @@ fn apply_environment(
             ));
             continue;
         }
+
         let flag_name = suffix.to_ascii_lowercase().replace('_', "-");
         match flag::find(&flag_name) {
             Some(flag) if environment_variable(flag.name) == *name => {
@@ -153,6 +158,7 @@ fn apply_environment(
                 if value.is_empty() {
                     continue;
                 }
+
                 flag.set(config, value)
                     .map_err(|error| Error::Invalid(format!("invalid value {value:?} for {name}: {error}")))?;
                 set.insert(flag.name);
@@ -203,6 +209,7 @@ fn apply_derived_defaults(config: &mut Config, notices: &mut Vec<Notice>) {
             .collect();
         config.initial_cluster = pairs.join(",");
     }
+
     if config.data_dir.as_os_str().is_empty() {
         config.data_dir = PathBuf::from(format!("{}.etcd", config.name));
         notices.push(Notice::warning(
@@ -210,6 +217,7 @@ fn apply_derived_defaults(config: &mut Config, notices: &mut Vec<Notice>) {
             vec![("data-dir", config.data_dir.display().to_string())],
         ));
     }
+
     let min = Nanos::from_secs(5);
     for (flag, value) in [
         ("raft-read-timeout", &mut config.raft_read_timeout),

@@ -35,7 +35,9 @@ impl Rotation {
             |output: &&String| !matches!(output.as_str(), "default" | "stderr" | "stdout" | "systemd/journal");
         if outputs.iter().filter(is_file).count() != 1 {
             return Err(
-                "--log-outputs requires a single file path when --log-rotate-config-json is defined (--enable-log-rotation)".into(),
+                "--log-outputs requires a single file path when --log-rotate-config-json is defined \
+                 (--enable-log-rotation)"
+                    .into(),
             );
         }
         let rotation: Rotation = serde_json::from_str(json).map_err(|error| {

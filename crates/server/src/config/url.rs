@@ -50,6 +50,7 @@ impl Url {
             "unixs" => Scheme::Unixs,
             _ => return Err(unknown()),
         };
+
         let rest = rest.strip_prefix("//").unwrap_or(rest);
         if scheme.is_unix() {
             return Ok(Url {
@@ -58,6 +59,7 @@ impl Url {
                 text: text.to_owned(),
             });
         }
+
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at(end);
         let address = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
@@ -76,6 +78,7 @@ impl Url {
         if !path.is_empty() {
             return Err(format!("URL must not contain a path: {text}"));
         }
+
         Ok(Url {
             scheme,
             address: address.to_owned(),

@@ -13,6 +13,7 @@ const RECOMMENDED_QUOTA_BYTES_MAX: i64 = 8 * 1024 * 1024 * 1024;
 
 pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
     check_logging(config)?;
+
     for (flag, urls) in [
         ("listen-peer-urls", &config.listen_peer_urls),
         ("listen-client-urls", &config.listen_client_urls),
@@ -27,6 +28,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
             vec![],
         ));
     }
+
     check_advertised_urls(&config.initial_advertise_peer_urls).map_err(|error| {
         format!(
             "--initial-advertise-peer-urls {:?} must be \"host:port\" ({error})",
@@ -35,16 +37,19 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
     })?;
     check_advertised_urls(&config.advertise_client_urls).map_err(|error| {
         format!(
-            "--advertise-client-urls {:?} must be in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\" ({error})",
+            "--advertise-client-urls {:?} must be in the format \"host:port\", \"unix:/path/to/socket\" \
+             or \"unixs:/path/to/socket\" ({error})",
             join_urls(&config.advertise_client_urls)
         )
     })?;
+
     check_bootstrap(config)?;
     check_timing(config)?;
     if config.advertise_client_urls.is_empty() {
         return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
     }
     auto_compaction(&config.auto_compaction_mode, &config.auto_compaction_retention)?;
+
     if config.features.lease_checkpoint_persist && !config.features.lease_checkpoint {
         return Err(
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint: \
@@ -56,7 +61,11 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
         return Err(format!("--max-learners must be >=0 (set to {})", config.max_learners));
     }
     if (config.client_tls.auto || config.peer_tls.auto) && config.self_signed_cert_validity == 0 {
-        return Err("selfSignedCertValidity is invalid,it should be greater than 0: set --self-signed-cert-validity to a number of years".into());
+        return Err(
+            "selfSignedCertValidity is invalid,it should be greater than 0: set --self-signed-cert-validity to a \
+             number of years"
+                .into(),
+        );
     }
     if config.compact_hash_check_time <= Nanos(0) {
         return Err(format!(
@@ -64,6 +73,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
             config.compact_hash_check_time
         ));
     }
+
     if config.quota_backend_bytes > RECOMMENDED_QUOTA_BYTES_MAX {
         notices.push(Notice::warning(
             "quota exceeds the maximum value",
@@ -80,6 +90,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
             vec![("name", config.name.clone())],
         ));
     }
+
     if config.enable_distributed_tracing {
         let rate = config.distributed_tracing_sampling_rate;
         if !(0..=1_000_000).contains(&rate) {
@@ -94,6 +105,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
             vec![],
         ));
     }
+
     let ignored = ignored_settings(config);
     if !ignored.is_empty() {
         notices.push(Notice::warning(
@@ -107,6 +119,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
             vec![],
         ));
     }
+
     check_tls(config)
 }
 
@@ -142,6 +155,7 @@ fn ignored_settings(config: &Config) -> Vec<&'static str> {
             !config.features.txn_write_shared_buffer,
         ),
     ];
+
     settings
         .into_iter()
         .filter(|(_, set)| *set)
@@ -167,6 +181,7 @@ fn check_logging(config: &Config) -> Result<(), String> {
             config.log_format
         ));
     }
+
     if config.log_outputs.is_empty() {
         return Err(
             "open sink \"\": open : no such file or directory: --log-outputs takes default, stderr, stdout or paths"
@@ -196,7 +211,8 @@ fn check_listen_urls(flag: &str, urls: &[Url]) -> Result<(), String> {
         // Like Go's net.ParseIP, this rejects zones and the empty host of "http://:2379".
         if host != "localhost" && host.parse::<std::net::IpAddr>().is_err() {
             return Err(format!(
-                "expected IP in URL for binding ({url}): --{flag} takes IP addresses and localhost, for example http://0.0.0.0:{}",
+                "expected IP in URL for binding ({url}): --{flag} takes IP addresses and localhost, for example \
+                 http://0.0.0.0:{}",
                 url.port()
             ));
         }
@@ -309,27 +325,32 @@ fn check_tls(config: &Config) -> Result<(), String> {
     if min == 3 && !config.cipher_suites.is_empty() {
         return Err("cipher suites cannot be configured when only TLS1.3 is enabled: drop --cipher-suites".into());
     }
+
     for (side, files) in [("", &config.client_tls), ("peer-", &config.peer_tls)] {
         if files.cert_file.is_empty() != files.key_file.is_empty() {
             return Err(format!(
-                "KeyFile and CertFile must both be present[key: {}, cert: {}]: set --{side}cert-file and --{side}key-file together",
+                "KeyFile and CertFile must both be present[key: {}, cert: {}]: set --{side}cert-file and \
+                 --{side}key-file together",
                 files.key_file, files.cert_file
             ));
         }
         if files.client_cert_file.is_empty() != files.client_key_file.is_empty() {
             let flag = if side.is_empty() { "client" } else { "peer-client" };
             return Err(format!(
-                "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}: set --{flag}-cert-file and --{flag}-key-file together",
+                "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}: set \
+                 --{flag}-cert-file and --{flag}-key-file together",
                 files.client_key_file, files.client_cert_file
             ));
         }
         if !files.allowed_cns.is_empty() && !files.allowed_hostnames.is_empty() {
             return Err(format!(
-                "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, hostnames={:?}): choose one of --peer-cert-allowed-cn and --peer-cert-allowed-hostname",
+                "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, hostnames={:?}): choose one of \
+                 --peer-cert-allowed-cn and --peer-cert-allowed-hostname",
                 files.allowed_cns, files.allowed_hostnames
             ));
         }
     }
+
     for (flag, urls, files, cert) in [
         ("listen-client-urls", &config.listen_client_urls, &config.client_tls, ""),
         (

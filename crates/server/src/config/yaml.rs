@@ -1,5 +1,5 @@
-//! YAML as etcd reads it: YAML 1.1, converted to JSON for Go's structs (sigs.k8s.io/yaml). Its rules for values differ from
-//! those of other loaders: `yes` and `on` are booleans, and `010` is 8.
+//! YAML as etcd reads it: YAML 1.1, converted to JSON for Go's structs (sigs.k8s.io/yaml). Its rules for values differ
+//! from those of other loaders: `yes` and `on` are booleans, and `010` is 8.
 
 use std::fmt;
 

@@ -197,6 +197,7 @@ impl Api {
         });
         self.admit(&claimed, Demand::Login, Duration::MAX).await?;
         member.handle.read_barrier().await?;
+
         let password = std::mem::take(&mut request.password);
         loop {
             let revision = self
@@ -207,6 +208,7 @@ impl Api {
                         tracing::warn!(user = request.name, %error, "invalid authentication was requested");
                     }
                 })?;
+
             let entry = InternalRaftRequest {
                 authenticate: Some(InternalAuthenticateRequest {
                     name: request.name.clone(),
@@ -227,6 +229,8 @@ impl Api {
                 Applied::Authenticate(response) => response,
                 other => return Err(unexpected(&other)),
             };
+
+            // The password was verified at this auth revision, and may have changed in a later one.
             if auth.table.revision() == revision {
                 response.token = auth.tokens.issue(&request.name, revision, response.token)?;
                 member.fill_header(&mut response.header);

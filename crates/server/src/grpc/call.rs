@@ -1,4 +1,5 @@
-//! The checks, limits, audit lines, metrics and errors that all methods share (etcd server/etcdserver/api/v3rpc/interceptor.go).
+//! The checks, limits, audit lines, metrics and errors that all methods share (etcd
+//! server/etcdserver/api/v3rpc/interceptor.go).
 //!
 //! Invariant: every started call is counted as handled exactly once, a cancelled one as `Canceled`.
 
@@ -314,7 +315,8 @@ impl Api {
         Ok(caller)
     }
 
-    /// The same checks without waiting, counting or logging. `None` if one fails, or if the token is not known here yet.
+    /// The same checks without waiting, counting or logging. `None` if one fails, or if the token is not known here
+    /// yet.
     pub(super) fn check_now(&self, method: Method, metadata: &Metadata) -> Option<Caller> {
         self.check_client(method, metadata).ok()?;
         self.check_leader(metadata).ok()?;

@@ -1,11 +1,13 @@
-//! The frequent calls of the KV service, served on the task of their connection: without a task, timer or channel for each call.
+//! The frequent calls of the KV service, served on the task of their connection: without a task, timer or channel for
+//! each call.
 //!
 //! Invariants:
-//! - Only the plain case is handled here. A call that must wait, is rejected or reads much is passed to the same service as all others, which
-//!   decides and words the result.
-//! - There are no checks of its own here: it calls those of the service, for metadata, callers, requests and permissions.
-//! - Everything that has arrived is read before it is given to the run loop, so a write whose cancellation has arrived too is not proposed.
-//!   Linearizable reads share a confirmation.
+//! - Only the plain case is handled here. A call that must wait, is rejected or reads much is passed to the same
+//!   service as all others, which decides and words the result.
+//! - There are no checks of its own here: it calls those of the service, for metadata, callers, requests and
+//!   permissions.
+//! - Everything that has arrived is read before it is given to the run loop, so a write whose cancellation has arrived
+//!   too is not proposed. Linearizable reads share a confirmation.
 
 mod encode;
 mod keep_alive;
@@ -289,6 +291,7 @@ impl Calls for DirectCalls {
         if !is_grpc || head.get("grpc-encoding").is_some_and(|encoding| encoding != "identity") {
             return false;
         }
+
         let metadata = Metadata::from(head);
         if method == Method::LeaseKeepAlive {
             // The service watches the leader for clients that require one.
@@ -298,6 +301,7 @@ impl Calls for DirectCalls {
             let Some(caller) = self.api.check_now(method, &metadata) else {
                 return false;
             };
+
             self.streams
                 .count(&self.api.member.metrics, metadata.client_version.as_ref());
             let mut call = Call::start(&self.api, method);

@@ -138,6 +138,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
             failure: vec![get(&key)],
         })
         .await?;
+
     let mut leader = LeaderKey {
         name: request.name,
         key: key.clone(),
@@ -148,6 +149,8 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
     if let Some(kv) = existing {
         leader.rev = kv.create_revision;
     }
+
+    // If the call is cancelled, the guard removes its key from the queue.
     let guard = KeyGuard::new(client, &prefix, &key, leader.rev);
     if existing.is_some_and(|kv| kv.value != request.value) {
         proclaim(client, &leader, request.value).await?;
@@ -155,6 +158,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
     let current = client.wait_for_turn(&prefix, &key, leader.rev).await?;
     guard.disarm();
     current.ok_or_else(|| Error::Internal(EXPIRED.into()))?;
+
     // As in etcd, this is the header of the first transaction even if a value was proclaimed afterwards.
     Ok(CampaignResponse {
         header: txn.header,
@@ -196,6 +200,7 @@ async fn observe(
         revision,
         ..client.api.member.header_without_revision()
     };
+
     loop {
         let first = client.range(&oldest_key(prefix)).await?;
         let current = first.header.map_or(0, |header| header.revision);
@@ -211,6 +216,7 @@ async fn observe(
                 }
             }
         };
+
         let key = leader.key.clone();
         send(header(revision), leader).await?;
         let mut watcher = client.watch(key, Bytes::new(), revision + 1).await?;

@@ -48,6 +48,7 @@ impl Health for Api {
     async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (call, _) = self.stream(Method::HealthWatch, request.metadata()).await?;
         call.received();
+
         let is_known = request.get_ref().service.is_empty();
         let (responses, stream) = mpsc::channel(1);
         let api = self.clone();
@@ -58,6 +59,7 @@ impl Health for Api {
                     call.sent();
                 }
             };
+
             let mut stop = api.member.stop.clone();
             let mut last = None;
             let code = loop {
@@ -80,6 +82,7 @@ impl Health for Api {
             };
             call.finish(code);
         });
+
         Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 }

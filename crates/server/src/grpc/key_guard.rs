@@ -1,7 +1,7 @@
 //! Removes the key of a cancelled call from the queue of a lock or election.
 //!
-//! Invariant: a deletion that is retried, and may thus be late, never removes the key of the owner. The client may have called again
-//! with the same lease, which continues with the same key.
+//! Invariant: a deletion that is retried, and may thus be late, never removes the key of the owner. The client may have
+//! called again with the same lease, which continues with the same key.
 
 use std::pin::pin;
 

@@ -128,7 +128,8 @@ impl Api {
             self.member.raise_if_no_space(request.check(&self.member)).await?;
         }
 
-        // Limits come before the quota and the queue, so that a client beyond its limit raises no alarm and holds no permit.
+        // Limits come before the quota and the queue, so that a client beyond its limit raises no alarm and holds no
+        // permit.
         let charge = self
             .admit(&caller, Demand::Kv(request.operation()), patience(metadata))
             .await?;
@@ -149,8 +150,8 @@ impl Api {
         settle(charge, result.await)
     }
 
-    /// Denies a transaction here that the members would otherwise deny when they apply it. If the permissions change in between, all
-    /// members reject its auth revision.
+    /// Denies a transaction here that the members would otherwise deny when they apply it. If the permissions change in
+    /// between, all members reject its auth revision.
     async fn check_disputed(&self, caller: &Caller, request: &TxnRequest) -> Result<(), Error> {
         // A signed token may be newer than the permissions that this member has applied.
         self.member.handle.read_barrier().await?;

@@ -223,6 +223,7 @@ async fn keep_alive(
             },
             outcome = poll_fn(|cx| renewals.poll_next(cx)) => Some(outcome),
         };
+
         match outcome {
             None => {}
             Some(Ok(response)) => {

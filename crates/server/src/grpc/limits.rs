@@ -58,14 +58,16 @@ impl Api {
         if let Some(charge) = account.try_admit(member, demand) {
             return Ok(Some(charge));
         }
+
         // Otherwise the error would reveal the size of keys that the caller may not read.
         if let Demand::Kv(request) = demand {
             self.check_permissions(caller, request)?;
         }
-        // Boxed, so that the rare wait does not enlarge the future of every call.
+        // The future is boxed, so that the rare wait does not enlarge the future of every call.
         let charge = Box::pin(account.admit(member, demand, patience))
             .await
             .map_err(Error::Limited)?;
+
         if let Some(limit) = charge.delayed_by {
             member.metrics.delayed_requests.with(&[limit.name()]).inc();
             if let Some(statistics) = &member.clients.statistics {

@@ -54,6 +54,7 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
             failure: vec![get(&key), owner],
         })
         .await?;
+
     let revision = if txn.succeeded {
         header_revision(&txn)
     } else {
@@ -63,6 +64,8 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
         let header = txn.header;
         return Ok(LockResponse { header, key });
     }
+
+    // If the call is cancelled, the guard removes its key from the queue.
     let guard = KeyGuard::new(client, &prefix, &key, revision);
     let current = client.wait_for_turn(&prefix, &key, revision).await?;
     guard.disarm();

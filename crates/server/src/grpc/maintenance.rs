@@ -81,7 +81,8 @@ impl Maintenance for Api {
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
         self.unary(Method::HashKv, &metadata, |_| {
-            // The caller may discard other copies of the data because of this hash, so cached pages must not hide damage.
+            // The caller may discard other copies of the data because of this hash, so cached pages must not hide
+            // damage.
             self.member.kv.file().clear_cache();
             self.member.hash_kv(request.revision)
         })
@@ -153,6 +154,7 @@ impl Member {
     fn status(&self) -> StatusResponse {
         let status = self.handle.status();
         let version = self.cluster_version();
+
         let mut errors = Vec::new();
         if status.leader == 0 {
             errors.push(Error::NoLeader.to_string());
@@ -164,6 +166,7 @@ impl Member {
             errors.push(DISK_FULL.into());
         }
         errors.extend(status.stall_error().map(String::from));
+
         StatusResponse {
             header: Some(self.header()),
             version: VERSION.into(),

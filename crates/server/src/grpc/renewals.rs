@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A renewal starts when it arrives, however many earlier ones wait.
-//! - Responses keep the order of their requests, as in etcd, except that a slow one delays later ones for at most [`ORDER_WAIT`].
+//! - Responses keep the order of their requests, as in etcd, except that a slow one delays later ones for at most
+//!   [`ORDER_WAIT`].
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -70,9 +71,11 @@ impl Renewals {
 
     /// Starts a renewal. Returns its response if that can be sent now; otherwise [`Renewals::poll_next`] returns it.
     pub fn start(&mut self, id: i64) -> Option<LeaseKeepAliveResponse> {
-        // Taken before the renewal: the client must not see a revision at which the lease may already be revoked.
+        // The header is taken before the renewal: the client must not see a revision at which the lease may already be
+        // revoked.
         let header = Some(self.api.member.header());
         let response = move |ttl| LeaseKeepAliveResponse { header, id, ttl };
+
         // The token may expire and permissions may change during the stream, so authenticate each renewal.
         let caller = self.api.caller_now(&self.metadata);
         let renewed = caller.and_then(|caller| self.api.member.renew_lease_now(&caller, id));
@@ -80,12 +83,14 @@ impl Renewals {
         if is_first && renewed.is_some() {
             return renewed.map(response);
         }
+
         let waiting = self.waiting.get_or_insert_default();
         if let Some(ttl) = renewed {
             let turn = std::future::ready(Turn::Finished(Ok(response(ttl))));
             waiting.in_order.push_back(Box::pin(turn));
             return None;
         }
+
         let (api, metadata, limit) = (self.api.clone(), self.metadata.clone(), waiting.limit.clone());
         let mut renewal: Boxed<Outcome> = Box::pin(async move {
             let caller = api.caller(&metadata).await;

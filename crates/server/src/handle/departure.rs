@@ -7,8 +7,8 @@ use tokio::time::timeout;
 use super::{Command, Error, Handle};
 
 impl Handle {
-    /// A member that takes longer to drain its clients is removed anyway. This is less than the grace period of its connections, one of
-    /// which may carry the request for the removal.
+    /// A member that takes longer to drain its clients is removed anyway. This is less than the grace period of its
+    /// connections, one of which may carry the request for the removal.
     pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
     /// Transfers leadership to the voter that has been connected for longest (etcd server/etcdserver/server.go,
@@ -30,8 +30,8 @@ impl Handle {
         }
     }
 
-    /// Hands over the leadership, sends clients to other members, and waits until their requests are finished. Clients are accepted
-    /// again an election timeout later.
+    /// Hands over the leadership, sends clients to other members, and waits until their requests are finished. Clients
+    /// are accepted again an election timeout later.
     pub async fn drain(&self) -> Result<(), Error> {
         tracing::info!("draining clients before this member is removed");
         // A slow transfer must leave time to send the clients elsewhere.

@@ -29,7 +29,13 @@ pub enum Error {
     #[error("etcdserver: too many requests")]
     TooManyRequests,
     /// The client has exceeded a limit. The texts are those for an overloaded member and for a full database.
-    #[error("{}", match .0 { Limit::Storage | Limit::History => Error::Refused(Refusal::NoSpace), _ => Error::TooManyRequests })]
+    #[error(
+        "{}",
+        match .0 {
+            Limit::Storage | Limit::History => Error::Refused(Refusal::NoSpace),
+            _ => Error::TooManyRequests
+        }
+    )]
     Limited(Limit),
     /// The encoded request is larger than `--max-request-bytes`.
     #[error("etcdserver: request is too large")]

@@ -1,6 +1,7 @@
 //! Proposals: the checks before them, and their cancellation.
 //!
-//! Invariant: the run loop and the peer transport learn of every proposal whose client has stopped waiting, so that it is not sent later.
+//! Invariant: the run loop and the peer transport learn of every proposal whose client has stopped waiting, so that it
+//! is not sent later.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,6 +53,7 @@ impl Handle {
         origin: Option<Origin>,
         mut request: InternalRaftRequest,
     ) -> Result<Response, Error> {
+        // Revocations free space, so they are accepted with a larger backlog.
         let priority = request.lease_revoke.is_some();
         let gap_max = if priority {
             APPLY_GAP_MAX_PRIORITY
@@ -61,11 +63,13 @@ impl Handle {
         let id = self.next_id();
         request.header.get_or_insert_default().id = id;
         self.check_proposal(request.encoded_len(), gap_max)?;
+
         let physical = request.compaction.as_ref().filter(|compaction| compaction.physical);
         let compact_revision = physical.map(|compaction| compaction.revision);
         let data = Bytes::from(request.encode_to_vec());
         let ticket = origin.map(|origin| origin.ticket(data.clone()));
         let proposal = self.proposal(id, data, waiter::current());
+
         let started = Instant::now();
         let mut cancel = CancelOnDrop {
             handle: self,
@@ -81,6 +85,7 @@ impl Handle {
         };
         cancel.id = None;
         let response = response.inspect_err(|error| self.count_failed_proposal(error))?;
+
         if let Some(revision) = compact_revision {
             self.request_without_timeout(|reply| Command::WaitCompacted { revision, reply })
                 .await?;
@@ -105,7 +110,8 @@ impl Handle {
         self.send(Command::Cancel(id)).ok();
     }
 
-    /// Removes the cancelled proposals from a message that is about to be written to a peer. `None` if nothing is left to send.
+    /// Removes the cancelled proposals from a message that is about to be written to a peer. `None` if nothing is left
+    /// to send.
     pub fn without_cancelled(&self, message: Message) -> Option<Message> {
         self.shared.withdrawals.filter(message)
     }
@@ -120,7 +126,8 @@ impl Handle {
         Ok(())
     }
 
-    /// Prepares an encoded message, the value of a field of `InternalRaftRequest`, for [`Handle::propose_encoded`]. Sets the request id.
+    /// Prepares an encoded message, the value of a field of `InternalRaftRequest`, for [`Handle::propose_encoded`].
+    /// Sets the request id.
     pub fn encode(&self, mut header: RequestHeader, field: u32, message: &[u8]) -> EncodedRequest {
         header.id = self.next_id();
         EncodedRequest::new(&header, field, message)
@@ -131,8 +138,8 @@ impl Handle {
         self.check_proposal(request.data.len(), APPLY_GAP_MAX).is_ok()
     }
 
-    /// Proposes a request that [`Handle::accepts`]. The inbox gets the result, with the request's id. Call [`Handle::cancel`] if the
-    /// client stops waiting before that.
+    /// Proposes a request that [`Handle::accepts`]. The inbox gets the result, with the request's id. Call
+    /// [`Handle::cancel`] if the client stops waiting before that.
     pub fn propose_encoded(
         &self,
         origin: Option<Origin>,
@@ -150,7 +157,8 @@ impl Handle {
         self.send(command).ok();
     }
 
-    /// The error of a write that has waited since `started` for too long. etcd returns another one if it had no leader to send it to.
+    /// The error of a write that has waited since `started` for too long. etcd returns another one if it had no leader
+    /// to send it to.
     pub fn time_out_write(&self, started: Instant) -> Error {
         self.shared.status.proposals_failed.fetch_add(1, Ordering::Relaxed);
         let leadership = *self.shared.leadership.borrow();
@@ -180,7 +188,8 @@ impl Handle {
         let (reply, response) = tokio::sync::oneshot::channel();
         // If the run loop has ended, dropping the command is the response.
         self.send(Command::ProposeConfChange { change, reply }).ok();
-        // As in etcd, only the client ends the wait. Clients retry after a timeout, and would be told that the member exists.
+        // As in etcd, only the client ends the wait. Clients retry after a timeout, and would be told that the member
+        // exists.
         let members = response.await.unwrap_or(Err(Error::Stopped));
         cancel.id = None;
         members.inspect_err(|error| self.count_failed_proposal(error))

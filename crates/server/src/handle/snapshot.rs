@@ -67,12 +67,15 @@ impl Handle {
         if index == 0 {
             return Err(Error::Internal("the MsgSnap has no snapshot index".into()));
         }
+
+        // If the disk hangs, each retry of the leader would otherwise block another thread.
         let permit = self.shared.snapshot_writers.0.clone().try_acquire_owned().ok();
         let Some(permit) = permit.filter(|_| self.status().stall != Some(Stall::Disk)) else {
             return Err(Error::Internal(
                 "cannot save a snapshot: earlier writes have not finished".into(),
             ));
         };
+
         let failed = |error: io::Error| Error::Internal(format!("saving a received snapshot: {error}"));
         // `tmp*` is purged from this directory at start, as in etcd, so a crash leaves no partial file behind.
         let name = format!("tmp-{:x}-{index:016x}", self.next_id());
@@ -82,6 +85,7 @@ impl Handle {
             let _permit = permit;
             write_file(path, queue, &metrics)
         });
+
         loop {
             let chunk = database.next().await.transpose().map_err(failed)?;
             let is_last = chunk.is_none();
@@ -90,6 +94,7 @@ impl Handle {
             }
         }
         let (partial, size) = writer.await.map_err(io::Error::other).flatten().map_err(failed)?;
+
         let (message, path) = (Box::new(message), partial.persist());
         self.request(|reply| Command::SnapshotReceived { message, path, reply })
             .await?;

@@ -1,6 +1,7 @@
 //! Who waits for the proposals of the current task, and for how long.
 //!
-//! Invariant: a call does not run after its deadline, so it cannot start a write then, however long it has waited for something else.
+//! Invariant: a call does not run after its deadline, so it cannot start a write then, however long it has waited for
+//! something else.
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -44,7 +45,8 @@ pub async fn with_deadline<T>(
     result.unwrap_or(Err(Error::DeadlineExceeded))
 }
 
-/// Runs work for a client that has gone. Its proposals are not retried, because the client may have continued on another member.
+/// Runs work for a client that has gone. Its proposals are not retried, because the client may have continued on
+/// another member.
 pub fn unattended<F: Future>(work: F) -> impl Future<Output = F::Output> {
     WAITER.scope(Waiter::Nobody, work)
 }

@@ -24,10 +24,10 @@ pub(super) fn check_host<B>(config: &Config, secure: bool, request: &Request<B>)
     }
     tracing::warn!(host, "rejecting HTTP request to prevent DNS rebinding attacks");
     let text = format!(
-        "\netcd received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of the following \
-         options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname you want to use to the whitelist \
-         in settings.\n  - e.g. etcd --host-whitelist {host:?}\n\nThis requirement has been added to help prevent \"DNS \
-         Rebinding\" attacks (CVE-2018-5702).\n"
+        "\netcd received your request, but the Host header was unrecognized.\n\nTo fix this, choose one of the \
+         following options:\n- Enable TLS, then any HTTPS request will be allowed.\n- Add the hostname you want to \
+         use to the whitelist in settings.\n  - e.g. etcd --host-whitelist {host:?}\n\nThis requirement has been \
+         added to help prevent \"DNS Rebinding\" attacks (CVE-2018-5702).\n"
     );
     Some(error(StatusCode::MISDIRECTED_REQUEST, &text))
 }

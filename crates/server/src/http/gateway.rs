@@ -199,6 +199,7 @@ where
             }
         }
     });
+
     Body::new(StreamBody::new(ReceiverStream::new(stream)))
 }
 

@@ -139,9 +139,11 @@ pub(super) async fn check(member: &Member, method: &Method, path: &str, query: &
                 .collect()
         }
     };
+
     if let Some(rejection) = reject_unless_get(method) {
         return Some(rejection);
     }
+
     let mut reason = String::new();
     let mut failed = false;
     for check in selected {
@@ -162,6 +164,7 @@ pub(super) async fn check(member: &Member, method: &Method, path: &str, query: &
     if path == "/readyz" && member.handle.status().is_disk_full {
         reason.push_str(&format!("[!]disk_space warning: {DISK_FULL}\n"));
     }
+
     if failed {
         tracing::error!(path, reason, "Health check error");
         return Some(error(StatusCode::SERVICE_UNAVAILABLE, &reason));

@@ -24,7 +24,8 @@ const SECONDS_MAX: u64 = 300;
 pub(super) async fn serve(path: &str, query: &str) -> FullResponse {
     match path.trim_start_matches("/debug/pprof").trim_matches('/') {
         "" => plain(
-            "/debug/pprof/\n\nprofile?seconds=30   CPU profile by thread, for 'go tool pprof'\ncmdline              the command line\n",
+            "/debug/pprof/\n\nprofile?seconds=30   CPU profile by thread, for 'go tool pprof'\ncmdline              \
+             the command line\n",
         ),
         "cmdline" => plain(std::env::args().collect::<Vec<_>>().join("\0")),
         "profile" => profile(query).await,

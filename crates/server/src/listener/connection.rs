@@ -18,7 +18,8 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 /// RFC 8446, section 5.1.
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// The most encrypted output that waits for the socket. With rustls's default, a batch of responses takes several system calls.
+/// The most encrypted output that waits for the socket. With rustls's default, a batch of responses takes several
+/// system calls.
 const TLS_WRITE_BYTES: usize = 320 << 10;
 
 /// The kernel would buffer megabytes for each client that does not read, and cgroup v2 charges them to the member.
@@ -64,7 +65,8 @@ pub(super) async fn accept(listener: &Listener) -> io::Result<(RawStream, Option
     }
 }
 
-/// Performs the TLS handshake if `tls` is set and the client starts one. Logs why a client is rejected, and returns `None` for it.
+/// Performs the TLS handshake if `tls` is set and the client starts one. Logs why a client is rejected, and returns
+/// `None` for it.
 pub(super) async fn handshake(
     stream: RawStream,
     remote: Option<SocketAddr>,

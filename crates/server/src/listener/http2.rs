@@ -2,9 +2,10 @@
 //!
 //! Invariants:
 //! - All responses that are ready leave with one write.
-//! - Reading and writing alternate, so a large response delays no ping, cancellation or other call. Reading pauses only while the
-//!   connection is congested, or after too many cancellations.
-//! - The socket is closed after the client has closed it: input that arrives later would reset it, and discard output in transit.
+//! - Reading and writing alternate, so a large response delays no ping, cancellation or other call. Reading pauses only
+//!   while the connection is congested, or after too many cancellations.
+//! - The socket is closed after the client has closed it: input that arrives later would reset it, and discard output
+//!   in transit.
 //! - Requests that may wait for long, and streams, have a task of their own. It ends with its stream.
 //! - A connection has one timer, for the keepalive, the oldest call, a delayed acknowledgement and the end of a pause.
 
@@ -48,7 +49,8 @@ use crate::inbox::Inbox;
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Metadata of a request. Tokens of identity providers can have tens of KB; Go's limit is the same.
 const HEADERS_BYTES_MAX: u32 = 1 << 20;
-/// Streams that a client may reset in a second before it is slowed down. A Go client resets hundreds of calls at once when their context is cancelled.
+/// Streams that a client may reset in a second before it is slowed down. A Go client resets hundreds of calls at once
+/// when their context is cancelled.
 const RESETS_MAX: u32 = 4096;
 /// Output that is prepared for one write.
 const OUTPUT_BYTES: usize = 256 * 1024;
@@ -59,8 +61,8 @@ const UNSUBMITTED_BYTES_MAX: usize = 64 * 1024;
 /// Buffers that have grown beyond this size are given back once they are empty.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
-/// Serves a connection until the client closes it or, after a stop signal, all requests are answered. If the server refuses clients, they
-/// have as much time as after a stop signal.
+/// Serves a connection until the client closes it or, after a stop signal, all requests are answered. If the server
+/// refuses clients, they have as much time as after a stop signal.
 pub(super) async fn serve<S, B>(
     io: ClientStream,
     options: &HttpOptions,
@@ -80,6 +82,7 @@ where
             .as_mut()
             .map_or(Refusal::Nothing, |refuses| *refuses.borrow_and_update())
     };
+    // Without a response to its preface, the client uses its other endpoints meanwhile.
     if matches!(current_refusal(), Refusal::AllButRenewals { .. }) {
         tokio::time::sleep(refusal::ACCEPT_DELAY).await;
     }
@@ -87,6 +90,7 @@ where
     if refusal == Refusal::Everything {
         return Ok(());
     }
+
     let http = Connection::new(Config {
         streams_max: options.concurrent_streams_max,
         header_list_bytes_max: HEADERS_BYTES_MAX,
@@ -111,6 +115,7 @@ where
         unsubmitted_bytes: 0,
         end: None,
     };
+
     let result = loop {
         connection.refusal = tokio::select! {
             biased;
@@ -121,6 +126,7 @@ where
             }
             refusal = refusal::changed(&mut refuses) => refusal,
         };
+
         match connection.refusal {
             Refusal::Nothing => continue,
             Refusal::AllButRenewals { .. } => connection.http.shut_down(),
@@ -134,6 +140,7 @@ where
             return Ok(());
         }
     };
+
     tokio::time::timeout(options.grace_period, close(connection.into_stream()))
         .await
         .ok();
@@ -163,7 +170,8 @@ struct ConnectionTask<S> {
     refusal: Refusal,
     /// Input that was read since the calls were last submitted.
     unsubmitted_bytes: usize,
-    /// The result, once no more input is processed: after a protocol error, or at the end of the input. The output is written first.
+    /// The result, once no more input is processed: after a protocol error, or at the end of the input. The output is
+    /// written first.
     end: Option<io::Result<()>>,
 }
 
@@ -207,7 +215,8 @@ where
         }
     }
 
-    /// Ends the calls with a task that need the disk, with the status `Unavailable`. Returns whether other streams are open.
+    /// Ends the calls with a task that need the disk, with the status `Unavailable`. Returns whether other streams are
+    /// open.
     fn end_all_but_renewals(&mut self) -> bool {
         let open_streams = self.http.open_streams();
         let ended: Vec<_> = self
@@ -381,6 +390,7 @@ where
             self.http.reset(stream, ErrorCode::Protocol);
             return;
         };
+
         let credit = Arc::<Credit>::default();
         let response = response::send(
             self.service.clone(),
@@ -428,6 +438,7 @@ where
             else {
                 return Ok(());
             };
+
             // The timer is moved only when it is too late: deadlines move with each call.
             let next = tokio::time::Instant::from_std(next);
             if next < self.timer.deadline() || self.timer.is_elapsed() {
@@ -436,6 +447,7 @@ where
             if self.timer.as_mut().poll(cx).is_pending() {
                 return Ok(());
             }
+
             let now = Instant::now();
             self.http.send_delayed_ack();
             self.http.resume(now.duration_since(self.started));

@@ -111,6 +111,7 @@ pub async fn serve<F, S, B>(
                 if is_http2 {
                     return http2::serve(stream, &options, services.requests, services.calls, stop).await;
                 }
+
                 let inner = services.requests;
                 let service = hyper::service::service_fn(move |request: Request<Incoming>| {
                     inner.call(request.map(RequestBody::Http1))
@@ -169,10 +170,12 @@ where
         received.store(true, Ordering::Relaxed);
         service.call(request)
     });
+
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     let serving = builder.serve_connection(TokioIo::new(stream), service);
     tokio::pin!(serving);
+
     let without_request = async {
         sleep(first_request_timeout).await;
         if has_request.load(Ordering::Relaxed) {
@@ -218,6 +221,7 @@ async fn accept_loop<F, C>(
     let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
     let serve_connection = Arc::new(serve_connection);
     let mut connections = JoinSet::new();
+
     loop {
         while connections.try_join_next().is_some() {}
         let Ok(permit) = permits.clone().acquire_owned().await else {
@@ -235,6 +239,7 @@ async fn accept_loop<F, C>(
                 continue;
             }
         };
+
         let (tls, serve_connection) = (tls.clone(), serve_connection.clone());
         let (traffic, stop) = (traffic.clone(), stop.clone());
         connections.spawn(async move {
@@ -253,6 +258,7 @@ async fn accept_loop<F, C>(
             }
         });
     }
+
     drop(listener);
     let drained = async { while connections.join_next().await.is_some() {} };
     tokio::time::timeout(options.grace_period, drained).await.ok();

@@ -57,8 +57,8 @@ impl ClientStream {
     }
 }
 
-/// Like etcd, closes a connection that speaks neither version of HTTP: its client could not read a response. An empty or incomplete line
-/// is left to the server for HTTP/1.
+/// Like etcd, closes a connection that speaks neither version of HTTP: its client could not read a response. An empty
+/// or incomplete line is left to the server for HTTP/1.
 fn check_request_line(first: &[u8]) -> io::Result<()> {
     let end = first.iter().position(|byte| *byte == b'\n').unwrap_or(0);
     let line = first[..end].trim_ascii();

@@ -57,7 +57,8 @@ async fn replaces_stale_unix_sockets_only() {
     bind(&url).unwrap();
 }
 
-/// Opens an HTTP/2 connection. Returns it with the first frames of the server, which are empty if it closes the connection.
+/// Opens an HTTP/2 connection. Returns it with the first frames of the server, which are empty if it closes the
+/// connection.
 async fn connect(port: u16) -> (TcpStream, Vec<u8>) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];

@@ -1,4 +1,5 @@
-//! Passes log lines to a thread of their own, because a pipe that nobody reads or a hanging disk blocks a write for any time.
+//! Passes log lines to a thread of their own, because a pipe that nobody reads or a hanging disk blocks a write for any
+//! time.
 //!
 //! Invariants:
 //! - While the output keeps up, a line is written before the call that logs it returns.

@@ -92,8 +92,8 @@ where
     }
 }
 
-/// Runs a call to `leader`, and fails it with [`Error::NotLeader`] once another member leads. While there is no leader, the previous one
-/// is still the only member that may respond.
+/// Runs a call to `leader`, and fails it with [`Error::NotLeader`] once another member leads. While there is no leader,
+/// the previous one is still the only member that may respond.
 async fn until_replaced<T>(
     leader: u64,
     mut leadership: watch::Receiver<Leadership>,

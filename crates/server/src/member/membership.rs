@@ -61,7 +61,8 @@ impl Member {
         }
         // Other members may have failed or been removed meanwhile.
         self.check_remove(id)?;
-        // The peers may reject a removed member before it learns that its removal is committed. Their rejection proves that it is.
+        // The peers may reject a removed member before it learns that its removal is committed. Their rejection proves
+        // that it is.
         let mut removed = self.removed.clone();
         tokio::select! {
             biased;
@@ -208,7 +209,8 @@ impl Member {
         // The new member counts as disconnected.
         if voters.len() > 1 && self.count_connected(&voters) < quorum(voters.len() + 1) {
             tracing::warn!(
-                "rejecting member add request; local member has not been connected to majority peers, reconfigure breaks active quorum"
+                "rejecting member add request; local member has not been connected to majority peers, reconfigure \
+                 breaks active quorum"
             );
             return Err(Error::Refused(Refusal::Unhealthy));
         }
@@ -238,7 +240,8 @@ impl Member {
         }
         if self.count_connected(&voters).saturating_sub(1) < 1 + voters.len().saturating_sub(1) / 2 {
             tracing::warn!(
-                "rejecting member remove request; local member has not been connected to all peers, reconfigure breaks active quorum"
+                "rejecting member remove request; local member has not been connected to all peers, reconfigure \
+                 breaks active quorum"
             );
             return Err(Error::Refused(Refusal::Unhealthy));
         }

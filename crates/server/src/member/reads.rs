@@ -105,8 +105,8 @@ impl Member {
         }
     }
 
-    /// Resolves while this member has a leader and applies a long entry. That delays linearizable reads on all members at
-    /// once, and is no reason to take them out of service.
+    /// Resolves while this member has a leader and applies a long entry. That delays linearizable reads on all members
+    /// at once, and is no reason to take them out of service.
     async fn busy_with_long_entry(&self) {
         loop {
             tokio::time::sleep(self.handle.limits().tick).await;

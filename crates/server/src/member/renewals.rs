@@ -1,4 +1,5 @@
-//! Lease renewals (etcd server/etcdserver/v3_server.go). The lessor decides whether one can be confirmed, and for what it must wait.
+//! Lease renewals (etcd server/etcdserver/v3_server.go). The lessor decides whether one can be confirmed, and for what
+//! it must wait.
 //!
 //! Invariants:
 //! - A renewal preserves the lease's keys, so it requires permissions for all of them, except for root.
@@ -94,7 +95,8 @@ impl Member {
         self.handle.propose(request).await.map(drop)
     }
 
-    /// Renews the leases of a follower's clients. It waits for a confirmation of the leadership, but not for single leases.
+    /// Renews the leases of a follower's clients. It waits for a confirmation of the leadership, but not for single
+    /// leases.
     pub(super) async fn renew_batch(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
         let arrived = self.uptime();
         let mut renewals = vec![Renewal::ConfirmLeadershipFirst; ids.len()];

@@ -69,7 +69,8 @@ impl GrpcMetrics {
         &self.methods[method as usize]
     }
 
-    /// Methods whose series exist. Ours appear when they are used, and etcd registers Lock and Election too late for go-grpc-prometheus to initialise them.
+    /// Methods whose series exist. Ours appear when they are used, and etcd registers Lock and Election too late for
+    /// go-grpc-prometheus to initialise them.
     fn initialised(&self) -> impl Iterator<Item = &MethodMetrics> {
         self.methods.iter().filter(|metrics| {
             let service = metrics.method.service();
@@ -99,6 +100,7 @@ impl GrpcMetrics {
             "Total number of gRPC stream messages sent by the server.",
             |metrics| &metrics.sent,
         );
+
         let help = "Total number of RPCs completed on the server, regardless of success or failure.";
         let mut family = text.family("grpc_server_handled_total", Kind::Counter, help);
         for metrics in self.initialised() {
@@ -108,8 +110,10 @@ impl GrpcMetrics {
                 family.sample("", &labels, handled.get() as f64);
             }
         }
+
         if self.extensive {
-            let help = "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.";
+            let help = "Histogram of response latency (seconds) of gRPC that had been application-level handled by \
+                the server.";
             let mut family = text.family("grpc_server_handling_seconds", Kind::Histogram, help);
             for metrics in self.initialised() {
                 metrics.duration.write_samples(&mut family, &metrics.labels());

@@ -18,6 +18,7 @@ pub(super) fn write(text: &mut TextEncoder) {
         );
         text.single("os_fd_used", Kind::Gauge, "The number of used file descriptors.", open);
     }
+
     if let Ok((soft, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
         text.single(
             "process_max_fds",
@@ -31,6 +32,7 @@ pub(super) fn write(text: &mut TextEncoder) {
         let help = "Maximum amount of virtual memory available in bytes.";
         text.single("process_virtual_memory_max_bytes", Kind::Gauge, help, soft as f64);
     }
+
     let (Some(page), Some(tick)) = (conf(SysconfVar::PAGE_SIZE), ticks_per_second()) else {
         return;
     };
@@ -65,6 +67,7 @@ pub(super) fn write(text: &mut TextEncoder) {
             );
         }
     }
+
     if let Some((received, sent)) = network() {
         let help = "Number of bytes received by the process over the network.";
         text.single("process_network_receive_bytes_total", Kind::Counter, help, received);

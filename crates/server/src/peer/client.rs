@@ -167,6 +167,7 @@ impl PeerClient {
             .uri(target)
             .body(body)
             .map_err(io::Error::other)?;
+
         let headers = request.headers_mut();
         let host = if parsed.scheme.is_unix() {
             dial::server_name(&parsed)
@@ -177,6 +178,7 @@ impl PeerClient {
         if let Some(credentials) = proxy.flatten() {
             headers.insert(http::header::PROXY_AUTHORIZATION, credentials);
         }
+
         let identity = &self.identity;
         set_header(headers, FROM_HEADER, &format!("{:x}", identity.member_id))?;
         set_header(headers, SERVER_VERSION_HEADER, VERSION)?;

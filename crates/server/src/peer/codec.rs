@@ -212,6 +212,7 @@ impl Decoder {
         if count > FRAME_BYTES_MAX {
             return Err(CodecError::TooLarge(count));
         }
+
         // Find the end first: an incomplete frame must not be consumed.
         let mut end = 9;
         for _ in 0..count {
@@ -226,6 +227,7 @@ impl Decoder {
         if input.len() < end + 8 {
             return self.wait_for(end + 8);
         }
+
         let mut frame: Bytes = input.split_to(end + 8).freeze();
         frame.advance(9);
         let mut entries = Vec::new();
@@ -233,6 +235,7 @@ impl Decoder {
             let len = frame.get_u64() as usize;
             entries.push(Entry::decode(frame.split_to(len))?);
         }
+
         let message = Message {
             r#type: MessageType::MsgApp.into(),
             from: self.remote,

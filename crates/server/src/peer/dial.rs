@@ -52,8 +52,8 @@ impl Proxies {
     }
 }
 
-/// Connects without TLS. If a name has addresses of both families, the other one is tried after 300 ms, as in Go, so that
-/// one that drops packets does no harm.
+/// Connects without TLS. If a name has addresses of both families, the other one is tried after 300 ms, as in Go, so
+/// that one that drops packets does no harm.
 pub(super) async fn open(url: &Url, proxies: &Proxies, timeout: Duration) -> io::Result<Stream> {
     if url.scheme.is_unix() {
         let connected = UnixStream::connect(&url.address).await;
@@ -61,10 +61,12 @@ pub(super) async fn open(url: &Url, proxies: &Proxies, timeout: Duration) -> io:
             .map(Either::Right)
             .map_err(|error| failed(&url.address, &error));
     }
+
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
-    // Divided among the addresses of a family.
+    // The timeout is divided among the addresses of a family.
     connector.set_connect_timeout(Some(timeout));
+
     let target: Uri = url.to_string().parse().map_err(io::Error::other)?;
     let stream = match proxies.find(url) {
         None => connector
@@ -87,6 +89,7 @@ pub(super) async fn open(url: &Url, proxies: &Proxies, timeout: Duration) -> io:
             tunnel.call(target).await.map_err(|error| proxy_failed(&to, &error))?
         }
     };
+
     let stream = stream.into_inner();
     // Without TCP keepalive, a request to a machine that is gone would wait forever.
     set_options(&stream)?;

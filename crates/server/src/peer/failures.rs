@@ -1,4 +1,5 @@
-//! Chooses among the URLs of a member. One that has failed comes last, because a dead URL can take all the time that a caller has.
+//! Chooses among the URLs of a member. One that has failed comes last, because a dead URL can take all the time that a
+//! caller has.
 
 use std::collections::VecDeque;
 use std::io;

@@ -9,8 +9,8 @@
 //!   removed, since member IDs are never reused.
 //! - A mismatch is always reported with status 412: 410 and 403 would make a Go member shut down.
 //! - A directory that already held a log when it was named is "adopted": it came from etcd, or from a copy without the
-//!   name. It has not lost data, so its new name replaces the old one. A restored snapshot is not adopted: it has neither
-//!   the log nor the votes of the member whose ID it carries.
+//!   name. It has not lost data, so its new name replaces the old one. A restored snapshot is not adopted: it has
+//!   neither the log nor the votes of the member whose ID it carries.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -49,9 +49,9 @@ pub fn is_mismatch(error: &str) -> bool {
 
 fn mismatch(member_id: u64, expected: u128, actual: u128) -> String {
     format!(
-        "member {member_id:x} has {MISMATCH} ({actual:032x}) than before ({expected:032x}): start it with its previous directory; if \
-         that is lost, remove the member from the cluster and add a new one with an empty directory. A restored snapshot can only \
-         replace the data of all members"
+        "member {member_id:x} has {MISMATCH} ({actual:032x}) than before ({expected:032x}): start it with its \
+         previous directory; if that is lost, remove the member from the cluster and add a new one with an empty \
+         directory. A restored snapshot can only replace the data of all members"
     )
 }
 

@@ -89,7 +89,8 @@ impl Link {
         }
     }
 
-    /// The peer has dialled a stream. As in etcd, it counts as connected from now on, not from our next attempt to dial it.
+    /// The peer has dialled a stream. As in etcd, it counts as connected from now on, not from our next attempt to dial
+    /// it.
     pub fn set_active(&self) {
         self.state.set_active();
     }
@@ -132,6 +133,7 @@ impl Link {
             let index = snapshot::index(&outgoing.message);
             let to = format!("{:x}", state.peer_id);
             tracing::info!(index, to, bytes = size, "sending database snapshot");
+
             let compresses = state
                 .shared
                 .client
@@ -144,6 +146,7 @@ impl Link {
             };
             let statistics = state.statistics.clone();
             let body = snapshot::encode(outgoing, compresses, move |bytes| statistics.sent(bytes));
+
             match pipeline::post(&state, path, "application/octet-stream", size, || Some(body)).await {
                 Ok(()) => {
                     tracing::info!(index, to, bytes = size, "sent database snapshot");

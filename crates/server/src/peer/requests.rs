@@ -99,7 +99,8 @@ impl PeerClient {
         LeaseKeepAliveResponse::decode(body).map_err(|error| Error::Internal(error.to_string()))
     }
 
-    /// Asks the leader to renew the leases that need not wait for entries. Returns `None` if it does not know such requests.
+    /// Asks the leader to renew the leases that need not wait for entries. Returns `None` if it does not know such
+    /// requests.
     pub async fn forward_lease_renewals(
         &self,
         urls: &[String],

@@ -50,6 +50,7 @@ impl Transport {
             }
             Err(HttpError(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed".into()))
         };
+
         match path.as_str() {
             "/raft" => {
                 expect(Method::POST)?;
@@ -135,9 +136,9 @@ impl Transport {
         Ok(())
     }
 
-    /// Checks the incarnation that the sender expects here, and returns its own ID and incarnation. A member whose data directory is
-    /// another one than before has lost entries that it acknowledged, and must not vote or be counted under its old ID. Go members send
-    /// no incarnation and are not checked.
+    /// Checks the incarnation that the sender expects here, and returns its own ID and incarnation. A member whose data
+    /// directory is another one than before has lost entries that it acknowledged, and must not vote or be counted
+    /// under its old ID. Go members send no incarnation and are not checked.
     fn sender_to_check<'a>(&self, headers: &'a HeaderMap) -> Result<Option<(u64, &'a str)>, HttpError> {
         if let Some(expected) = header(headers, EXPECTED_INCARNATION_HEADER) {
             let own = self.client().identity();

@@ -78,8 +78,8 @@ impl Transport {
         self.handler.set(handler).ok();
     }
 
-    /// Closes the connections to all peers, after the run loop has ended. Dropping the transport does not: it and the run loop's
-    /// handle hold references to each other.
+    /// Closes the connections to all peers, after the run loop has ended. Dropping the transport does not: it and the
+    /// run loop's handle hold references to each other.
     pub fn stop(&self) {
         *self.peers.write() = Peers::default();
     }

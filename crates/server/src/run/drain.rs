@@ -1,6 +1,7 @@
 //! The state of a member that sends its clients elsewhere because it is about to be removed.
 //!
-//! Invariant: draining ends soon after anybody has last waited for it, because the removal may have failed or been cancelled.
+//! Invariant: draining ends soon after anybody has last waited for it, because the removal may have failed or been
+//! cancelled.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +29,8 @@ impl Drain {
         self.awaited_at.is_some_and(|at| now < at + removal_time)
     }
 
-    /// Replies after a whole tick without requests, which leaves time for those that clients sent before they got the GOAWAY.
+    /// Replies after a whole tick without requests, which leaves time for those that clients sent before they got the
+    /// GOAWAY.
     pub fn tick(&mut self, finished: Option<u64>, now: Instant) {
         if !self.replies.is_empty() {
             self.awaited_at = Some(now);

@@ -70,6 +70,7 @@ pub(super) fn membership_changed(replica: &Replica<RealDisk>, previous: &Members
     let identity = replica.identity();
     let cluster_id = format!("{:x}", identity.cluster_id);
     let local_member_id = format!("{:x}", identity.member_id);
+
     match (&previous.cluster_version, &current.cluster_version) {
         (None, Some(cluster_version)) if previous.members.is_empty() => {
             tracing::info!(cluster_version, "set cluster version from store");
@@ -87,6 +88,7 @@ pub(super) fn membership_changed(replica: &Replica<RealDisk>, previous: &Members
         }
         _ => {}
     }
+
     for alarm in current.alarms.iter().filter(|alarm| !previous.alarms.contains(alarm)) {
         let from = format!("{:x}", alarm.member_id);
         tracing::warn!(alarm = alarm.alarm().as_str_name(), from, "alarm raised");

@@ -88,7 +88,13 @@ impl Observer for MetricsObserver {
         self.metrics.apply.with(&["v3", kind, success]).observe_duration(took);
         if let Some(expected) = self.slow_apply.filter(|limit| took > *limit) {
             self.metrics.slow_apply.inc();
-            tracing::warn!(?took, expected_duration = ?expected, prefix = "", request = kind, "apply request took too long");
+            tracing::warn!(
+                ?took,
+                expected_duration = ?expected,
+                prefix = "",
+                request = kind,
+                "apply request took too long"
+            );
         }
     }
 

@@ -2,8 +2,10 @@
 //!
 //! Invariants:
 //! - One round runs at a time. No connection waits for one on the replica's own thread.
-//! - That thread does nothing but ticks, so that heartbeats and elections are on time, however many connections have work.
-//! - A panic may leave a round half done, so no other one follows. The lock is that of the standard library, which a panic poisons.
+//! - That thread does nothing but ticks, so that heartbeats and elections are on time, however many connections have
+//!   work.
+//! - A panic may leave a round half done, so no other one follows. The lock is that of the standard library, which a
+//!   panic poisons.
 
 use std::sync::{Arc, Mutex, TryLockError};
 use std::thread::{self, Thread};

@@ -1,7 +1,8 @@
 //! The worker threads of the run loop.
 //!
 //! Invariants:
-//! - A thread finishes all its jobs and ends when its queue is closed. Its errors go to the run loop, which stops the member.
+//! - A thread finishes all its jobs and ends when its queue is closed. Its errors go to the run loop, which stops the
+//!   member.
 //! - On a full disk, a thread repeats its job until there is space or the member stops.
 
 use std::io;
@@ -18,8 +19,8 @@ use super::{Settings, log_messages};
 use crate::handle::{Command, CommandSender};
 use crate::metrics::Metrics;
 
-/// For threads that may apply entries. etcd's log can hold transactions with 5,000 levels, each of which takes a few KiB. Unused
-/// pages of a stack take no memory.
+/// For threads that may apply entries. etcd's log can hold transactions with 5,000 levels, each of which takes a few
+/// KiB. Unused pages of a stack take no memory.
 pub const STACK_BYTES: usize = 64 << 20;
 /// Approximate limit for the entries in one sync, because the first of them waits for all others.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -136,12 +137,15 @@ pub(super) fn start_log_writer(
                 size += next.size();
                 batch.push(next);
             }
+
             metrics.wal_write_bytes.add(size as i64);
             let write = || write_log(&mut writer, &mut batch, &metrics);
-            // Otherwise nothing in this batch was acknowledged.
+            // There is no result if the member stops while the disk is full. Nothing in this batch was acknowledged
+            // then.
             let Some(result) = stopping.retry_without_space(write, |_| {}) else {
                 return Ok(());
             };
+
             let failed = result.is_err();
             if commands.send(Command::Persisted(result)).is_err() || failed {
                 return Ok(());
@@ -193,6 +197,7 @@ pub(super) fn start_database_writer(
             let result = stopping.retry_without_space(|| job.run(), report);
             // The member stops, and space may have been freed since the last attempt.
             let result = result.unwrap_or_else(|| job.run());
+
             if is_commit {
                 // Alerts take this metric for the latency of the disk, so it must not grow with the size of a commit.
                 metrics
@@ -200,7 +205,8 @@ pub(super) fn start_database_writer(
                     .observe_duration(pacer.last_window_start(started).elapsed());
                 metrics.database_commit.observe_duration(started.elapsed());
             }
-            // It keeps the database file open.
+
+            // The job keeps the database file open.
             drop(job);
             commands.send(Command::Database(result)).ok();
             unfinished.fetch_sub(1, Ordering::Release);
@@ -236,7 +242,8 @@ impl WatchThread {
             loop {
                 let status = hub.step(clock.elapsed(), watch::StepBudget::default());
                 if let Err(error) = &status {
-                    // If the file is damaged, the next tick stops the member. Until then, watchers must not skip events.
+                    // If the file is damaged, the next tick stops the member. Until then, watchers must not skip
+                    // events.
                     tracing::error!(%error, "cannot read events for watchers that are behind");
                 }
                 if !matches!(status, Ok(watch::CatchUpStatus::More)) {

@@ -1,7 +1,7 @@
 //! Pending requests and their reply channels.
 //!
-//! Invariants: every request is removed: with a reply, after its client has disconnected, or at the end of the run loop, which drops all reply
-//! channels and thereby informs every client.
+//! Invariants: every request is removed: with a reply, after its client has disconnected, or at the end of the run
+//! loop, which drops all reply channels and thereby informs every client.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::task::Waker;
@@ -175,8 +175,8 @@ impl Waiters {
         }
     }
 
-    /// While a disk hangs: fails all proposals, and the reads that were waiting at the last call already. Returns the ids of the
-    /// proposals.
+    /// While a disk hangs: fails all proposals, and the reads that were waiting at the last call already. Returns the
+    /// ids of the proposals.
     pub fn time_out(&mut self) -> Vec<u64> {
         let ids = self.proposals.keys().copied().collect();
         for (_, reply) in std::mem::take(&mut self.proposals) {

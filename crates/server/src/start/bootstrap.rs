@@ -40,6 +40,7 @@ pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Resu
         tracing::info!(data_dir = %config.data_dir.display(), "server has already been initialized");
         return Ok(replica_config);
     }
+
     let members = parse_members(&config.initial_cluster).map_err(StartError::Bootstrap)?;
     let Some(own_urls) = members.get(&config.name) else {
         return Err(StartError::Bootstrap(format!(
@@ -55,6 +56,7 @@ pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Resu
             config.initial_cluster
         )));
     }
+
     let others = members.iter().filter(|(name, _)| **name != config.name);
     let others: Vec<&Vec<Url>> = others.map(|(_, urls)| urls).collect();
     if config.new_cluster {
@@ -69,6 +71,7 @@ pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Resu
         };
         return Ok(replica_config);
     }
+
     let joined = join(client, own_urls, &others).await?;
     let incarnation = Incarnation {
         name: replica_config.incarnation,
@@ -99,7 +102,11 @@ fn check_data_dir(config: &Config) -> Result<(), StartError> {
                 )));
             }
             name => {
-                tracing::warn!(filename = name, data_dir = %config.data_dir.display(), "found invalid file under data directory");
+                tracing::warn!(
+                    filename = name,
+                    data_dir = %config.data_dir.display(),
+                    "found invalid file under data directory"
+                );
             }
         }
     }
@@ -116,7 +123,8 @@ async fn check_own_urls(own: &[Url], advertised: &[Url]) -> Result<(), StartErro
     let missing: Vec<_> = advertised_set.difference(&own_set).cloned().collect();
     let extra: Vec<_> = own_set.difference(&advertised_set).cloned().collect();
     Err(StartError::Bootstrap(format!(
-        "--initial-advertise-peer-urls has {} but missing from --initial-cluster, which has {} for this member: make them equal",
+        "--initial-advertise-peer-urls has {} but missing from --initial-cluster, which has {} for this member: make \
+         them equal",
         missing.join(","),
         extra.join(",")
     )))
@@ -140,6 +148,7 @@ async fn check_not_bootstrapped(config: &Config, client: &PeerClient, others: &[
         let Some(own) = own.filter(|member| !member.client_ur_ls.is_empty()) else {
             continue;
         };
+
         let token = &config.initial_cluster_token;
         if !members.iter().any(|member| is_initial_member(member, token)) {
             tracing::warn!(
@@ -149,8 +158,9 @@ async fn check_not_bootstrapped(config: &Config, client: &PeerClient, others: &[
             continue;
         }
         return Err(StartError::Bootstrap(format!(
-            "member {:x} has already been bootstrapped, but {} does not have its data: correct --data-dir and --wal-dir; if the data is \
-             lost, remove the member from the cluster and add a new one; for a new cluster, set another --initial-cluster-token",
+            "member {:x} has already been bootstrapped, but {} does not have its data: correct --data-dir and \
+             --wal-dir; if the data is lost, remove the member from the cluster and add a new one; for a new cluster, \
+             set another --initial-cluster-token",
             own.id,
             config.data_dir.display()
         )));

@@ -1,5 +1,5 @@
-//! The log line that describes the configuration at the start, with etcd's message and fields (etcd server/embed/etcd.go,
-//! print).
+//! The log line that describes the configuration at the start, with etcd's message and fields (etcd
+//! server/embed/etcd.go, print).
 
 use serde_json::{Value, json};
 
@@ -31,6 +31,7 @@ fn fields(config: &Config, has_data: bool) -> Vec<(&'static str, Value)> {
         0 => DEFAULT_QUOTA_BYTES,
         bytes => bytes,
     };
+
     vec![
         ("etcd-version", json!(VERSION)),
         (

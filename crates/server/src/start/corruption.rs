@@ -33,6 +33,7 @@ pub(super) async fn check_before_start(
         revision = own.revision,
         "starting initial corruption check"
     );
+
     let mut differing = Vec::new();
     for peer in members.iter().filter(|member| member.id != own_id) {
         let peer_id = format!("{:x}", peer.id);
@@ -54,6 +55,7 @@ pub(super) async fn check_before_start(
             Err(error) => tracing::warn!(remote_peer_id = peer_id, %error, "cannot compare data with a peer"),
         }
     }
+
     if differing.is_empty() {
         tracing::info!(
             local_member_id = own_id_text,
@@ -62,8 +64,8 @@ pub(super) async fn check_before_start(
         return Ok(());
     }
     Err(StartError::Bootstrap(format!(
-        "{own_id_text} found data inconsistency with peers {}: compare members with 'etcdctl endpoint hashkv', remove the one that \
-         differs from the majority, and add a new one with an empty directory",
+        "{own_id_text} found data inconsistency with peers {}: compare members with 'etcdctl endpoint hashkv', remove \
+         the one that differs from the majority, and add a new one with an empty directory",
         differing.join(", ")
     )))
 }

@@ -37,6 +37,7 @@ pub(super) async fn join(client: &PeerClient, own: &[Url], others: &[&Vec<Url>])
     let peers: Vec<Vec<String>> = others.iter().map(|urls| url_strings(urls)).collect();
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
+        // No single peer decides: one that is partitioned, or whose disk hangs, returns a stale member list.
         let mut requests: FuturesUnordered<_> = peers.iter().map(|urls| client.fetch_members(urls)).collect();
         let (mut matches, mut mismatch, mut failure) = (Vec::new(), None, None);
         let mut patience = Duration::MAX;
@@ -52,6 +53,7 @@ pub(super) async fn join(client: &PeerClient, own: &[Url], others: &[&Vec<Url>])
                 Err(error) => failure = Some(error.to_string()),
             }
         }
+
         if let Some(joined) = most_credible(&matches) {
             return Ok(joined.clone());
         }
@@ -87,6 +89,7 @@ async fn identify(
     members: Vec<PbMember>,
 ) -> Result<JoinedCluster, StartError> {
     check_same_members(own, others, &members).await?;
+
     let own_urls = resolve::with_addresses(own).await;
     let mut member_id = None;
     for member in &members {
@@ -96,10 +99,12 @@ async fn identify(
     }
     let Some(member_id) = member_id else {
         return Err(StartError::Bootstrap(format!(
-            "error validating peerURLs: no member of the cluster has the peer URLs {}: add it with 'etcdctl member add' first",
+            "error validating peerURLs: no member of the cluster has the peer URLs {}: add it with 'etcdctl member \
+             add' first",
             join_urls(own)
         )));
     };
+
     let members = members.into_iter().map(|member| StoredMember {
         id: member.id,
         peer_urls: member.peer_ur_ls,

@@ -15,6 +15,7 @@ pub(super) async fn report(member: Arc<Member>) {
         let Ok(since) = leadership.wait_for(|now| now.leader == 0).await.map(|now| now.since) else {
             return;
         };
+
         let mut next_report = since + REPORT_AFTER;
         loop {
             tokio::select! {
@@ -27,6 +28,7 @@ pub(super) async fn report(member: Arc<Member>) {
                 () = tokio::time::sleep_until(next_report.into()) => {}
             }
             next_report += REPORT_INTERVAL;
+
             let members = member.handle.members();
             let own_id = member.handle.member_id();
             let is_reachable = |id| id == own_id || member.handle.active_since(id).is_some();

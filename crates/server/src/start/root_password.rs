@@ -1,4 +1,5 @@
-//! `ETCD_ROOT_PASSWORD`, which etcd ignores. Whoever sets it expects authentication, which the scripts in Bitnami's image enable.
+//! `ETCD_ROOT_PASSWORD`, which etcd ignores. Whoever sets it expects authentication, which the scripts in Bitnami's
+//! image enable.
 //!
 //! Invariant: a new cluster does not start unprotected. An existing one keeps serving its clients.
 
@@ -11,8 +12,8 @@ const REMEDY: &str = "to enable authentication, run `etcdctl user add root` and 
 pub(super) fn check_new_cluster(variable: Option<&str>, start: &Start) -> Result<(), StartError> {
     match (variable, start) {
         (Some(variable), Start::New { .. }) => Err(StartError::Bootstrap(format!(
-            "{variable} is set, but only Bitnami's image uses it, and the new cluster would accept clients without a password: unset \
-             it; {REMEDY}"
+            "{variable} is set, but only Bitnami's image uses it, and the new cluster would accept clients without a \
+             password: unset it; {REMEDY}"
         ))),
         _ => Ok(()),
     }

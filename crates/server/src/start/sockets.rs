@@ -40,6 +40,7 @@ pub(super) fn bind(config: &Config) -> Result<Sockets, BindError> {
     } else {
         ClientProtocols::Grpc
     };
+
     // An http and an https URL can have the same address.
     let bind_shared = |flag, urls: &[Url]| -> Result<Vec<Listener>, BindError> {
         let mut listeners: Vec<Listener> = Vec::new();
@@ -52,6 +53,7 @@ pub(super) fn bind(config: &Config) -> Result<Sockets, BindError> {
         }
         Ok(listeners)
     };
+
     let clients = bind_shared("listen-client-urls", &config.listen_client_urls)?;
     let http_clients = bind_shared("listen-client-http-urls", &config.listen_client_http_urls)?;
     let clients = clients.into_iter().map(|listener| (listener, protocols));

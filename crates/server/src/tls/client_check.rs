@@ -52,6 +52,7 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
     if (names.is_empty() && addresses.is_empty()) || addresses.contains(&from) {
         return Ok(());
     }
+
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
         if let Ok(mut found) = tokio::net::lookup_host((name.as_str(), 0)).await
             && found.any(|address| address.ip().to_canonical() == from)
@@ -59,6 +60,7 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
             return Ok(());
         }
     }
+
     let registered = if names.is_empty() {
         Vec::new()
     } else {
@@ -70,6 +72,7 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
     {
         return Ok(());
     }
+
     if names.is_empty() {
         Err(format!("x509: certificate is valid for {addresses:?}, not {from}"))
     } else {

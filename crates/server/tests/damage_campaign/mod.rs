@@ -1,4 +1,5 @@
-//! Damages one database page of a real member per seed, and compares all of its responses with those of the intact member.
+//! Damages one database page of a real member per seed, and compares all of its responses with those of the intact
+//! member.
 //!
 //! `QUORATE_DAMAGE_SEEDS` sets the number of seeds, and `--nocapture` shows their outcomes.
 

@@ -1,5 +1,5 @@
-//! Seeded damages of directories that either server has written. `QUORATE_SALVAGE_SEEDS` sets their number for each server, and
-//! `--nocapture` shows the share of recovered keys.
+//! Seeded damages of directories that either server has written. `QUORATE_SALVAGE_SEEDS` sets their number for each
+//! server, and `--nocapture` shows the share of recovered keys.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -97,6 +97,7 @@ impl<D: Disk> StateMachine<D> {
         if !is_about_auth(request) {
             return None;
         }
+
         let applied = self.applied().index;
         let header = || Some(self.header(entry.term));
         let auth = self.auth.clone();
@@ -104,12 +105,14 @@ impl<D: Disk> StateMachine<D> {
         let before = (table.is_enabled(), table.revision());
         let mut writes = Vec::new();
         let sink = &mut |bucket, key, value| writes.push((bucket, key, value));
+
         // Most responses are only a header.
         macro_rules! respond {
             ($kind:ident($response:ident), $result:expr) => {
                 $result.map(|()| Response::$kind(pb::$response { header: header() }))
             };
         }
+
         let result = match request {
             Request::Authenticate(request) => table
                 .authenticate(&request.name, &request.simple_token, applied, now)
@@ -183,11 +186,14 @@ impl<D: Disk> StateMachine<D> {
             }
             _ => return None,
         };
+
         if before != (table.is_enabled(), table.revision()) {
             actions.push(Action::AuthChanged);
+            // Watch streams must check their permissions again.
             self.store.watch_hub().wake_consumers();
         }
         drop(table);
+
         for (bucket, key, value) in writes {
             match value {
                 Some(value) => self.backend.put(bucket, key, value),

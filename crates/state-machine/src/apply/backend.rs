@@ -63,12 +63,14 @@ impl<D: Disk> StateMachine<D> {
         if let Some(result) = self.execute_auth(&request, entry, now, actions) {
             return Ok(Started::Done(result));
         }
+
         let bad = |reason: EntryError| ApplyError::Entry {
             index: entry.index,
             reason,
         };
         let term = entry.term;
         let change = |request| Ok(Started::Changing(KeyChange::new(request, responds)));
+
         Ok(Started::Done(match request {
             Request::Range(range) => self.store.reader().range(&range).map(Response::Range),
             Request::Put(put) => return change(Op::RequestPut(put)),
@@ -93,7 +95,7 @@ impl<D: Disk> StateMachine<D> {
             }
             // etcd's tests use this request to simulate a log of a future version.
             Request::DowngradeVersionTest(_) => Ok(Response::Empty),
-            // Handled by the auth layer.
+            // `execute_auth` has handled these.
             Request::Authenticate(_)
             | Request::AuthEnable(_)
             | Request::AuthDisable(_)

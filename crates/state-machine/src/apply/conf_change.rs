@@ -53,6 +53,7 @@ impl<D: Disk> StateMachine<D> {
         }
         let mut change = ConfChange::decode(entry.data.clone())
             .map_err(|error| self.entry_error(entry, EntryError::Undecodable(error)))?;
+
         let mut applied = ConfChangeOutcome {
             index: entry.index,
             term: entry.term,
@@ -61,9 +62,11 @@ impl<D: Disk> StateMachine<D> {
             result: None,
             removed_self: false,
         };
+        // After a restart, raft starts with the configuration that results from the entries applied before it.
         if !self.should_apply(entry)? {
             return Ok(applied);
         }
+
         self.backend.take_writes_hash();
         match self
             .cluster
@@ -76,10 +79,12 @@ impl<D: Disk> StateMachine<D> {
                 applied.result = Some(Ok(valid));
             }
             Err(refusal) => {
+                // A change with node id 0 has no effect in raft, but lets it accept the next proposal.
                 change.node_id = 0;
                 applied.result = Some(Err(refusal));
             }
         }
+
         applied.raft_change = Some(change);
         self.advance(entry);
         Ok(applied)

@@ -104,6 +104,7 @@ impl<D: Disk> StateMachine<D> {
             .store
             .write(&mut self.backend)
             .resume(std::mem::take(&mut change.write));
+
         let before = write.changes().len();
         let response = match &mut change.request {
             Kind::Put(put) => Some(Response::Put(txn::put(&mut write, put, lease_exists, budget)?)),
@@ -113,6 +114,7 @@ impl<D: Disk> StateMachine<D> {
                 .then_some(Response::Empty),
         };
         self.leases.apply_changes(&write.changes()[before..]);
+
         if response.is_none() {
             change.write = write.suspend();
             return Ok(None);

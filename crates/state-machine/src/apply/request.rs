@@ -114,6 +114,7 @@ impl DecodedRequest {
                 None => read_leniently(data).ok_or(EntryError::Undecodable(error))?,
             },
         };
+
         let header = message.header.clone();
         let id = match (message.id, &header) {
             (0, None) => return Err(EntryError::NoId),
@@ -121,6 +122,7 @@ impl DecodedRequest {
             (id, _) => id,
         };
         let header = header.unwrap_or_default();
+
         let request = match Request::pick(message) {
             Some(request) => request,
             None => match v2::embedded(data).or_else(|| v2::bare(data).map(|(_, request)| request)) {
@@ -137,8 +139,9 @@ impl DecodedRequest {
     }
 }
 
-/// Decodes the frequent requests, which are a message and a header. `InternalRaftRequest` has so many fields that filling, moving and
-/// dropping it takes longer than decoding the request. `None` leaves everything else, and all errors, to it.
+/// Decodes the frequent requests, which are a message and a header. `InternalRaftRequest` has so many fields that
+/// filling, moving and dropping it takes longer than decoding the request. `None` leaves everything else, and all
+/// errors, to it.
 fn read_frequent(data: &Bytes) -> Option<DecodedRequest> {
     let mut rest = data.clone();
     let (mut header, mut request) = (None, None);

@@ -81,15 +81,18 @@ impl<D: Disk> StateMachine<D> {
             }
         };
         debug_assert_eq!(applying.outcome.index, entry.index);
+
         let mut budget = Budget::for_entry(self.config.step_work, applying.is_prefetched);
         if let Some(change) = &mut applying.change {
             applying.outcome.result = self.change_keys(change, entry.term, &mut budget).transpose();
         }
         let work = self.config.step_work - budget.left();
+
         let is_unfinished = applying.change.is_some() && applying.outcome.result.is_none();
         self.store.set_applying(is_unfinished);
         let prefetch = budget.into_prefetch();
         applying.is_prefetched = prefetch.is_some();
+
         let outcome = if is_unfinished {
             self.applying = Some(applying);
             None
@@ -116,6 +119,7 @@ impl<D: Disk> StateMachine<D> {
     ) -> Result<Applying, ApplyError> {
         // Exclude what compactions wrote since the last entry.
         self.backend.take_writes_hash();
+
         let mut applying = Applying {
             outcome: ApplyOutcome::empty(entry),
             change: None,
@@ -125,11 +129,13 @@ impl<D: Disk> StateMachine<D> {
         if entry.data.is_empty() {
             return Ok(applying);
         }
+
         let decoded = DecodedRequest::read(&entry.data).map_err(|reason| self.entry_error(entry, reason))?;
         let outcome = &mut applying.outcome;
         (outcome.id, outcome.kind) = (decoded.id, decoded.request.kind());
         let request = decoded.request;
         auth::check_passwords(&request).map_err(|reason| self.entry_error(entry, reason))?;
+
         let caller = AuthInfo {
             username: decoded.username,
             revision: decoded.auth_revision,
@@ -138,6 +144,7 @@ impl<D: Disk> StateMachine<D> {
             outcome.result = Some(Err(error));
             return Ok(applying);
         }
+
         applying.fits_quota = self.fits(&request);
         match self.execute(request, &caller, responds(outcome.id), entry, now, &mut outcome.actions)? {
             Started::Done(result) => outcome.result = Some(result),

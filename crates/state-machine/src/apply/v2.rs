@@ -62,11 +62,13 @@ fn translate(request: V2Request) -> Result<Request, EntryError> {
     if request.method != "PUT" {
         return Err(refuse());
     }
+
     if request.path == "/0/version" {
         return Ok(Request::ClusterVersionSet(ClusterVersionSetRequest {
             ver: request.value,
         }));
     }
+
     let id = request
         .path
         .strip_prefix("/0/members/")

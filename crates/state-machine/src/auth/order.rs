@@ -49,6 +49,7 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
                 self.break_patterns(from, to);
                 bad_max -= 1;
             }
+
             let (mut pivot, mut hint) = self.choose_pivot(from, to);
             if hint == SortedHint::Decreasing {
                 self.items[from..to].reverse();
@@ -58,10 +59,12 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
             if balanced && was_partitioned && hint == SortedHint::Increasing && self.partial_insertion_sort(from, to) {
                 return;
             }
+
             if from > 0 && !self.less(from - 1, pivot) {
                 from = self.partition_equal(from, to, pivot);
                 continue;
             }
+
             let middle;
             (middle, was_partitioned) = self.partition(from, to, pivot);
             let (left, right) = (middle - from, to - middle);
@@ -74,6 +77,7 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
                 to = middle;
             }
         }
+
         self.insertion_sort(from, to);
     }
 
@@ -173,6 +177,7 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
             if to - from < NINTHER_MIN {
                 return false;
             }
+
             self.items.swap(at, at - 1);
             if at - from >= 2 {
                 let mut back = at - 1;

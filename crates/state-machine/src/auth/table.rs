@@ -93,6 +93,7 @@ impl AuthTable {
             Err(error) => Err(("authRoles", key, error)),
         });
         let roles = roles.collect::<Result<_, _>>()?;
+
         let tokens = if enabled {
             std::mem::take(&mut self.tokens)
         } else {
@@ -105,6 +106,7 @@ impl AuthTable {
             tokens,
             ..AuthTable::new(self.token_ttl)
         };
+
         for (name, user, record) in users {
             let encoded = wire::find(&record, OPTIONS_FIELD.into());
             self.keep_unknown_options(&name, user.options.unwrap_or_default(), encoded);
@@ -209,15 +211,18 @@ impl AuthTable {
         if user.options.as_ref().is_some_and(|options| options.no_password) {
             return Err(Error::AuthFailed);
         }
+
         // Without a prefix, the responding member issues a signed token, which is not stored.
         if token_prefix.is_empty() {
             return Ok(String::new());
         }
+
         // Removing expired tokens only when their number has doubled keeps the average cost of a login constant.
         if self.tokens.len() >= 2 * self.tokens_kept {
             self.tokens.retain(|_, token| token.expiry > now);
             self.tokens_kept = self.tokens.len();
         }
+
         let token = format!("{token_prefix}.{index}");
         let expiry = now.saturating_add(self.token_ttl);
         self.tokens.insert(

@@ -37,12 +37,14 @@ impl AuthTable {
         if self.users.contains_key(&request.name) {
             return Err(Error::UserAlreadyExists);
         }
+
         let options = request.options.unwrap_or(UserAddOptions { no_password: false });
         let password = if options.no_password {
             Bytes::new()
         } else {
             decode_hash(&request.hashed_password)?
         };
+
         self.keep_unknown_options(&request.name, options, encoded_options);
         let name = Bytes::copy_from_slice(request.name.as_bytes());
         self.put_user(

@@ -268,6 +268,7 @@ impl Lessor {
         let Some(leadership) = self.leadership else {
             return Renewal::NotLeader;
         };
+
         let is_confirmed = leadership.confirmed_at >= Some(arrived);
         let unapplied = self.unapplied.first_for(id, self.leases.contains_key(&id));
         let Some(lease) = self.leases.get(&id) else {
@@ -278,6 +279,9 @@ impl Lessor {
                 None => Renewal::ConfirmLeadershipFirst,
             };
         };
+
+        // A follower may have applied an entry for this lease already, and confirmed it to a client. A renewal waits
+        // for such entries, and until no other member can have led when it arrived.
         let renewal = if let Some(index) = unapplied {
             Renewal::ApplyFirst(index)
         } else if !is_confirmed && now >= leadership.trusted_until {
@@ -287,12 +291,14 @@ impl Lessor {
         } else {
             Renewal::Renewed { ttl: lease.ttl }
         };
+
         let Some(expiry) = lease.expiry else {
             return renewal;
         };
         if expiry <= now {
             return unapplied.map_or(Renewal::Expired, Renewal::ApplyFirst);
         }
+        // A renewal that has to wait extends the lease too, which could otherwise expire meanwhile.
         if matches!(renewal, Renewal::Renewed { .. }) || !mutant::planted(Bug::ExpireLeasesWhileRenewalsWait) {
             self.set_expiry(id, now.saturating_add(seconds(lease.ttl)));
         }
@@ -346,6 +352,7 @@ impl Lessor {
             let expiry = lessor.leases[&id].expiry.unwrap_or(Duration::MAX);
             expiry.saturating_sub(now)
         };
+
         let mut base = left(self, order[0]);
         let mut next = base + second;
         let mut ending = 0usize;
@@ -357,10 +364,12 @@ impl Lessor {
                 ending = 1;
                 continue;
             }
+
             ending += 1;
             if ending <= per_second {
                 continue;
             }
+
             // Subtract the time between the start of the window and the expiry.
             let delay = second
                 .mul_f64(ending as f64 / per_second as f64)

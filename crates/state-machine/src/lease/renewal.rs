@@ -1,8 +1,8 @@
 //! What a leader must know, besides the lease itself, before it confirms a renewal.
 //!
 //! Invariants:
-//! - A follower may apply an entry, and confirm it to a client, long before the leader applies it. A renewal therefore waits for the
-//!   entries in the leader's log that concern its lease, and for no others.
+//! - A follower may apply an entry, and confirm it to a client, long before the leader applies it. A renewal therefore
+//!   waits for the entries in the leader's log that concern its lease, and for no others.
 //! - A renewal is confirmed only if no other member can have led when it arrived.
 
 use std::collections::BTreeSet;
@@ -11,7 +11,8 @@ use mutant::Bug;
 
 use super::Uptime;
 
-/// The result of a renewal. A lease that has not expired is extended in every case, so it does not expire while its renewal is retried.
+/// The result of a renewal. A lease that has not expired is extended in every case, so it does not expire while its
+/// renewal is retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Renewal {
     Renewed {

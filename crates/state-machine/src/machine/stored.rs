@@ -55,6 +55,7 @@ impl Tables {
                 return Err(OpenError::StorageTooNew { storage, server });
             }
         }
+
         let number = |bucket: Bucket, key: &'static [u8]| -> Result<u64, OpenError> {
             let Some(value) = backend.get(bucket, key)? else {
                 return Ok(0);
@@ -72,6 +73,7 @@ impl Tables {
             ),
             None => None,
         };
+
         let all = |bucket| backend.scan(bucket, &[], None, 0);
         let cluster = Membership::recover(
             config.learners_max,
@@ -91,6 +93,7 @@ impl Tables {
         // As in etcd 3.7, the member list takes precedence: after a restore with etcdutl, `meta` still has the old
         // cluster's configuration.
         let conf_state = cluster.conf_state().or(conf_state);
+
         let alarms = Alarms::recover(all(Bucket::Alarm)?.into_iter().map(|(key, _)| key))
             .map_err(|error| record("alarm", b"", error.to_string()))?;
         let leases = all(Bucket::Lease)?
@@ -105,6 +108,7 @@ impl Tables {
             users: all(Bucket::AuthUsers)?,
             roles: all(Bucket::AuthRoles)?,
         };
+
         Ok(Tables {
             position,
             conf_state,

@@ -70,8 +70,8 @@ impl History {
         if !modification.tombstone && mutant::planted(Bug::CompactLiveRevisions) {
             return (after, None);
         }
-        // Before etcd kept this deletion, only the compaction revisions in `meta` preserved the current revision. The bugs
-        // that lower it need both changes.
+        // Before etcd kept this deletion, only the compaction revisions in `meta` preserved the current revision. The
+        // bugs that lower it need both changes.
         if mutant::planted(Bug::CompactTombstoneAtCompactRevision)
             || mutant::planted(Bug::LowerRevisionAfterCompactedTombstone)
             || mutant::planted(Bug::LowerRevisionAfterUnfinishedCompaction)

@@ -48,7 +48,8 @@ use crate::error::Error;
 use crate::lease::Uptime;
 use queue::Queue;
 
-/// Interval of [`WatchHub::step`] if there is no other reason to call it. All work notifies the driver, so this is only a safeguard.
+/// Interval of [`WatchHub::step`] if there is no other reason to call it. All work notifies the driver, so this is only
+/// a safeguard.
 const STEP_PERIOD: Uptime = Uptime::from_secs(1);
 /// The progress notifications of many streams share a step.
 const STEP_PERIOD_MIN: Uptime = Uptime::from_millis(10);

@@ -103,6 +103,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
     pub fn put(&mut self, key: Bytes, value: Bytes, lease: i64) -> i64 {
         self.operations += 1;
         self.shared.counts.put(key.len() + value.len());
+
         let revision = self.next();
         let mut kv = KeyValue {
             key: key.clone(),
@@ -112,6 +113,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             value,
             lease,
         };
+
         let create = |newest: Option<&Modification>| {
             if let Some(newest) = newest.filter(|newest| !newest.tombstone) {
                 (kv.create_revision, kv.version) = (newest.created, newest.version + 1);
@@ -133,6 +135,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 size: StoredSize::of_record(bytes),
             }
         };
+
         self.shared.with_mut(|state| state.index.put(&key, create));
         self.backend.put_message(Bucket::Key, &revision.to_bytes(), &kv);
         self.changes.push(Change { kv, deleted: false });
@@ -160,6 +163,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
         if mutant::planted(Bug::LeaveLastKeyOfRangeDelete) && found.len() > 1 {
             found.pop();
         }
+
         for victim in found {
             let revision = self.next();
             let mut kv = KeyValue {
@@ -167,6 +171,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 ..KeyValue::default()
             };
             self.backend.put_message(Bucket::Key, &revision.encode_tombstone(), &kv);
+
             let size = StoredSize::of_record(kv.encoded_len());
             kv.mod_revision = revision.main;
             let deletion = Modification {

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - No two items have the same key.
-//! - All keys begin with the same `prefix_len` bytes, and `heads` has the next eight of each: a search compares numbers that lie side by
-//!   side, and follows the pointer to a key only where these are equal.
+//! - All keys begin with the same `prefix_len` bytes, and `heads` has the next eight of each: a search compares numbers
+//!   that lie side by side, and follows the pointer to a key only where these are equal.
 
 use std::ops::Range;
 

@@ -47,7 +47,8 @@ impl Budget {
         }
     }
 
-    /// For the thread that applies entries. A read that was prefetched may wait, because not every file system tells what it has cached.
+    /// For the thread that applies entries. A read that was prefetched may wait, because not every file system tells
+    /// what it has cached.
     pub(crate) fn for_entry(work: usize, is_prefetched: bool) -> Budget {
         Budget {
             waiting_reads: usize::from(is_prefetched),
@@ -67,7 +68,8 @@ impl Budget {
         self.left = self.left.saturating_sub(work);
     }
 
-    /// Runs a read that the writes depend on, with the work that it may do. If it would wait for the disk, returns `None` and ends the step.
+    /// Runs a read that the writes depend on, with the work that it may do. If it would wait for the disk, returns
+    /// `None` and ends the step.
     pub(super) fn read<D: Disk, T>(
         &mut self,
         view: &ReadView<D>,

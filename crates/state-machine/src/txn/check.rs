@@ -122,6 +122,7 @@ impl<'a> Writes<'a> {
                 writes.add_delete(&delete.key, end_of(delete));
             }
         }
+
         for op in ops {
             if let Some(Request::RequestTxn(txn)) = &op.request {
                 let success = Writes::of(&txn.success)?;
@@ -142,6 +143,7 @@ impl<'a> Writes<'a> {
                 }
             }
         }
+
         for op in ops {
             if let Some(Request::RequestPut(put)) = &op.request {
                 writes.add_put(&put.key)?;

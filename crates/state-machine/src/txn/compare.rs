@@ -32,6 +32,7 @@ pub(super) fn evaluate<D: Disk>(
         budget.spend(1);
         return Ok(Some(holds_for(compare, &view.revisions_of(key).unwrap_or_default())));
     }
+
     let page = if needs_records(compare) {
         let (key, end) = (compare.key.clone(), compare.range_end.clone());
         match budget.read(view, move |view, work| view.page(KeyRange::new(&key, &end), true, work))? {
@@ -42,6 +43,7 @@ pub(super) fn evaluate<D: Disk>(
         view.page(range, false, budget.left())?
     };
     budget.spend(page.work.max(1));
+
     if page.kvs.is_empty() {
         return Ok(Some(
             compare.target() != CompareTarget::Value && holds_for(compare, &KeyValue::default()),
@@ -86,6 +88,7 @@ fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
         }),
         Err(_) => Ordering::Equal,
     };
+
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => order.is_eq(),
         Ok(CompareResult::NotEqual) => order.is_ne(),

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - The writes and the response do not depend on where the steps end.
-//! - Only the member that responds executes ranges and reads previous values. It defers large and uncached reads to another thread.
+//! - Only the member that responds executes ranges and reads previous values. It defers large and uncached reads to
+//!   another thread.
 
 use disk::Disk;
 use prost::Message as _;
@@ -70,6 +71,7 @@ impl Execution {
         if !self.plan.is_complete() {
             self.plan.advance(&write.view(), leases, budget)?;
         }
+
         while !budget.is_spent()
             && let Some(step) = self.plan.steps.pop_front()
         {
@@ -98,6 +100,7 @@ impl Execution {
                 },
                 Step::Nothing => None,
             };
+
             if let Some(mut response) = self.add_response(response) {
                 if let Response::ResponseTxn(txn) = &mut response {
                     txn.header = header(write.revision());
@@ -161,7 +164,9 @@ impl Execution {
                 self.plan.steps.push_front(Step::Put(request));
                 return Ok(None);
             };
-            // The key existed before the transaction. If that has deleted it, which servers reject, the defaults are empty.
+
+            // The key existed before the transaction. If that has deleted it, which servers reject, the defaults are
+            // empty.
             let previous = previous.unwrap_or_default();
             budget.spend(cost::work(0, previous.value.len() as u64));
             if request.ignore_value {
@@ -171,6 +176,7 @@ impl Execution {
                 request.lease = previous.lease;
             }
         }
+
         let mut prev_kv = None;
         if returns_previous {
             let range = RangeRequest {
@@ -179,6 +185,7 @@ impl Execution {
             };
             prev_kv = self.read(write, range, budget)?.kvs.pop();
         }
+
         Ok(Some(PutResponse {
             prev_kv,
             ..write_value(write, request, budget)
@@ -197,6 +204,7 @@ impl Execution {
             range_end,
             prev_kv,
         } = request;
+
         let mut response = self.deletion.take().unwrap_or_default();
         if prev_kv {
             let range = RangeRequest {
@@ -206,6 +214,7 @@ impl Execution {
             };
             response.prev_kvs = self.read(write, range, budget)?.kvs;
         }
+
         let before = write.changes().len();
         let next = write.delete_first(KeyRange::new(&key, &range_end), budget.left().max(1));
         let deleted = &write.changes()[before..];
@@ -215,6 +224,7 @@ impl Execution {
         ));
         response.deleted += deleted.len() as i64;
         response.header = header(write.revision());
+
         let Some(key) = next else {
             return Ok(Some(response));
         };

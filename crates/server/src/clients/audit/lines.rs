@@ -167,6 +167,7 @@ pub(super) fn log_entry(
         }
         return;
     };
+
     let revision = |header: &Option<proto::etcdserverpb::ResponseHeader>| header.map(|header| header.revision);
     match (operation, response) {
         (_, Some(Response::Put(put))) => log_change(origin, operation, revision(&put.header), None, outcome),
@@ -231,11 +232,13 @@ fn other_change(request: &InternalRaftRequest) -> Option<Line<'_>> {
             }
         };
     }
+
     let auth = |operation, user, role| Line {
         user,
         role,
         ..Line::new(operation)
     };
+
     line!(lease_grant, grant => Line { lease: lease(grant.id), ..Line::new("LeaseGrant") });
     line!(lease_revoke, revoke => Line { lease: lease(revoke.id), ..Line::new("LeaseRevoke") });
     line!(compaction, compaction => Line { revision: Some(compaction.revision), ..Line::new("Compact") });
@@ -257,6 +260,7 @@ fn other_change(request: &InternalRaftRequest) -> Option<Line<'_>> {
         detail: downgrade.enabled.then(|| downgrade.ver.clone()),
         ..Line::new(if downgrade.enabled { "DowngradeEnable" } else { "DowngradeCancel" })
     });
+
     if let Some(grant) = &request.auth_role_grant_permission {
         let permission = grant.perm.as_ref()?;
         return Some(Line {
@@ -265,6 +269,7 @@ fn other_change(request: &InternalRaftRequest) -> Option<Line<'_>> {
             ..Line::of_range("RoleGrantPermission", &permission.key, &permission.range_end)
         });
     }
+
     let alarm = request.alarm.as_ref()?;
     let operation = match alarm.action() {
         AlarmAction::Get => return None,

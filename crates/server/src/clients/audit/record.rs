@@ -74,6 +74,7 @@ impl Origin {
         if !is_required {
             return;
         }
+
         let outcome = match (call.error, call.code) {
             (Some(error), _) => Outcome::of_error(error),
             (None, Code::Ok) => Outcome::Applied,
@@ -85,6 +86,7 @@ impl Origin {
             Method::RangeStream => "Range",
             method => method.name(),
         };
+
         // A record that contained itself would never be dropped.
         let record = std::mem::take(&mut self.record);
         record.required.get_or_init(|| {

@@ -1,4 +1,5 @@
-//! Lease keep-alives: usually a renewal is a lookup in the lease table, which the task of the connection can make itself.
+//! Lease keep-alives: usually a renewal is a lookup in the lease table, which the task of the connection can make
+//! itself.
 //!
 //! Invariant: a request returns to the stream's window when a response is sent, so flow control limits both in memory.
 

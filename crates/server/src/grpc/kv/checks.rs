@@ -39,7 +39,8 @@ pub(in crate::grpc) trait KvRequest: Message {
         false
     }
 
-    /// Whether admission control applies. Serializable reads depend on no other member, and long reads have a limit of their own.
+    /// Whether admission control applies. Serializable reads depend on no other member, and long reads have a limit of
+    /// their own.
     fn needs_permit(&self) -> bool;
 }
 

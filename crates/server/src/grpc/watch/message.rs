@@ -103,6 +103,7 @@ pub(super) fn of_delivery(delivery: Delivery, header: ResponseHeader, fragment_b
         watch_id,
         ..WatchResponse::default()
     };
+
     let response = match delivery {
         Delivery::Created { watch_id, revision } => WatchResponse {
             created: true,

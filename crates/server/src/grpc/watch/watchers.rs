@@ -90,6 +90,7 @@ impl ClientWatchers {
             origin.inspect(|origin| origin.watch_rejected(&request.key, &request.range_end, &error));
             return Err(error);
         }
+
         origin.inspect(|origin| origin.read("Watch", &request.key, &request.range_end));
         self.stream.create(request);
         self.update_count();
@@ -180,10 +181,12 @@ impl ClientWatchers {
         if std::mem::replace(&mut self.checked_at, revision) == revision {
             return false;
         }
+
         if !matches!(self.caller, Caller::User(_)) {
             // Authentication was enabled after the watchers were created. A certificate may name their user.
             self.set_caller(self.identify());
         }
+
         // The current permissions decide, however old the login is.
         let user = AuthInfo {
             revision: u64::MAX,

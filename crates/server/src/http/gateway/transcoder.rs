@@ -194,7 +194,7 @@ impl Transcoder {
     }
 }
 
-/// The number of the first field, the size of its head, and that of its content. A number is part of the head.
+/// The number of the first field, the size of its head, and that of its content. A varint value is part of the head.
 fn field_head(data: &[u8]) -> Option<(u32, usize, usize)> {
     let mut rest = data;
     let (number, wire_type) = decode_key(&mut rest).ok()?;

@@ -17,6 +17,7 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
         .iter()
         .map(|(peer, _)| format!("{:x}", peer.peer_id))
         .collect();
+
     let mut pairs = |name, kind, help, of: &dyn Fn(&Statistics, bool) -> f64| {
         let mut family = text.family(name, kind, help);
         for ((peer, active), id) in scrape.peers.iter().zip(&ids) {
@@ -35,12 +36,14 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
         "The total number of disconnected peers.",
         &|peer, _| load(&peer.disconnects),
     );
+
     let help = "The current number of known peers.";
     let mut known = text.family("etcd_network_known_peers", Kind::Gauge, help);
     // etcd counts the member itself as well.
     for id in std::iter::once(&local).chain(&ids) {
         known.sample("", &[("Local", &local), ("Remote", id)], 1.0);
     }
+
     let mut inflights = text.family(
         "etcd_network_snapshot_send_inflights_total",
         Kind::Gauge,
@@ -49,6 +52,7 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
     for ((peer, _), id) in scrape.peers.iter().zip(&ids) {
         inflights.sample("", &[("To", id)], load(&peer.snapshots_in_flight));
     }
+
     let mut each = |name, help, label, of: &dyn Fn(&Statistics) -> f64| {
         let mut family = text.family(name, Kind::Counter, help);
         for ((peer, _), id) in scrape.peers.iter().zip(&ids) {
@@ -91,6 +95,7 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
         "To",
         &|peer| load(&peer.snapshot_failures),
     );
+
     let mut histogram = |name, help, of: ReadHistogram<'_>| {
         let mut family = text.family(name, Kind::Histogram, help);
         for ((peer, _), id) in scrape.peers.iter().zip(&ids) {

@@ -15,6 +15,7 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
         config,
         ..
     } = scrape;
+
     let mut gauge = |name, help, value: f64| text.single(name, Kind::Gauge, help, value);
     let has_leader = status.leader != 0;
     let is_leader = has_leader && status.leader == status.member_id;
@@ -68,6 +69,7 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
         "The current revision of store.",
         status.revision as f64,
     );
+
     let mut counter = |name, help, value: u64| text.single(name, Kind::Counter, help, value as f64);
     counter(
         "etcd_server_leader_changes_seen_total",
@@ -128,6 +130,7 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
             1.0,
         );
     }
+
     let mut stalls = text.family(
         "quorate_server_writes_stalled",
         Kind::Gauge,
@@ -136,6 +139,7 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
     for (cause, stall) in [("disk", Stall::Disk), ("quorum", Stall::Quorum)] {
         stalls.sample("", &[("cause", cause)], f64::from(status.stall == Some(stall)));
     }
+
     let mut features = text.family(
         "etcd_server_feature_enabled",
         Kind::Gauge,
@@ -144,8 +148,14 @@ pub(super) fn write(text: &mut TextEncoder, scrape: &Scrape<'_>) {
     for (name, stage, on) in config.features.all() {
         features.sample("", &[("name", name), ("stage", stage.label())], f64::from(on));
     }
+
     if !membership.alarms.is_empty() {
-        let mut alarms = text.family("etcd_debugging_server_alarms", Kind::Gauge, "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for 'alarm_type' label with type of this alarm");
+        let mut alarms = text.family(
+            "etcd_debugging_server_alarms",
+            Kind::Gauge,
+            "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for 'alarm_type' label \
+             with type of this alarm",
+        );
         for alarm in &membership.alarms {
             let member = format!("{:x}", alarm.member_id);
             alarms.sample(

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 pub const KEEP_ALIVE_PATH: &[u8] = b"/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS_PATH: &[u8] = b"/etcdserverpb.Maintenance/Status";
 
-/// How long a new connection waits during [`Refusal::AllButRenewals`]. A client regards a server without a response to its preface as
-/// unavailable, so it uses its other endpoints meanwhile.
+/// How long a new connection waits during [`Refusal::AllButRenewals`]. A client regards a server without a response to
+/// its preface as unavailable, so it uses its other endpoints meanwhile.
 pub(super) const ACCEPT_DELAY: Duration = Duration::from_millis(500);
 
 /// The gRPC calls that a member refuses.
@@ -17,7 +17,8 @@ pub(super) const ACCEPT_DELAY: Duration = Duration::from_millis(500);
 pub enum Refusal {
     #[default]
     Nothing,
-    /// Its disk hangs while another member leads, or it may be about to be removed. Lease renewals need no disk, and their clients may know no other endpoint.
+    /// Its disk hangs while another member leads, or it may be about to be removed. Lease renewals need no disk, and
+    /// their clients may know no other endpoint.
     AllButRenewals {
         /// The index that it had applied when it started to refuse calls.
         applied: u64,
@@ -37,8 +38,8 @@ impl Refusal {
     }
 }
 
-/// The log index that a member must have applied to serve a request. Only gRPC calls need the log, and a renewal needs only the entry
-/// that created its simple token. So does the status, which reports why other calls are refused.
+/// The log index that a member must have applied to serve a request. Only gRPC calls need the log, and a renewal needs
+/// only the entry that created its simple token. So does the status, which reports why other calls are refused.
 pub(super) fn needed_index(head: &RequestHead) -> u64 {
     let kind = head.get("content-type");
     if !kind.is_some_and(|kind| kind.starts_with(b"application/grpc")) {

@@ -134,6 +134,7 @@ pub(super) async fn send<S, B>(
     let Ok(response) = service.call(request).await;
     let (mut head, body) = response.into_parts();
     complete_headers(&mut head.headers, &body);
+
     let is_last = is_head || body.is_end_stream();
     inbox.send(Mail::Head {
         stream,
@@ -144,6 +145,7 @@ pub(super) async fn send<S, B>(
     if is_last {
         return;
     }
+
     let mut body = pin!(body);
     while let Some(frame) = body.frame().await.map(Result::ok) {
         let Some(frame) = frame else {
@@ -167,6 +169,7 @@ pub(super) async fn send<S, B>(
             }
         }
     }
+
     inbox.send(Mail::Data {
         stream,
         data: Bytes::new(),

@@ -1,7 +1,8 @@
-//! Renewals that the leader must make for this member. Those that arrive while a request is on its way share the next one.
+//! Renewals that the leader must make for this member. Those that arrive while a request is on its way share the next
+//! one.
 //!
-//! Invariant: a shared request never waits for a single lease. A lease that must wait gets a request of its own, as etcd makes it, and so
-//! do all leases if the leader does not know shared requests.
+//! Invariant: a shared request never waits for a single lease. A lease that must wait gets a request of its own, as
+//! etcd makes it, and so do all leases if the leader does not know shared requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +88,7 @@ impl Member {
                 return Ok(BatchedRenewal::Skipped);
             }
             state.waiting.push(Waiting { id, result });
-            // Not on the caller's task: it may be cancelled while others wait.
+            // This does not run on the caller's task, which may be cancelled while others wait.
             if !std::mem::replace(&mut state.is_sending, true) {
                 tokio::spawn(send(self.clone()));
             }
@@ -107,7 +108,8 @@ impl Member {
 /// Runs until no renewals wait.
 async fn send(member: Arc<Member>) {
     let limits = member.handle.limits();
-    // The timeout is short, because all renewals wait while a connection is dead. It doubles in case the leader is merely slow.
+    // The timeout is short, because all renewals wait while a connection is dead. It doubles in case the leader is
+    // merely slow.
     let mut timeout = limits.election_timeout;
     loop {
         let waiting = member.renewals.take();

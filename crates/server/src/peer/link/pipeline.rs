@@ -64,6 +64,7 @@ pub(super) async fn post(
     let client = &state.shared.client;
     let (mut connection, task) = client.connect_with_task(&url).await?;
     let _task = AbortOnDropHandle::new(task);
+
     let Some(body) = body() else { return Ok(()) };
     let (body, stall) = progress::track(body, synced_bytes, client.stall_timeout());
     let mut request = client.request(Method::POST, &url, path, body)?;
@@ -72,11 +73,13 @@ pub(super) async fn post(
         .shared
         .incarnations
         .set_expected(state.peer_id, request.headers_mut())?;
+
     connection.ready().await.map_err(io::Error::other)?;
     let response = tokio::select! {
         response = connection.send_request(request) => response.map_err(io::Error::other)?,
         error = stall => return Err(error),
     };
+
     match response.status() {
         StatusCode::NO_CONTENT | StatusCode::OK => {
             state.set_active();

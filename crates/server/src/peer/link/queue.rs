@@ -100,7 +100,8 @@ impl SendQueue {
         }
     }
 
-    /// Ends the attached connection, because the peer was removed. Queued messages are sent first: they inform it of that.
+    /// Ends the attached connection, because the peer was removed. Queued messages are sent first: they inform it of
+    /// that.
     pub fn close(&self) {
         let mut state = self.state.lock();
         state.attached = false;
@@ -131,6 +132,7 @@ impl Body for StreamBody {
             if is_closed || state.generation != this.generation {
                 return Poll::Ready(None);
             }
+
             while this.buffer.len() < FRAME_BYTES {
                 let Some(message) = state.messages.pop_front() else {
                     break;
@@ -143,6 +145,7 @@ impl Body for StreamBody {
                 state.waker = Some(cx.waker().clone());
             }
         }
+
         if this.buffer.is_empty() {
             if this.heartbeat.poll_tick(cx).is_pending() {
                 return Poll::Pending;
@@ -151,6 +154,7 @@ impl Body for StreamBody {
         } else {
             this.heartbeat.reset();
         }
+
         let frame = this.buffer.split().freeze();
         this.queue.link.statistics.sent(frame.len() as u64);
         Poll::Ready(Some(Ok(Frame::data(frame))))

@@ -1,8 +1,9 @@
 //! When to dial a stream again, and whether the failed attempts show that the peer's process is gone.
 //!
 //! Invariants:
-//! - A peer is gone if its address has refused connections for half a heartbeat interval, and it has had no stream from this member in
-//!   that time. A live peer accepts connections after a reset, and keeps or redials its own streams while a proxy in front of it restarts.
+//! - A peer is gone if its address has refused connections for half a heartbeat interval, and it has had no stream from
+//!   this member in that time. A live peer accepts connections after a reset, and keeps or redials its own streams
+//!   while a proxy in front of it restarts.
 //! - That is reported once for each stream that ends, after its last message.
 
 use std::time::{Duration, Instant};

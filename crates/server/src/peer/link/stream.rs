@@ -52,6 +52,7 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
     let client = &state.shared.client;
     let url = state.url().ok_or_else(|| io::Error::other("the peer has no URL"))?;
     let mut connection = client.connect(&url).await?;
+
     let path = format!("/raft/stream/{}/{:x}", kind.path(), client.identity().member_id);
     let mut request = client.request(Method::GET, &url, &path, full_body(""))?;
     set_header(request.headers_mut(), TO_HEADER, &format!("{:x}", state.peer_id))?;
@@ -59,6 +60,7 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
         .shared
         .incarnations
         .set_expected(state.peer_id, request.headers_mut())?;
+
     let response = client.send(&mut connection, request).await?;
     match response.status() {
         StatusCode::OK => Ok(response.into_body()),

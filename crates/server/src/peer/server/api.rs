@@ -75,6 +75,7 @@ impl Transport {
         let body = read_body(request, REQUEST_BYTES_MAX).await?;
         let malformed = |_| bad_request("error unmarshalling request");
         let handler = self.started_handler()?;
+
         let response = if path == "/leases" {
             let request = LeaseKeepAliveRequest::decode(body).map_err(malformed)?;
             let response = handler.lease_renew(request).await;
@@ -91,6 +92,7 @@ impl Transport {
             let response = handler.lease_time_to_live(request).await;
             response.map(|response| response.encode_to_vec())
         };
+
         response.map(protobuf).map_err(|error| match &error {
             Error::Refused(replica::state_machine::Error::LeaseNotFound) => {
                 HttpError(StatusCode::NOT_FOUND, "lease not found".into())

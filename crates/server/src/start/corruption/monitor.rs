@@ -113,6 +113,7 @@ async fn check_compactions(member: &Member, progress: &mut CompactionProgress) -
             return checked;
         }
         checked += 1;
+
         let own = KvHash {
             hash: own.hash,
             current_revision: member.kv.current_revision(),
@@ -149,6 +150,7 @@ async fn check_compactions(member: &Member, progress: &mut CompactionProgress) -
             }
             Comparison::Minority(_) | Comparison::NoMajority { .. } => {}
         }
+
         tracing::error!(
             leader_revision = own.revision,
             leader_compact_revision = own.compact_revision,

@@ -158,6 +158,7 @@ impl History {
             && newest.version.checked_add(1) == Some(next.version);
         let packed =
             PackedRevision::new(newest.revision, newest.size).zip(PackedRevision::new(next.revision, next.size));
+
         match (&mut *self, packed.filter(|_| is_next_write)) {
             (History::One(_), Some((first, second))) => {
                 *self = History::Writes {
@@ -257,7 +258,8 @@ mod tests {
             }];
             let mut history = History::One(all[0]);
             for n in 0..LEN {
-                // The next write, a deletion, or what only a damaged file has: another creation, or a gap between versions.
+                // The next write, a deletion, or what only a damaged file has: another creation, or a gap between
+                // versions.
                 let choice = choices >> (2 * n) & 3;
                 all.push(Modification {
                     revision: Revision::start_of(n as i64 + 1),

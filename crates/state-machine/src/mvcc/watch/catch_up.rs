@@ -74,6 +74,7 @@ pub(super) fn step<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<Ca
         watchers.is_paused = watchers.current - from < budget.revisions_max as i64;
         (choose(&watchers, from, budget), from..=watchers.current, view)
     };
+
     let result = read_and_deliver(shared, &view, &group, revisions, budget);
     let mut watchers = shared.watchers();
     watchers.is_paused = false;
@@ -179,6 +180,7 @@ fn deliver<D: Disk>(shared: &Shared<D>, group: &[(WatcherId, Watcher)], window: 
         if events_left == 0 || full_stream == Some(id.0) {
             continue;
         }
+
         let (events, visited) = window.events_for(before);
         events_left = events_left.saturating_sub(visited);
         let mut watchers = shared.watchers();
@@ -191,6 +193,7 @@ fn deliver<D: Disk>(shared: &Shared<D>, group: &[(WatcherId, Watcher)], window: 
         if is_beyond || has_changed {
             continue;
         }
+
         if events.is_empty() || watchers.deliver(*id, current, events) {
             watchers.advance(*id, before.next.max(window.end + 1));
         } else {

@@ -127,6 +127,7 @@ pub(super) fn drain<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<(
     if shared.backlog.wakes_consumers.swap(false, Ordering::Acquire) {
         shared.watchers().wake_consumers();
     }
+
     shared.backlog.seal(shared);
     let batches = std::mem::take(&mut shared.backlog.queue.lock().sealed);
     let mut result = Ok(());
@@ -136,6 +137,7 @@ pub(super) fn drain<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<(
             if deliver_from_disk(shared, &view, &changes, work) {
                 continue;
             }
+
             unsync_watchers(shared, &changes);
             // The watchers were not slow, so a compaction that has overtaken the backlog must not cancel them.
             if shared.with(|state| state.compacted) >= changes.revision {
@@ -161,6 +163,7 @@ fn deliver_from_disk<D: Disk>(shared: &Shared<D>, view: &ReadView<D>, changes: &
         if try_deliver(&mut shared.watchers(), changes, work, previous) {
             return true;
         }
+
         let Some(key) = missing else { break };
         let Ok(previous) = previous_of(view, &key, changes.revision) else {
             break;

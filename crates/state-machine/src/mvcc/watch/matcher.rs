@@ -39,7 +39,7 @@ impl Keys {
 
 #[derive(Debug, Default)]
 pub(super) struct Matcher {
-    // Never iterated, so its order does not matter.
+    // This map is never iterated, so its order does not matter.
     keys: HashMap<Bytes, BTreeSet<WatcherId>>,
     ranges: Tree<RangeEnd>,
 }
@@ -157,7 +157,8 @@ impl Matcher {
         {
             return true;
         }
-        // All ranges that start before the key, then those that start at it.
+
+        // Visit the ranges that start before the key, then those that start at it.
         let mut query = StabbingQuery {
             key,
             visit,

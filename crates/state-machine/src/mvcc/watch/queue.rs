@@ -13,7 +13,8 @@ use super::delivery::{DELIVERY_BYTES, Delivery};
 use super::memory::EventMemory;
 use crate::lease::Uptime;
 
-/// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one response.
+/// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one
+/// response.
 const MERGE_FROM: usize = 4;
 /// The size up to which deliveries are merged.
 const MERGED_BYTES_MAX: usize = 32 * 1024;
@@ -26,7 +27,8 @@ pub trait Notify: Send + Sync {
 /// Settings of a watch stream.
 #[derive(Debug, Clone)]
 pub struct StreamOptions {
-    /// Maximum number of queued deliveries. It exceeds the entries of one round, so that a burst leaves the watchers synced.
+    /// Maximum number of queued deliveries. It exceeds the entries of one round, so that a burst leaves the watchers
+    /// synced.
     pub deliveries_max: usize,
     /// Maximum size of the queued deliveries, while there is enough memory. A single delivery may exceed it.
     pub bytes_max: usize,

@@ -104,7 +104,8 @@ impl Watcher {
             }
     }
 
-    /// Whether progress may be reported at a revision: it is neither before the watcher's start nor before its creation.
+    /// Whether progress may be reported at a revision: it is neither before the watcher's start nor before its
+    /// creation.
     fn has_started(&self, revision: i64) -> bool {
         self.start_revision <= revision && self.next <= revision + 1
     }
@@ -223,6 +224,7 @@ impl Watchers {
         if request.start_revision < 0 {
             return stream.queue.push_control(refuse(&Error::Compacted.message()));
         }
+
         // An empty key stands for the smallest key.
         let key = if request.key.is_empty() {
             b"\0"
@@ -235,6 +237,7 @@ impl Watchers {
             end if key >= end => return stream.queue.push_control(refuse("mvcc: watcher range is empty")),
             end => Keys::Range(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(end))),
         };
+
         let watch_id = match request.watch_id {
             0 => {
                 while stream.has(stream.next_id) {
@@ -249,6 +252,7 @@ impl Watchers {
             }
             wanted => wanted,
         };
+
         let start = request.start_revision;
         let synced = start == 0 || start > current;
         let filtered = |filter: FilterType| request.filters.contains(&(filter as i32));
@@ -267,6 +271,7 @@ impl Watchers {
             progress_notify: request.progress_notify,
             idle: true,
         };
+
         let id = (stream_id, watch_id);
         // Queue the response first, so that it precedes all events.
         stream.queue.push_control(Delivery::Created {
@@ -313,6 +318,7 @@ impl Watchers {
             Some((*watch_id, denial(key, range_end)?))
         });
         let denied: BTreeMap<i64, String> = denied.collect();
+
         let mut has_gap = false;
         stream.queue.retain(|delivery| match delivery {
             Delivery::Events { watch_id, events, .. } => {
@@ -324,10 +330,11 @@ impl Watchers {
                 has_gap |= is_denied;
                 !is_denied
             }
-            // It would claim that the removed events were delivered.
+            // A progress notification would claim that the removed events were delivered.
             Delivery::Progress { .. } => !has_gap,
             _ => true,
         });
+
         for (watch_id, reason) in denied {
             self.cancel(stream_id, watch_id, reason, revision);
         }
@@ -350,6 +357,7 @@ impl Watchers {
         let Some(stream) = self.streams.get(&stream_id) else {
             return;
         };
+
         let ready = !stream.watchers.is_empty()
             && (stream.unsynced == 0 || mutant::planted(Bug::ReportProgressBeforePendingEvents))
             && stream
@@ -460,6 +468,7 @@ impl Watchers {
         if mutant::planted(Bug::SyncWatcherOneRevisionEarly) && next == current {
             watcher.next = next + 1;
         }
+
         let next = watcher.next;
         if next > current {
             (watcher.synced, watcher.was_synced) = (true, true);
