@@ -92,7 +92,7 @@ pub(super) struct Reservation {
 
 impl Reservation {
     pub fn holds_up_others(&self) -> bool {
-        self.pool.waiting() > 0
+        self.bytes > 0 && self.pool.waiting() > 0
     }
 
     pub fn resize(&mut self, bytes: u64) {
