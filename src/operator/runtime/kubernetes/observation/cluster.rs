@@ -14,6 +14,7 @@ use crate::operator::reconciler::{etcd, exit_log, running_settings};
 use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER_UID, INSTANCE, RESIZED, SHAPE, TEMPLATE};
 use crate::operator::runtime::kubernetes::manifests::{containers, pod_settings};
 use crate::operator::runtime::kubernetes::members::chores::Chore;
+use crate::operator::runtime::kubernetes::members::unbound_claims;
 use crate::operator::runtime::kubernetes::members::volumes::{self, is_unbound};
 use crate::operator::runtime::kubernetes::publish::record::{Record, VolumeRecord, state_of};
 use crate::operator::runtime::kubernetes::publish::unreadable;
@@ -29,6 +30,9 @@ use kube::ResourceExt;
 use mutant::Bug;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// PersistentVolumeClaims by name.
+type Claims = BTreeMap<String, PersistentVolumeClaim>;
 
 impl KubernetesObserver {
     /// Reads the record unless the one in memory is current. A late write of the previous leader may have changed it.
@@ -50,13 +54,11 @@ impl KubernetesObserver {
     pub(crate) async fn observe_once(&mut self) -> Result<ClusterState, Failure> {
         let at = self.now();
         self.chores.clear();
-        let mut complaints = Vec::new();
-        self.load_client_certificate()
-            .await
-            .unwrap_or_else(|error| complaints.push(error.to_string()));
 
-        complaints.extend(self.load_login().await);
-
+        let mut problems = Vec::new();
+        let loaded = self.load_client_certificate().await;
+        problems.extend(loaded.err().map(|error| error.to_string()));
+        problems.extend(self.load_login().await);
         self.observe_service().await?;
 
         let render = Arc::clone(&self.render);
@@ -65,146 +67,47 @@ impl KubernetesObserver {
         let claims = if blind { Vec::new() } else { claims? };
         let mut pods = pods?;
         self.restore_labels(&mut pods).await?;
-        let mut claims: BTreeMap<String, PersistentVolumeClaim> =
-            claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
+        let mut claims: Claims = claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
 
         let predecessor = self.observe_predecessor(&claims, &pods).await?;
-        complaints.extend(self.observe_jobs(&pods));
+        problems.extend(self.observe_jobs(&pods));
         self.find_stale_pods(&pods, &claims);
         self.find_abandoned_restores(&pods, &claims);
+        let pods = self.member_pods(pods);
 
-        let pods: BTreeMap<String, Pod> = pods
-            .into_iter()
-            .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
-            .map(|pod| (pod.name_any(), pod))
-            .collect();
-        for pod in pods.values().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
-            let patch = render.eviction_patch(pod);
-            self.chores
-                .extend(patch.map(|patch| Chore::Annotate(Box::new(pod.clone()), patch)));
-        }
-
-        // A recorded volume is not lost just because its labels were removed, so it is read by name.
-        let known = self.record.iter().flat_map(|record| record.volumes.keys().cloned());
-        let unlabelled: Vec<String> = known.filter(|name| !blind && !claims.contains_key(name)).collect();
-        for name in unlabelled {
-            if let Some(claim) = self.api::<PersistentVolumeClaim>().get_opt(&name).await? {
-                claims.insert(name, claim);
-            }
+        if !blind {
+            self.add_unlabelled_claims(&mut claims).await?;
         }
         self.adopt_volumes(&claims);
-        for (name, claim) in &claims {
-            if let Some(cause) = unreadable::uncopied_state(claim, &render.desired.uid) {
-                self.chores
-                    .push(Chore::KeepUnreadableState(Box::new(claim.clone()), cause));
-            }
-            if claim.labels().contains_key(INSTANCE) && self.recorded_volume(name).is_some() {
-                self.chores.push(Chore::RemoveInstanceLabel(Box::new(claim.clone())));
-            }
-        }
-
+        self.find_claim_chores(&claims);
         let record = self.record.clone().unwrap_or_default();
-        self.has_unusable_claims = crate::operator::runtime::kubernetes::members::unbound_claims::has_unusable(
-            &record,
-            &render.desired,
-            &claims,
-        );
+        self.has_unusable_claims = unbound_claims::has_unusable(&record, &render.desired, &claims);
 
-        self.endpoints.clear();
-        self.running.clear();
-        let mut queries = Vec::new();
-        for (name, volume) in &record.volumes {
-            if volume.state.retired.is_some() {
-                continue;
-            }
-            let claim = claims
-                .get(name)
-                .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
-            let pod = pods.get(name);
-            let mut member = self.observe_member(name, claim, volume, pod, at).await;
-            if let Process::Pending { reason, .. } = &mut member.process
-                && let Some(claim) = claim.filter(|claim| is_unbound(claim))
-                && let Some(cause) = self.why_unbound(claim).await
-            {
-                if !complaints.contains(&cause) {
-                    complaints.push(cause.clone());
-                }
-                *reason = cause;
-            }
-
-            let address = pod.and_then(pods::address);
-            let endpoint = address.as_ref().map(|address| render.client_url(address));
-            if member.may_run() {
-                self.running.insert(name.clone(), address);
-            }
-            if let Some(endpoint) = &endpoint {
-                self.connections
-                    .set_server_name(endpoint, &render.names.member_host(name));
-                self.endpoints.insert(name.clone(), endpoint.clone());
-            }
-            queries.push((member, endpoint));
-        }
-
-        let mut members = etcd::observe_all(&self.connections, queries, at).await;
-        for member in &mut members {
-            self.update_volume(member, claims.get(&member.name), pods.get(&member.name));
-        }
-        super::blocked::mark_blocked_connections(&mut members, at);
-
+        let mut members = self.observe_members(&record, &claims, &pods, at, &mut problems).await;
         let services = self.observe_adopted_services(record.journal.adopted).await?;
         let eligible_nodes = self.eligible_nodes(&members).await;
         match self.observe_external(&members, at).await {
             Ok(external) => members.extend(external),
-            Err(error) => complaints.push(error.to_string()),
+            Err(error) => problems.push(error.to_string()),
         }
-        complaints.extend(self.nodes.error.as_ref().map(ToString::to_string));
-
-        complaints.extend(super::blocked::isolated_members(&members, at));
-        complaints.extend(super::blocked::isolated_joiner(&members));
-        complaints.extend(version_mismatch(
-            &restrained(&render.desired, &record.journal),
-            &members,
-        ));
-        let schedule = convert::schedule_problem(&render.object.spec);
-        complaints.extend(schedule.map(|problem| problem.to_string()));
-        complaints.extend(convert::update_stage(&render.object).err());
+        problems.extend(self.diagnose(&record, &members, at));
 
         let needs_backup = render.desired.deletion_policy == DeletionPolicy::SnapshotThenDelete;
         if render.desired.deleting.is_some() && needs_backup {
             self.chores.push(Chore::ProbeNamespace);
         }
 
-        let retired = record.volumes.iter().filter_map(|(name, volume)| {
-            // Nothing is left to purge without a claim.
-            claims
-                .get(name)
-                .filter(|claim| claim.uid().as_deref() == Some(&volume.uid))?;
-            Some(RetiredVolume {
-                name: name.clone(),
-                volume: volume.uid.clone(),
-                member_id: volume.state.member_id,
-                cluster_id: volume.state.cluster_id,
-                data: match (volume.state.lost, volume.state.wrote) {
-                    (true, _) => Data::Lost,
-                    (false, true) => Data::Present,
-                    (false, false) => Data::Fresh,
-                },
-                at: volume.state.retired?,
-            })
-        });
-        let retired = retired.collect();
-
         let own = self.backups.iter().filter(|backup| backup.is_of(&render.desired.name));
         let backups = own.filter_map(|backup| convert::run(backup)).collect();
         let mut state = ClusterState {
             members,
-            retired,
+            retired: retired_volumes(&record, &claims),
             fresh_names: self.fresh_names(&claims, render.desired.replicas as usize + 1),
             journal: record.journal,
             backups,
             stores: self.observe_stores(),
             defrag_tick: convert::defrag_tick(&render.object.spec, at),
-            problems: complaints,
+            problems,
             eligible_nodes,
             predecessor,
             services,
@@ -217,6 +120,112 @@ impl KubernetesObserver {
             state.running_settings = pod.and_then(|pod| self.settings_of(member, &pod));
         }
         Ok(state)
+    }
+
+    /// Returns this cluster's member pods by name, and notes a chore for each outdated eviction annotation.
+    fn member_pods(&mut self, pods: Vec<Pod>) -> BTreeMap<String, Pod> {
+        let pods: BTreeMap<String, Pod> = pods
+            .into_iter()
+            .filter(|pod| self.is_ours(pod) && pods::is_member(pod))
+            .map(|pod| (pod.name_any(), pod))
+            .collect();
+        for pod in pods.values().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
+            let patch = self.render.eviction_patch(pod);
+            self.chores
+                .extend(patch.map(|patch| Chore::Annotate(Box::new(pod.clone()), patch)));
+        }
+        pods
+    }
+
+    /// Reads the recorded claims that the list lacks. A volume is not lost just because its labels were removed.
+    async fn add_unlabelled_claims(&self, claims: &mut Claims) -> Result<(), Failure> {
+        let known = self.record.iter().flat_map(|record| record.volumes.keys().cloned());
+        let unlabelled: Vec<String> = known.filter(|name| !claims.contains_key(name)).collect();
+        for name in unlabelled {
+            if let Some(claim) = self.api::<PersistentVolumeClaim>().get_opt(&name).await? {
+                claims.insert(name, claim);
+            }
+        }
+        Ok(())
+    }
+
+    fn find_claim_chores(&mut self, claims: &Claims) {
+        for (name, claim) in claims {
+            if let Some(cause) = unreadable::uncopied_state(claim, &self.render.desired.uid) {
+                self.chores
+                    .push(Chore::KeepUnreadableState(Box::new(claim.clone()), cause));
+            }
+            if claim.labels().contains_key(INSTANCE) && self.recorded_volume(name).is_some() {
+                self.chores.push(Chore::RemoveInstanceLabel(Box::new(claim.clone())));
+            }
+        }
+    }
+
+    /// Observes and queries every member that is not retired. Adds the causes of unbound claims to `problems`.
+    async fn observe_members(
+        &mut self,
+        record: &Record,
+        claims: &Claims,
+        pods: &BTreeMap<String, Pod>,
+        at: Timestamp,
+        problems: &mut Vec<String>,
+    ) -> Vec<Member> {
+        self.endpoints.clear();
+        self.running.clear();
+        let mut queries = Vec::new();
+        for (name, volume) in &record.volumes {
+            if volume.state.retired.is_some() {
+                continue;
+            }
+
+            let claim = claims
+                .get(name)
+                .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
+            let pod = pods.get(name);
+            let mut member = self.observe_member(name, claim, volume, pod, at).await;
+            if let Process::Pending { reason, .. } = &mut member.process
+                && let Some(claim) = claim.filter(|claim| is_unbound(claim))
+                && let Some(cause) = self.why_unbound(claim).await
+            {
+                if !problems.contains(&cause) {
+                    problems.push(cause.clone());
+                }
+                *reason = cause;
+            }
+
+            let address = pod.and_then(pods::address);
+            let endpoint = address.as_ref().map(|address| self.render.client_url(address));
+            if member.may_run() {
+                self.running.insert(name.clone(), address);
+            }
+            if let Some(endpoint) = &endpoint {
+                self.connections
+                    .set_server_name(endpoint, &self.render.names.member_host(name));
+                self.endpoints.insert(name.clone(), endpoint.clone());
+            }
+            queries.push((member, endpoint));
+        }
+
+        let mut members = etcd::observe_all(&self.connections, queries, at).await;
+        for member in &mut members {
+            self.update_volume(member, claims.get(&member.name), pods.get(&member.name));
+        }
+        super::blocked::mark_blocked_connections(&mut members, at);
+        members
+    }
+
+    /// Returns the problems with the nodes, the members' network and the spec.
+    fn diagnose(&self, record: &Record, members: &[Member], at: Timestamp) -> Vec<String> {
+        let mut problems = Vec::from_iter(self.nodes.error.as_ref().map(ToString::to_string));
+        problems.extend(super::blocked::isolated_members(members, at));
+        problems.extend(super::blocked::isolated_joiner(members));
+
+        let render = &self.render;
+        problems.extend(version_mismatch(&restrained(&render.desired, &record.journal), members));
+        let schedule = convert::schedule_problem(&render.object.spec);
+        problems.extend(schedule.map(|problem| problem.to_string()));
+        problems.extend(convert::update_stage(&render.object).err());
+        problems
     }
 
     fn settings_of(&self, member: &Member, pod: &Pod) -> Option<MemberSettings> {
@@ -252,7 +261,7 @@ impl KubernetesObserver {
     }
 
     /// Updates the record from the volumes: their latest state, and unrecorded volumes that this cluster created.
-    fn adopt_volumes(&mut self, claims: &BTreeMap<String, PersistentVolumeClaim>) {
+    fn adopt_volumes(&mut self, claims: &Claims) {
         let Some(record) = &mut self.record else { return };
         for (name, claim) in claims {
             let (Some(uid), Some(state)) = (claim.uid(), state_of(claim)) else {
@@ -450,7 +459,7 @@ impl KubernetesObserver {
             .collect()
     }
 
-    fn fresh_names(&mut self, claims: &BTreeMap<String, PersistentVolumeClaim>, count: usize) -> Vec<String> {
+    fn fresh_names(&mut self, claims: &Claims, count: usize) -> Vec<String> {
         let record = self.record.as_ref();
         let bootstrap = record.and_then(|record| record.journal.bootstrap.as_ref());
         let is_used = |name: &str| {
@@ -462,6 +471,28 @@ impl KubernetesObserver {
         self.fresh_names
             .list(count, is_used, || names.member(environment.random()))
     }
+}
+
+fn retired_volumes(record: &Record, claims: &Claims) -> Vec<RetiredVolume> {
+    let retired = record.volumes.iter().filter_map(|(name, volume)| {
+        // Nothing is left to purge without a claim.
+        claims
+            .get(name)
+            .filter(|claim| claim.uid().as_deref() == Some(&volume.uid))?;
+        Some(RetiredVolume {
+            name: name.clone(),
+            volume: volume.uid.clone(),
+            member_id: volume.state.member_id,
+            cluster_id: volume.state.cluster_id,
+            data: match (volume.state.lost, volume.state.wrote) {
+                (true, _) => Data::Lost,
+                (false, true) => Data::Present,
+                (false, false) => Data::Fresh,
+            },
+            at: volume.state.retired?,
+        })
+    });
+    retired.collect()
 }
 
 /// Reports a member with the current template that runs another version than `spec.version`. With an image of the
