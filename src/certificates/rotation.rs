@@ -212,7 +212,9 @@ impl CertificateAuthority {
         }
 
         // A common name identifies a user, so the certificate of a client that must log in has none.
-        if cert.subject().iter_common_name().next().is_some() == (usage == Usage::Connection) {
+        let names_user = cert.subject().iter_common_name().next().is_some();
+        let must_name_user = usage != Usage::Connection;
+        if names_user != must_name_user {
             return Some("password.required has changed".to_owned());
         }
 

@@ -90,6 +90,32 @@ pub async fn run(options: &Options, exe: &Path) -> anyhow::Result<ExitCode> {
 
 /// Returns the number of checks.
 async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
+    create_cluster(stage).await?;
+
+    stage.step("Start a writer that records every acknowledged write");
+    let mut writer = Writer::start(stage.layout().clone());
+    writer.wait_for_writes(50, Duration::from_secs(20)).await?;
+    stage.passed(format!("{} writes acknowledged", writer.acknowledged()));
+
+    kill_leader(stage, &mut writer).await?;
+    delete_member_data(stage).await?;
+    damage::run_step(stage, &mut writer).await?;
+    scale_under_load(stage, &mut writer).await?;
+
+    let backup_revision = back_up(stage).await?;
+    lose_quorum(stage, &mut writer).await?;
+    restore_backup(stage, &mut writer, backup_revision).await?;
+    continuous::run_steps(stage, &mut writer).await?;
+
+    writer.pause().await;
+    writer
+        .check("acknowledged writes found in the first cluster")
+        .await
+        .map(|what| stage.passed(what))?;
+    Ok(stage.checks())
+}
+
+async fn create_cluster(stage: &mut Stage) -> anyhow::Result<()> {
     stage.step("Create a cluster with three members and TLS from a manifest");
     stage.write_manifest()?;
     stage
@@ -101,17 +127,16 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         or_none(&status.cluster_id),
         or_none(&status.leader)
     ));
+
     ensure!(
         stage.plain_text_is_refused().await?,
         "a client without a certificate was accepted"
     );
     stage.passed("clients without a certificate are refused".to_owned());
+    Ok(())
+}
 
-    stage.step("Start a writer that records every acknowledged write");
-    let mut writer = Writer::start(stage.layout().clone());
-    writer.wait_for_writes(50, Duration::from_secs(20)).await?;
-    stage.passed(format!("{} writes acknowledged", writer.acknowledged()));
-
+async fn kill_leader(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<()> {
     stage.step("Kill the leader");
     let leader = stage.status()?.leader.context("no leader in status")?;
     let pid = process_of(stage, &leader)?.pid;
@@ -122,6 +147,7 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         "writes continued after {:.1} s",
         writer.longest_gap().as_secs_f64()
     ));
+
     let resumed = process_resumed(stage, &leader, pid);
     let name = leader.clone();
     stage
@@ -132,7 +158,10 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         )
         .await?;
     stage.passed(format!("{leader} restarted with its data"));
+    Ok(())
+}
 
+async fn delete_member_data(stage: &mut Stage) -> anyhow::Result<()> {
     stage.step("Delete the data directory of a member");
     let lost = stage.follower()?;
     let since = Instant::now();
@@ -142,9 +171,10 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         "replaced by a new member after {:.1} s",
         since.elapsed().as_secs_f64()
     ));
+    Ok(())
+}
 
-    damage::run_step(stage, &mut writer).await?;
-
+async fn scale_under_load(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<()> {
     stage.step("Scale from three members to five and back under load");
     writer.reset_gap();
     stage.replicas = 5;
@@ -153,6 +183,7 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
     stage.replicas = 3;
     stage.write_manifest()?;
     stage.wait("three voters", Duration::from_secs(60), ready(3)).await?;
+
     writer.wait_for_writes(20, Duration::from_secs(20)).await?;
     stage.passed(format!(
         "scaled 3 -> 5 -> 3; the longest gap between two writes was {:.1} s",
@@ -162,7 +193,11 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         .check("acknowledged writes found")
         .await
         .map(|what| stage.passed(what))?;
+    Ok(())
+}
 
+/// Returns the revision of the backup.
+async fn back_up(stage: &mut Stage) -> anyhow::Result<i64> {
     stage.step("Back up to an S3 store over TLS and verify the backup");
     stage.with_backup().await?;
     stage.write_manifest()?;
@@ -171,7 +206,10 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         "{} has revision {} and hash {}",
         backup.uri, backup.revision, backup.hash
     ));
+    Ok(backup.revision)
+}
 
+async fn lose_quorum(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<()> {
     stage.step("Lose quorum: kill two of three members and delete their data");
     writer.pause().await;
     stage.wait_for_equal_members(Duration::from_secs(20)).await?;
@@ -186,6 +224,7 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
     for name in &lost {
         delete(stage, name)?;
     }
+
     let since = Instant::now();
     let names = lost.clone();
     stage
@@ -201,10 +240,14 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
         .check("acknowledged writes survived")
         .await
         .map(|what| stage.passed(what))?;
+
     writer.resume();
     writer.wait_for_writes(20, Duration::from_secs(20)).await?;
     stage.passed("new writes succeed, at higher revisions".to_owned());
+    Ok(())
+}
 
+async fn restore_backup(stage: &mut Stage, writer: &mut Writer, backup_revision: i64) -> anyhow::Result<()> {
     stage.step("Restore the backup as a new cluster");
     stage.with_restored();
     stage.write_manifest()?;
@@ -215,17 +258,12 @@ async fn run_steps(stage: &mut Stage) -> anyhow::Result<usize> {
             ready(3),
         )
         .await?;
+
     let what = writer
-        .compare_restored(&stage.restored_layout(), backup.revision)
+        .compare_restored(&stage.restored_layout(), backup_revision)
         .await?;
     stage.passed(what);
-    continuous::run_steps(stage, &mut writer).await?;
-    writer.pause().await;
-    writer
-        .check("acknowledged writes found in the first cluster")
-        .await
-        .map(|what| stage.passed(what))?;
-    Ok(stage.checks())
+    Ok(())
 }
 
 fn or_none(text: &Option<String>) -> &str {

@@ -71,21 +71,13 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     }
 
     let mut branches = contents.branches();
-    let mut cuts: BTreeMap<ClusterId, BTreeSet<i64>> = BTreeMap::new();
-    let recorded = match &question.subject {
-        Subject::Known(identity) => identity.links.as_slice(),
-        Subject::New { .. } => &[],
+    let cuts = cuts(&branches, &question.subject);
+    let wanted = |target: Target| Wanted {
+        target,
+        question,
+        lookups,
+        now,
     };
-    for parent in branches
-        .iter()
-        .filter_map(|branch| branch.parent.as_ref())
-        .chain(recorded.iter().map(|link| &link.parent))
-    {
-        if let Some(id) = parent.cluster_id {
-            cuts.entry(id).or_default().insert(parent.revision);
-        }
-    }
-
     let mut objects = BranchObjects::of_each(&contents);
     for branch in &mut branches {
         let Some(objects) = objects.remove(&branch.id) else {
@@ -104,18 +96,9 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
                     .extend(cuts.filter_map(|revision| objects.closest(&objects.bases, *revision)));
                 branch.routes.dedup();
             }
-            Request::State(target) => add_route_to_target(
-                &mut draft,
-                branch,
-                &objects,
-                &objects.bases,
-                Wanted {
-                    target: *target,
-                    question,
-                    lookups,
-                    now,
-                },
-            ),
+            Request::State(target) => {
+                add_route_to_target(&mut draft, branch, &objects, &objects.bases, wanted(*target))
+            }
             Request::Backup { backup, replay } => {
                 let named =
                     contents.bases(|manifest| is_named(manifest, backup, place) && manifest.cluster_id == branch.id);
@@ -125,18 +108,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
                         .routes
                         .extend(named.iter().map(|base| Route::to_snapshot(contents.snapshot(base)))),
                     Some(Target::Latest) => branch.routes.extend(objects.end(&named)),
-                    Some(target) => add_route_to_target(
-                        &mut draft,
-                        branch,
-                        &objects,
-                        &named,
-                        Wanted {
-                            target: *target,
-                            question,
-                            lookups,
-                            now,
-                        },
-                    ),
+                    Some(target) => add_route_to_target(&mut draft, branch, &objects, &named, wanted(*target)),
                 }
             }
         }
@@ -152,6 +124,25 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     draft.inventory.branches = branches;
     add_findings(&mut draft.inventory, &contents, place, question);
     draft
+}
+
+/// Returns, for each branch, the revisions from which other branches were restored.
+fn cuts(branches: &[Branch], subject: &Subject) -> BTreeMap<ClusterId, BTreeSet<i64>> {
+    let mut cuts: BTreeMap<ClusterId, BTreeSet<i64>> = BTreeMap::new();
+    let recorded = match subject {
+        Subject::Known(identity) => identity.links.as_slice(),
+        Subject::New { .. } => &[],
+    };
+    for parent in branches
+        .iter()
+        .filter_map(|branch| branch.parent.as_ref())
+        .chain(recorded.iter().map(|link| &link.parent))
+    {
+        if let Some(id) = parent.cluster_id {
+            cuts.entry(id).or_default().insert(parent.revision);
+        }
+    }
+    cuts
 }
 
 /// The revision or time that a survey asks for, with what is known to find it.

@@ -5,10 +5,11 @@ use super::maintenance::{PAUSE_MIN, own_timelines};
 use super::recorder::Recording;
 use super::replay::Replay;
 use super::upload_empty;
-use crate::backup::Error;
+use crate::backup::{Error, Manifest};
 use crate::planner::resolver::Route;
 use archive::Base;
 use archive::timeline::Proof;
+use std::fmt::Display;
 use std::time::Duration;
 
 const PROOF_RETRY: Duration = Duration::from_secs(600);
@@ -47,13 +48,13 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
             let own = timeline.bases(&bases);
             let newest = *own.last()?;
             let before: &Base = own.iter().rfind(|base| base.revision < newest.revision)?;
-            let is_open = timeline.proofs.iter().all(|proof| proof.to != newest.revision);
+            let is_unproven = timeline.proofs.iter().all(|proof| proof.to != newest.revision);
             // etcd's hash of an empty key space depends on the progress of its compaction.
             let manifest = contents
                 .manifests
                 .get(&newest.name)
                 .filter(|manifest| manifest.live_keys != Some(0))?;
-            (is_open && timeline.reach(before.revision) >= newest.revision)
+            (is_unproven && timeline.reach(before.revision) >= newest.revision)
                 .then_some((timeline, before, newest, manifest))
         });
     let Some((timeline, before, newest, manifest)) = due else {
@@ -103,24 +104,23 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         manifest.hash
     );
     recording.state().disproved.insert(timeline.id);
-    if let Some(keys) = different_keys(
-        &mut replay,
-        [route, Route::to_snapshot(contents.snapshot(newest))],
-        &scratch,
-    )
-    .await?
-    {
-        let witnesses = if manifest.confirmed_by.is_empty() {
-            "no other member confirms the snapshot, so either may be correct"
-        } else {
-            "another member confirms the snapshot"
-        };
-        let difference = format!(
-            "the replay up to revision {to} differs from backup {} in {keys}; {witnesses}",
-            manifest.backup
-        );
+    let routes = [route, Route::to_snapshot(contents.snapshot(newest))];
+    if let Some(keys) = different_keys(&mut replay, routes, &scratch).await? {
+        let difference = describe_difference(to, manifest, &keys);
         tracing::warn!("{difference}");
         recording.state().differences.insert(timeline.id, difference);
     }
     Ok(())
+}
+
+fn describe_difference(to: i64, manifest: &Manifest, keys: impl Display) -> String {
+    let witnesses = if manifest.confirmed_by.is_empty() {
+        "no other member confirms the snapshot, so either may be correct"
+    } else {
+        "another member confirms the snapshot"
+    };
+    format!(
+        "the replay up to revision {to} differs from backup {} in {keys}; {witnesses}",
+        manifest.backup
+    )
 }

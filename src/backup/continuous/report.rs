@@ -458,6 +458,16 @@ impl Recording {
             }),
         };
 
+        let watch = state.watch_problem.as_ref();
+        let watch = watch.map(|why| problem(ConditionReason::NotRecording, why));
+        let maintenance = state.maintenance_problem.as_ref();
+        let maintenance = maintenance.map(|why| problem(ConditionReason::MaintenanceFailed, why));
+        let snapshot = missing_base.map(|why| {
+            problem(
+                ConditionReason::SnapshotNeeded,
+                &format!("a snapshot will be taken, because {why}"),
+            )
+        });
         let omission = state.omission.as_ref().map(|omission| {
             problem(
                 ConditionReason::ListingFailed,
@@ -467,35 +477,14 @@ impl Recording {
 
         let refusal = state.refused_deletion.as_ref().map(|why| abridge(why, TEXT_BYTES_MAX));
         let is_reachable = store.is_none() && state.watch_problem.is_none();
+        let is_listing_current = state.listed_for.as_ref() == Some(&state.known);
         Report {
             archive: Some(state.status(listing, &timelines, &bases)),
             backlog,
             time: Some(Timestamp(now())),
-            needs_snapshot: is_reachable && missing_base.is_some() && state.listed_for.as_ref() == Some(&state.known),
+            needs_snapshot: is_reachable && snapshot.is_some() && is_listing_current,
             caveat: refusal.map(|why| format!("the store refuses deletions, which are retried every hour ({why})")),
-            problem: store
-                .or_else(|| {
-                    state
-                        .watch_problem
-                        .as_ref()
-                        .map(|why| problem(ConditionReason::NotRecording, why))
-                })
-                .or(omission)
-                .or_else(|| {
-                    missing_base.map(|why| {
-                        problem(
-                            ConditionReason::SnapshotNeeded,
-                            &format!("a snapshot will be taken, because {why}"),
-                        )
-                    })
-                })
-                .or(lag)
-                .or_else(|| {
-                    state
-                        .maintenance_problem
-                        .as_ref()
-                        .map(|why| problem(ConditionReason::MaintenanceFailed, why))
-                }),
+            problem: store.or(watch).or(omission).or(snapshot).or(lag).or(maintenance),
         }
     }
 }

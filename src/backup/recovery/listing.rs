@@ -188,7 +188,9 @@ impl Listing {
                 Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
                 Err(error) => {
                     let is_stalled = error.cause() == Some(ErrorCause::Stalled);
-                    if is_stalled || error.defect().is_none() && (error.retryable() || error.cause().is_some()) {
+                    // A failed request proves nothing about the backup, so it must not count as a damaged manifest.
+                    let is_store_failure = error.defect().is_none() && (error.retryable() || error.cause().is_some());
+                    if is_stalled || is_store_failure {
                         self.incomplete = Some(Incomplete {
                             why: format!("the manifest of {artifact}: {error}"),
                             is_lasting: error.is_lasting(),

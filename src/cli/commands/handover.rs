@@ -328,6 +328,7 @@ fn steps(
         .map(|m| m.name.as_str())
         .collect();
     let alarms: Vec<&String> = all.iter().flat_map(|m| &m.alarms).collect();
+    let is_healthy = unhealthy.is_empty() && alarms.is_empty();
     let healthy_outside: Vec<&MemberStatus> = known.external_members().filter(|m| m.is_healthy_voter()).collect();
     let own = all.len() - known.external_members().count();
     let left = stage == Some(MigrationStage::Left);
@@ -359,8 +360,8 @@ fn steps(
     vec![
         step(
             "the cluster is healthy",
-            Some(unhealthy.is_empty() && alarms.is_empty()),
-            if unhealthy.is_empty() && alarms.is_empty() {
+            Some(is_healthy),
+            if is_healthy {
                 format!("{} members", all.len())
             } else {
                 format!("not healthy: {}; alarms: {}", unhealthy.join(", "), alarms.len())

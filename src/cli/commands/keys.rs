@@ -387,21 +387,24 @@ pub(super) async fn diff(selection: &Selection, options: &DiffOptions, output: F
         sources: [from.source, to.source],
         keys,
     };
-    table::print(&shown, output, |_| {
-        let mut text = String::new();
-        for Difference { key, change, diff } in &shown.keys {
-            let _ = write!(
-                text,
-                "{change} {key}\n{}",
-                indented(diff.as_deref().unwrap_or_default())
-            );
-        }
-        let count = |change| shown.keys.iter().filter(|key| key.change == change).count();
-        text + &format!(
-            "{} created, {} changed, {} deleted\n",
-            count("created"),
-            count("changed"),
-            count("deleted")
-        )
-    })
+    table::print(&shown, output, |_| diff_text(&shown))
+}
+
+fn diff_text(shown: &Differences) -> String {
+    let mut text = String::new();
+    for Difference { key, change, diff } in &shown.keys {
+        let _ = write!(
+            text,
+            "{change} {key}\n{}",
+            indented(diff.as_deref().unwrap_or_default())
+        );
+    }
+
+    let count = |change| shown.keys.iter().filter(|key| key.change == change).count();
+    text + &format!(
+        "{} created, {} changed, {} deleted\n",
+        count("created"),
+        count("changed"),
+        count("deleted")
+    )
 }

@@ -300,7 +300,8 @@ fn plan(
     if chosen.snapshot.is_none() || at.is_some() || route.revision > route.snapshot.revision {
         plan.cluster_id = chosen.plan.cluster_id;
     }
-    if at.is_none() && route.revision == route.snapshot.revision {
+    let is_snapshot_only = at.is_none() && route.revision == route.snapshot.revision;
+    if is_snapshot_only {
         return Ok(plan);
     }
 

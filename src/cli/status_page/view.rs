@@ -224,6 +224,8 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
             .any(|member| member.alarms.iter().any(|raised| raised == alarm))
     };
     let is_blocked = status.plan.as_ref().is_some_and(|plan| plan.blocked_by.is_some());
+    let available = status.condition(ConditionType::Available);
+    let is_unavailable = available.is_some_and(|found| found.is_false()) && is_true(ConditionType::Started);
     let is_recovering =
         status.recovery.as_ref().is_some_and(|recovery| recovery.acting) && stalled_restore(status).is_none();
 
@@ -269,13 +271,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         ),
         _ if has_alarm("NOSPACE") => (Level::Critical, "Database full: writes fail", healthy),
         _ if has_alarm("CORRUPT") => (Level::Critical, "Corrupt data", healthy),
-        _ if status
-            .condition(ConditionType::Available)
-            .is_some_and(|found| found.is_false())
-            && is_true(ConditionType::Started) =>
-        {
-            (Level::Critical, "Unavailable", healthy)
-        }
+        _ if is_unavailable => (Level::Critical, "Unavailable", healthy),
         Some(ClusterPhase::Paused) => (Level::Warning, "Paused: failures are not repaired", healthy),
         Some(ClusterPhase::Degraded) => (Level::Warning, "Needs attention", healthy),
         _ if is_true(ConditionType::Upgrading) => {

@@ -105,7 +105,9 @@ impl Bucket {
                     .filter_map(|m| of_key(m.key(), m.version_id())),
             );
 
-            if page.is_truncated() != Some(true) || page.next_key_marker().is_none_or(|next| next != key) {
+            let is_last_page_of_key =
+                page.is_truncated() != Some(true) || page.next_key_marker().is_none_or(|next| next != key);
+            if is_last_page_of_key {
                 return Ok((versions, markers));
             }
             next_key = page.next_key_marker().map(str::to_owned);

@@ -1,7 +1,7 @@
 //! Finds the pod behind an address or DNS name of a Kubernetes cluster, for a command that runs outside of it.
 
 use anyhow::Context;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Pod, Service, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
@@ -75,6 +75,15 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
         .find(|pod| name.host.is_none() || hostname(pod).as_deref() == name.host)
         .with_context(|| format!("no running pod has the name {host}"))?;
 
+    Ok(Some(Backend {
+        pod: pod.name_any(),
+        port: target_port(&spec, pod, port),
+        pods,
+    }))
+}
+
+/// Returns the port of the pod to which a Service sends the traffic for `port`.
+fn target_port(spec: &ServiceSpec, pod: &Pod, port: u16) -> u16 {
     // A headless Service does not translate ports.
     let is_headless = spec.cluster_ip.as_deref() == Some("None");
     let ports = if is_headless { &None } else { &spec.ports };
@@ -90,12 +99,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
                     Some(ports.find(|port| port.name.as_ref() == Some(name))?.container_port)
                 }
             });
-
-    Ok(Some(Backend {
-        pod: pod.name_any(),
-        port: target.and_then(|target| u16::try_from(target).ok()).unwrap_or(port),
-        pods,
-    }))
+    target.and_then(|target| u16::try_from(target).ok()).unwrap_or(port)
 }
 
 #[cfg(test)]

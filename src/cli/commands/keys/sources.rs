@@ -109,7 +109,8 @@ impl Sources {
                 .map(|location| Stored::of_location(location, chosen.clone()))
                 .unwrap_or_default(),
         };
-        if !sources.stored.is_empty() && cluster.is_none() && selection.is_default() {
+        let names_only_a_location = !sources.stored.is_empty() && cluster.is_none() && selection.is_default();
+        if names_only_a_location {
             return Ok(sources);
         }
 

@@ -44,6 +44,48 @@ pub(super) async fn run(
     output: Format,
 ) -> anyhow::Result<()> {
     backend.require_operator()?;
+    must_be_restorable(known)?;
+    if options.change.dry_run {
+        return dry_run::print(backend, known, &action(known, options, plan), summary(plan), output).await;
+    }
+    if !options.yes && !std::io::stdin().is_terminal() {
+        bail!(
+            "{}\nto restore without a terminal, confirm with --yes",
+            summary(plan).join("\n")
+        );
+    }
+
+    let request = new_request(options, plan);
+    annotate(backend, known, RESTORE_ANNOTATION, &request).await?;
+    let offer = match confirm(backend, known, options, plan, &request).await {
+        Ok(confirmed) => confirmed,
+        Err(error) => {
+            annotate(backend, known, RESTORE_ANNOTATION, "").await?;
+            return Err(error);
+        }
+    };
+    annotate(backend, known, RECOVER_ANNOTATION, &offer.hash).await?;
+
+    let mut outcome = Outcome {
+        cluster: known.name.clone(),
+        backup: plan.source().to_owned(),
+        plan: offer.plan.clone(),
+        done: false,
+        revision: None,
+        warning: None,
+    };
+    if !options.change.no_wait {
+        let now = wait_until_restored(backend, known, &options.change, &offer).await?;
+        outcome.warning = wait_until_recorded(backend, now.clone()).await;
+        (outcome.done, outcome.revision) = (true, now.status.revision);
+    }
+
+    table::print(&outcome, output, |_| {
+        text(&outcome, plan, &backend.command("explain", known))
+    })
+}
+
+fn must_be_restorable(known: &KnownCluster) -> anyhow::Result<()> {
     let name = &known.name;
     match known.status.phase() {
         _ if known.is_external() => {
@@ -66,31 +108,25 @@ pub(super) async fn run(
         _ if known.status.recovery.as_ref().is_some_and(|recovery| recovery.acting) => {
             bail!("a restore of {name} is in progress")
         }
-        _ if options.change.dry_run => {
-            let first = if options.no_backup || known.status.phase() == Some(ClusterPhase::QuorumLost) {
-                ""
-            } else {
-                "back up the current state, then "
-            };
-            let state = plan
-                .target
-                .map_or_else(|| plan.source().to_owned(), |target| target.to_string());
-            return dry_run::print(
-                backend,
-                known,
-                &format!("{first}roll back to {state}"),
-                summary(plan),
-                output,
-            )
-            .await;
-        }
-        _ if !options.yes && !std::io::stdin().is_terminal() => bail!(
-            "{}\nto restore without a terminal, confirm with --yes",
-            summary(plan).join("\n")
-        ),
-        _ => {}
+        _ => Ok(()),
     }
+}
 
+/// Describes the rollback for a dry run.
+fn action(known: &KnownCluster, options: &Options, plan: &Plan) -> String {
+    let first = if options.no_backup || known.status.phase() == Some(ClusterPhase::QuorumLost) {
+        ""
+    } else {
+        "back up the current state, then "
+    };
+    let state = plan
+        .target
+        .map_or_else(|| plan.source().to_owned(), |target| target.to_string());
+    format!("{first}roll back to {state}")
+}
+
+/// Returns the annotation value that requests the rollback.
+fn new_request(options: &Options, plan: &Plan) -> String {
     let skip = if options.no_backup {
         RestoreRequest::NO_BACKUP
     } else {
@@ -103,6 +139,7 @@ pub(super) async fn run(
     let until = SystemEnvironment
         .timestamp()
         .plus(VALIDITY.max(Duration::from_secs(options.change.timeout)));
+
     let request = format!(
         "{} {} {:.4} until={} {at}{skip}",
         plan.source(),
@@ -110,74 +147,37 @@ pub(super) async fn run(
         short_hash(&jiff::Timestamp::now().to_string()),
         until.exact()
     );
-    let request = request.trim_end();
+    request.trim_end().to_owned()
+}
 
-    annotate(backend, known, RESTORE_ANNOTATION, request).await?;
-    let offer = match confirm(backend, known, options, plan, request).await {
-        Ok(confirmed) => confirmed,
-        Err(error) => {
-            annotate(backend, known, RESTORE_ANNOTATION, "").await?;
-            return Err(error);
-        }
-    };
-    annotate(backend, known, RECOVER_ANNOTATION, &offer.hash).await?;
+/// Waits until the approved plan has succeeded or failed, and withdraws the request. Returns the restored cluster.
+async fn wait_until_restored(
+    backend: &dyn Backend,
+    known: &KnownCluster,
+    wait: &ChangeOptions,
+    offer: &RecoveryStatus,
+) -> anyhow::Result<KnownCluster> {
+    let name = &known.name;
+    let has_new_id = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
+    // A recovery gives the cluster a new id too. Operators of earlier releases do not report the request.
+    let is_restored = |now: &KnownCluster| has_new_id(now) && now.status.restore_request == offer.request;
+    let has_failed =
+        |now: &KnownCluster| !is_restored(now) && (has_new_id(now) || refusal(now, Some(&offer.hash)).is_some());
+    let has_ended = |now: &KnownCluster| has_failed(now) || (is_restored(now) && settled(now));
 
-    let mut outcome = Outcome {
-        cluster: name.clone(),
-        backup: plan.source().to_owned(),
-        plan: offer.plan.clone(),
-        done: false,
-        revision: None,
-        warning: None,
-    };
-    if !options.change.no_wait {
-        let has_new_id = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
-        // A recovery gives the cluster a new id too. Operators of earlier releases do not report the request.
-        let is_restored = |now: &KnownCluster| has_new_id(now) && now.status.restore_request == offer.request;
-        let has_failed =
-            |now: &KnownCluster| !is_restored(now) && (has_new_id(now) || refusal(now, Some(&offer.hash)).is_some());
-        let now = follow(
-            backend,
-            name,
-            &options.change,
-            |_| None,
-            |now| has_failed(now) || (is_restored(now) && settled(now)),
-        )
-        .await?;
-        annotate(backend, known, RESTORE_ANNOTATION, "").await?;
-        if has_failed(&now) && has_new_id(&now) {
-            bail!("{name} was recovered in the meantime, and has not been rolled back: run the command again");
-        }
-        if has_failed(&now) {
-            bail!(
-                "{name} was not changed: {}",
-                refusal(&now, Some(&offer.hash)).unwrap_or_default()
-            );
-        }
-        outcome.warning = wait_until_recorded(backend, now.clone()).await;
-        (outcome.done, outcome.revision) = (true, now.status.revision);
+    let now = follow(backend, name, wait, |_| None, has_ended).await?;
+    annotate(backend, known, RESTORE_ANNOTATION, "").await?;
+
+    if has_failed(&now) && has_new_id(&now) {
+        bail!("{name} was recovered in the meantime, and has not been rolled back: run the command again");
     }
-
-    table::print(&outcome, output, |_| {
-        if outcome.done {
-            let replayed = plan.target.map(|target| format!(", replayed up to {target}"));
-            format!(
-                "{}{name}: restored from {}{}\n",
-                outcome
-                    .warning
-                    .as_ref()
-                    .map(|warning| format!("warning: {warning}\n"))
-                    .unwrap_or_default(),
-                outcome.backup,
-                replayed.unwrap_or_default()
-            )
-        } else {
-            format!(
-                "{name}: the restore is approved; {} shows its progress\n",
-                backend.command("explain", known)
-            )
-        }
-    })
+    if has_failed(&now) {
+        bail!(
+            "{name} was not changed: {}",
+            refusal(&now, Some(&offer.hash)).unwrap_or_default()
+        );
+    }
+    Ok(now)
 }
 
 /// Waits until every store knows of the restore, or until that has failed.
@@ -278,4 +278,21 @@ async fn confirm(
         anyhow::ensure!(line.trim() == known.name, "not confirmed: nothing was changed");
     }
     Ok(offer)
+}
+
+/// `explain` is the command that shows the progress.
+fn text(outcome: &Outcome, plan: &Plan, explain: &str) -> String {
+    let name = &outcome.cluster;
+    if !outcome.done {
+        return format!("{name}: the restore is approved; {explain} shows its progress\n");
+    }
+
+    let warning = outcome.warning.as_ref().map(|warning| format!("warning: {warning}\n"));
+    let replayed = plan.target.map(|target| format!(", replayed up to {target}"));
+    format!(
+        "{}{name}: restored from {}{}\n",
+        warning.unwrap_or_default(),
+        outcome.backup,
+        replayed.unwrap_or_default()
+    )
 }

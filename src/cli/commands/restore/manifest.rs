@@ -26,9 +26,9 @@ pub(super) fn add(
     objects: &[EtcdBackup],
     into: &str,
 ) -> anyhow::Result<()> {
-    if known.status.phase() == Some(ClusterPhase::Running)
-        || known.status.plan.as_ref().is_some_and(|plan| plan.update_held)
-    {
+    let is_running = known.status.phase() == Some(ClusterPhase::Running)
+        || known.status.plan.as_ref().is_some_and(|plan| plan.update_held);
+    if is_running {
         plan.warnings.push(format!(
             "{} is running: {into} will be a second cluster, and clients keep using the first until you change them",
             known.name

@@ -87,7 +87,13 @@ pub(super) async fn compare(
         *plan.skipped.entry(Skip::OwnerGone.describe()).or_default() += abandoned.len();
     }
 
-    for write in &writes {
+    add_to_plan(plan, choice, &writes)?;
+    Ok(writes)
+}
+
+/// Lists and counts the objects that will be written.
+fn add_to_plan(plan: &mut Plan, choice: &Choice, writes: &[Write]) -> anyhow::Result<()> {
+    for write in writes {
         let object = Object::new(&choice.excerpt.change(write.offset)?);
         if let Some(kind) = &object.kind {
             *plan.kinds.entry(kind.clone()).or_default() += 1;
@@ -95,6 +101,7 @@ pub(super) async fn compare(
         plan.overwrites += usize::from(write.expected != 0 && !write.is_detached);
         plan.objects.push(object);
     }
+
     plan.keys = writes.len();
     plan.examples = plan
         .objects
@@ -102,7 +109,7 @@ pub(super) async fn compare(
         .take(LISTED_MAX)
         .map(|object| object.key.clone())
         .collect();
-    Ok(writes)
+    Ok(())
 }
 
 fn terminating_kind(present: &KeyValue) -> Option<String> {
