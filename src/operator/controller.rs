@@ -142,6 +142,55 @@ pub struct Context {
     pub watchdog: Watchdog,
 }
 
+impl Context {
+    /// `namespace` is that of the Lease.
+    fn new(
+        options: &Options,
+        environment: &Arc<dyn Environment>,
+        clients: Clients,
+        turns: Turns,
+        metrics: Arc<Metrics>,
+        identity: &str,
+        namespace: &str,
+    ) -> Context {
+        let settings = Settings {
+            operator_image: options.image.clone(),
+            server_image: options.server_image.clone(),
+            etcd_repository: options.etcd_repository.clone(),
+            cluster_domain: cluster_domain(options.cluster_domain.as_deref()),
+            operator_namespace: options.operator_namespace.clone().or_else(pod),
+            client_namespaces: options.client_namespaces.clone(),
+            proxy_variables: environment.proxies().inherited(),
+        };
+
+        let clusters = Cache::default();
+        let runtime = kubernetes::Shared {
+            settings: Arc::new(settings),
+            environment: Arc::clone(environment),
+            events: Recorder::new(clients.urgent.clone(), identity, Arc::clone(environment)),
+            watched: Watched::default(),
+            fleet: kubernetes::fleet::Fleet::new(clusters.clone()),
+            update_soak: Duration::from_secs(options.update_soak_seconds.into()),
+            release: options
+                .leader_elect
+                .then(|| format!("{namespace}/{}", options.lease_name)),
+            managed_elsewhere: kubernetes::ManagedElsewhere::default(),
+        };
+
+        Context {
+            clients,
+            turns,
+            runtime,
+            clusters,
+            backups: Cache::indexed(backups::cluster_name),
+            backup_workers: backups::Shared::new(options.max_concurrent_backups),
+            metrics,
+            resync: Duration::from_secs(options.resync_seconds),
+            watchdog: Watchdog::default(),
+        }
+    }
+}
+
 /// Runs until `stop` is set. Fails if the lease is lost.
 pub async fn run(options: Options, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
     let config = kube_client::infer().await?;
@@ -193,7 +242,7 @@ pub async fn run_in(
     environment: Arc<dyn Environment>,
     connect: impl Fn(Guard) -> anyhow::Result<Client>,
     namespace: String,
-    mut stop: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     // An empty environment variable is parsed as one empty name.
     options.namespace.retain(|namespace| !namespace.is_empty());
@@ -207,46 +256,25 @@ pub async fn run_in(
     } else {
         Gate::without_election()
     };
+
     let guarded = |gate: Gate| connect(Guard::new(gate, Arc::clone(&metrics)));
     let client = guarded(gate.clone())?;
-
-    let settings = Settings {
-        operator_image: options.image.clone(),
-        server_image: options.server_image.clone(),
-        etcd_repository: options.etcd_repository.clone(),
-        cluster_domain: cluster_domain(options.cluster_domain.as_deref()),
-        operator_namespace: options.operator_namespace.clone().or_else(pod),
-        client_namespaces: options.client_namespaces.clone(),
-        proxy_variables: environment.proxies().inherited(),
-    };
     let routine = Guard::new(gate.clone(), Arc::clone(&metrics));
-    let clusters = Cache::default();
-    let context = Arc::new(Context {
-        turns: Turns::new(routine.in_flight.clone()),
-        clients: Clients {
-            urgent: client.clone(),
-            routine: connect(routine)?,
-            backups: guarded(gate.clone())?,
-        },
-        runtime: kubernetes::Shared {
-            settings: Arc::new(settings),
-            environment: Arc::clone(&environment),
-            events: Recorder::new(client.clone(), &identity, Arc::clone(&environment)),
-            watched: Watched::default(),
-            fleet: kubernetes::fleet::Fleet::new(clusters.clone()),
-            update_soak: Duration::from_secs(options.update_soak_seconds.into()),
-            release: options
-                .leader_elect
-                .then(|| format!("{namespace}/{}", options.lease_name)),
-            managed_elsewhere: kubernetes::ManagedElsewhere::default(),
-        },
-        clusters,
-        backups: Cache::indexed(backups::cluster_name),
-        backup_workers: backups::Shared::new(options.max_concurrent_backups),
-        metrics: Arc::clone(&metrics),
-        resync: Duration::from_secs(options.resync_seconds),
-        watchdog: Watchdog::default(),
-    });
+    let turns = Turns::new(routine.in_flight.clone());
+    let clients = Clients {
+        urgent: client.clone(),
+        routine: connect(routine)?,
+        backups: guarded(gate.clone())?,
+    };
+    let context = Arc::new(Context::new(
+        &options,
+        &environment,
+        clients,
+        turns,
+        Arc::clone(&metrics),
+        &identity,
+        &namespace,
+    ));
 
     let dedicated = environment
         .dedicated_runtime()
@@ -271,7 +299,7 @@ pub async fn run_in(
         "operator started"
     );
 
-    let mut leadership = if options.leader_elect {
+    let leadership = if options.leader_elect {
         // Writes of the lease itself are not guarded.
         let client = dedicated.enter(|| guarded(Gate::without_election()))?;
         let leases = Api::<Lease>::namespaced(client, &namespace);
@@ -280,36 +308,46 @@ pub async fn run_in(
     } else {
         Leadership::without_election()
     };
+    lead(
+        leadership,
+        &controllers,
+        &watches,
+        &options.lease_name,
+        &namespace,
+        stop,
+    )
+    .await
+}
 
+/// Waits for the lease, and then runs the controllers until `stop` is set. Fails if the lease is lost.
+async fn lead(
+    mut leadership: Leadership,
+    controllers: &Controllers,
+    watches: &Watches,
+    lease: &str,
+    namespace: &str,
+    mut stop: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
     tokio::select! {
         biased;
         () = leadership.acquired() => {}
         _ = stop.wait_for(|stop| *stop) => return Ok(()),
     }
-    tracing::info!(lease = options.lease_name, namespace, "became leader");
-    metrics.set_leader(true);
+    tracing::info!(lease, namespace, "became leader");
 
+    let metrics = &controllers.context.metrics;
+    metrics.set_leader(true);
     let ended = tokio::select! {
         biased;
         lost = leadership.lost() => Err(lost),
-        () = controllers.run(&watches) => Ok(()),
+        () = controllers.run(watches) => Ok(()),
         _ = stop.wait_for(|stop| *stop) => Ok(()),
     };
     metrics.set_leader(false);
+
     match ended {
         Ok(()) => {
-            tracing::info!("shutting down: waiting for in-flight steps");
-            // The lease is still renewed, so that they can write.
-            let finish = async {
-                controllers.clusters.finish(SHUTDOWN_GRACE).await;
-                controllers.backups.finish(SHUTDOWN_GRACE).await;
-            };
-            tokio::select! {
-                biased;
-                () = finish => {}
-                _ = leadership.lost() => {}
-            }
-            leadership.release().await;
+            controllers.shut_down(leadership).await;
             Ok(())
         }
         Err(lost) => {
@@ -360,6 +398,22 @@ impl Controllers {
                 .sweep(self.context.backups.all().iter().map(|object| Key::of(object.as_ref())));
             clock::sleep(SWEEP_INTERVAL).await;
         }
+    }
+
+    /// Lets the workers finish their steps, and then releases the lease.
+    async fn shut_down(&self, mut leadership: Leadership) {
+        tracing::info!("shutting down: waiting for in-flight steps");
+        // The lease is still renewed, so that they can write.
+        let finish = async {
+            self.clusters.finish(SHUTDOWN_GRACE).await;
+            self.backups.finish(SHUTDOWN_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            () = finish => {}
+            _ = leadership.lost() => {}
+        }
+        leadership.release().await;
     }
 }
 

@@ -25,39 +25,39 @@ impl KubernetesBackups<'_> {
     /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their
     /// Service.
     pub(super) fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
-        if let Some(endpoints) = &object.spec.endpoints {
-            for endpoint in endpoints {
-                address::check_host(address::host(endpoint))
-                    .map_err(|why| Obstacle::Invalid(format!("spec.endpoints: {why}")))?;
-            }
-            return Ok(Origin {
-                cluster: policy_of(object).unwrap_or_else(|| self.name.to_owned()),
-                endpoints: endpoints.clone(),
-                cluster_id: None,
-                cluster_uid: None,
-                undecided: Vec::new(),
-                parent: None,
-                tls_secret: object
-                    .spec
-                    .client_tls_secret_ref
-                    .as_ref()
-                    .map(|named| named.name.clone()),
-                login: LoginSource::of_user(object.spec.user.as_ref(), object.spec.password_secret_ref.as_ref()),
-                db_bytes: None,
-                pull_secrets: self.pull_secrets(object),
-            });
+        match &object.spec.endpoints {
+            Some(endpoints) => self.endpoints_origin(object, endpoints),
+            None => self.cluster_origin(object),
+        }
+    }
+
+    fn endpoints_origin(&self, object: &EtcdBackup, endpoints: &[String]) -> Result<Origin, Obstacle> {
+        for endpoint in endpoints {
+            address::check_host(address::host(endpoint))
+                .map_err(|why| Obstacle::Invalid(format!("spec.endpoints: {why}")))?;
         }
 
-        let name = object
-            .spec
-            .cluster_ref
-            .as_ref()
-            .map(|to| to.name.clone())
-            .unwrap_or_default();
-        let key = Key {
-            namespace: self.namespace.to_owned(),
-            name: name.clone(),
-        };
+        Ok(Origin {
+            cluster: policy_of(object).unwrap_or_else(|| self.name.to_owned()),
+            endpoints: endpoints.to_vec(),
+            cluster_id: None,
+            cluster_uid: None,
+            undecided: Vec::new(),
+            parent: None,
+            tls_secret: object
+                .spec
+                .client_tls_secret_ref
+                .as_ref()
+                .map(|named| named.name.clone()),
+            login: LoginSource::of_user(object.spec.user.as_ref(), object.spec.password_secret_ref.as_ref()),
+            db_bytes: None,
+            pull_secrets: self.pull_secrets(object),
+        })
+    }
+
+    fn cluster_origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
+        let name = super::cluster_name(object).cloned().unwrap_or_default();
+        let key = Key::new(self.namespace, &name);
         let cluster = self.context.clusters.get(&key).ok_or_else(|| {
             Obstacle::NoCluster(format!(
                 "spec.clusterRef: EtcdCluster {name:?} does not exist in this namespace"
@@ -82,13 +82,6 @@ impl KubernetesBackups<'_> {
         let status = cluster.status.clone().unwrap_or_default();
         let serving = status.members.iter();
         let is_recorder = object.spec.continuous.is_some();
-        let (cluster_id, cluster_uid) = (inputs.cluster_id, inputs.cluster_uid.clone());
-        // A recorder takes no snapshot, and must not be restarted for a dispute.
-        let undecided = if is_recorder {
-            Vec::new()
-        } else {
-            inputs.undecided.clone()
-        };
         let serving = serving.filter(|member| inputs.voters.contains(&member.name));
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
         let external = if is_recorder {
@@ -107,19 +100,28 @@ impl KubernetesBackups<'_> {
             )));
         }
 
-        let login = LoginSource::of_cluster(spec, &Names::new(&desired, ""));
-        if let (true, Some(source)) = (own.is_empty() && !external.is_empty(), source) {
+        let origin = Origin {
+            cluster: name,
+            cluster_id: inputs.cluster_id,
+            cluster_uid: inputs.cluster_uid.clone(),
+            parent: inputs.parent(),
+            // A recorder takes no snapshot, and must not be restarted for a dispute.
+            undecided: if is_recorder {
+                Vec::new()
+            } else {
+                inputs.undecided.clone()
+            },
+            login: LoginSource::of_cluster(spec, &Names::new(&desired, "")),
+            db_bytes: status.db_size,
+            pull_secrets: self.pull_secrets(object),
+            ..Origin::default()
+        };
+        let has_only_external = own.is_empty() && !external.is_empty();
+        if has_only_external && let Some(source) = source {
             return Ok(Origin {
-                login,
-                db_bytes: status.db_size,
-                pull_secrets: self.pull_secrets(object),
-                cluster: name,
                 endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
-                cluster_id,
-                cluster_uid,
-                undecided,
-                parent: inputs.parent(),
                 tls_secret: source.as_ref().map(|secret| secret.name.clone()),
+                ..origin
             });
         }
 
@@ -139,17 +141,10 @@ impl KubernetesBackups<'_> {
         };
         let endpoints = hosts.iter().map(|host| format!("{scheme}://{host}:2379")).collect();
         Ok(Origin {
-            db_bytes: status.db_size,
-            pull_secrets: self.pull_secrets(object),
-            cluster: name,
             endpoints,
-            cluster_id,
-            parent: inputs.parent(),
-            cluster_uid,
-            undecided,
-            login,
             // The job uses root's certificate: with authentication enabled, only root may read all keys.
             tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
+            ..origin
         })
     }
 

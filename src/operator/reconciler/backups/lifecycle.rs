@@ -273,30 +273,7 @@ pub fn record(
     }
 
     let Some(why) = outcome.error() else {
-        let (uri, revision) =
-            (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
-        let stored = format!("stored as {uri}, revision {revision}");
-        let verified = outcome
-            .status
-            .conditions
-            .iter()
-            .find(|known| known.kind == ConditionType::Verified);
-        let unlisted =
-            (outcome.status.conditions.iter()).find(|known| known.kind == ConditionType::Listed && known.is_false());
-        let event = match verified.filter(|verified| verified.is_false()) {
-            None if let Some(unlisted) = unlisted => Event::warning(
-                EventReason::BackupCompleted,
-                format!("{stored}, but {}", unlisted.message),
-            ),
-            Some(dispute) => Event::warning(
-                EventReason::BackupCompleted,
-                format!("{stored}, but not verified: {}", dispute.message),
-            ),
-            None if outcome.status.verified.is_some() => {
-                Event::normal(EventReason::BackupCompleted, stored + ", read back and verified")
-            }
-            None => Event::normal(EventReason::BackupCompleted, stored),
-        };
+        let event = completion_event(outcome);
 
         let started_at = outcome.status.started_at.clone().or(status.started_at);
         status = EtcdBackupStatus {
@@ -310,36 +287,7 @@ pub fn record(
     status.failures = attempt.number;
     // The time of the condition is that of this failure.
     status.conditions.retain(|known| known.kind != ConditionType::Ready);
-    let pause = backoff(status.failures).as_secs();
-    let event = match (attempt.purpose, outcome.locked_until) {
-        (Purpose::Remove, Some(until)) => {
-            if let Some(artifact) = &mut status.artifact {
-                artifact.store.insert(LOCKED_UNTIL.to_owned(), until.to_string());
-            }
-            let remedy = format!(
-                "To leave it in the store and delete this object now, remove its finalizer {STORED_OBJECT_FINALIZER}"
-            );
-            Event::normal(
-                EventReason::RemoveDelayed,
-                format!("{why}: its deletion is retried later. {remedy}"),
-            )
-        }
-        (Purpose::Remove, None) => Event::warning(
-            EventReason::RemoveFailed,
-            format!("cannot delete the stored backup, retrying in {pause} s: {why}"),
-        ),
-        (Purpose::Take, _) if outcome.waits_for_secret || (outcome.retryable && status.failures < ATTEMPTS_MAX) => {
-            status.phase = Some(BackupPhase::Pending);
-            Event::warning(
-                EventReason::BackupRetried,
-                format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
-            )
-        }
-        (Purpose::Take | Purpose::Check | Purpose::Record | Purpose::Probe, _) => {
-            (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
-            Event::warning(EventReason::BackupFailed, why)
-        }
-    };
+    let event = record_failure(&mut status, attempt, outcome, why, now);
 
     status.message = Some(event.message.clone());
     if status.phase == Some(BackupPhase::Failed) {
@@ -371,6 +319,76 @@ pub fn record(
         );
     }
     (status, Some(event))
+}
+
+fn completion_event(outcome: &Outcome) -> Event {
+    let (uri, revision) = (outcome.status.artifact.as_ref()).map_or(("", 0), |stored| (&stored.uri, stored.revision));
+    let stored = format!("stored as {uri}, revision {revision}");
+    let verified = outcome
+        .status
+        .conditions
+        .iter()
+        .find(|known| known.kind == ConditionType::Verified);
+    let unlisted =
+        (outcome.status.conditions.iter()).find(|known| known.kind == ConditionType::Listed && known.is_false());
+
+    match verified.filter(|verified| verified.is_false()) {
+        None if let Some(unlisted) = unlisted => Event::warning(
+            EventReason::BackupCompleted,
+            format!("{stored}, but {}", unlisted.message),
+        ),
+        Some(dispute) => Event::warning(
+            EventReason::BackupCompleted,
+            format!("{stored}, but not verified: {}", dispute.message),
+        ),
+        None if outcome.status.verified.is_some() => {
+            Event::normal(EventReason::BackupCompleted, stored + ", read back and verified")
+        }
+        None => Event::normal(EventReason::BackupCompleted, stored),
+    }
+}
+
+/// Decides whether a failed attempt is retried, and returns the event that reports it.
+fn record_failure(
+    status: &mut EtcdBackupStatus,
+    attempt: &Attempt,
+    outcome: &Outcome,
+    why: &str,
+    now: Timestamp,
+) -> Event {
+    let pause = backoff(status.failures).as_secs();
+    // A missing entry may be added to its Secret later, so those attempts are not limited.
+    let may_retry = outcome.waits_for_secret || (outcome.retryable && status.failures < ATTEMPTS_MAX);
+
+    match (attempt.purpose, outcome.locked_until) {
+        (Purpose::Remove, Some(until)) => {
+            if let Some(artifact) = &mut status.artifact {
+                artifact.store.insert(LOCKED_UNTIL.to_owned(), until.to_string());
+            }
+            let remedy = format!(
+                "To leave it in the store and delete this object now, remove its finalizer {STORED_OBJECT_FINALIZER}"
+            );
+            Event::normal(
+                EventReason::RemoveDelayed,
+                format!("{why}: its deletion is retried later. {remedy}"),
+            )
+        }
+        (Purpose::Remove, None) => Event::warning(
+            EventReason::RemoveFailed,
+            format!("cannot delete the stored backup, retrying in {pause} s: {why}"),
+        ),
+        (Purpose::Take, _) if may_retry => {
+            status.phase = Some(BackupPhase::Pending);
+            Event::warning(
+                EventReason::BackupRetried,
+                format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
+            )
+        }
+        (Purpose::Take | Purpose::Check | Purpose::Record | Purpose::Probe, _) => {
+            (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
+            Event::warning(EventReason::BackupFailed, why)
+        }
+    }
 }
 
 /// Sets a condition. Its time stays unless its status or its reason changes. Text is accepted for the types and reasons

@@ -7,7 +7,7 @@
 //! 3. A job is deleted only after its result is in the status.
 
 use super::lifecycle::{CHECK_INTERVAL, RECHECK_INTERVAL, set_condition};
-use super::{Admission, Attempt, BackupRuntime, JobState, Purpose, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC};
+use super::{Admission, Attempt, BackupRuntime, Job, JobState, Purpose, REQUEUE_REJECTED, REQUEUE_WAITING, RESYNC};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::{CHECK, EtcdBackupStatus, Probe};
 use crate::api::events::EventReason;
@@ -67,10 +67,9 @@ pub(super) async fn reconcile(
         set_unknown(ConditionReason::Checking, "the store is being tested");
     }
 
+    let is_obsolete = |job: &Job| job.attempt != attempt || !wait.is_zero() || job.state == JobState::Outdated;
     let outcome = match runtime.probe_job(object).await? {
-        Some(job)
-            if job.attempt != attempt || !wait.is_zero() || job.terminating || job.state == JobState::Outdated =>
-        {
+        Some(job) if job.terminating || is_obsolete(&job) => {
             runtime.delete_job(object, &job).await?;
             return Ok((REQUEUE_WAITING, None));
         }

@@ -51,28 +51,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let is_desired = policy.continuous.is_some() && !policy.suspended;
 
     if !is_desired {
-        if before.is_some_and(|before| before.reason != ConditionReason::Suspended)
-            && let Some(job) = runtime.job(object).await?
-        {
-            runtime.delete_job(object, &job).await?;
-            return Ok((Some(R::REPORT_INTERVAL), None));
-        }
-
-        match policy.continuous {
-            Some(_) => set_condition(
-                status,
-                ConditionType::Archiving,
-                ConditionStatus::False,
-                ConditionReason::Suspended,
-                "suspend is true",
-                now,
-            ),
-            None => {
-                status.archive = None;
-                status.conditions.retain(|known| known.kind != ConditionType::Archiving);
-            }
-        }
-        return Ok((None, None));
+        return Ok((stop(runtime, object, policy, status, now).await?, None));
     }
 
     // The condition is published before a recorder starts, because only a policy that has it is checked for a recorder
@@ -156,6 +135,38 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let event = new_gap(object.archive(), archive).or(failure);
     set_condition(status, ConditionType::Archiving, value, &reason, &message, now);
     Ok((Some(interval), event))
+}
+
+/// Stops the recorder of a policy that is suspended or not continuous. Returns when to check that it is gone.
+async fn stop<R: BackupRuntime>(
+    runtime: &R,
+    object: &EtcdBackup,
+    policy: &Policy,
+    status: &mut EtcdBackupStatus,
+    now: Timestamp,
+) -> Result<Option<Duration>, Error> {
+    let archiving = object.condition(ConditionType::Archiving);
+    let may_be_running = archiving.is_some_and(|known| known.reason != ConditionReason::Suspended);
+    if may_be_running && let Some(job) = runtime.job(object).await? {
+        runtime.delete_job(object, &job).await?;
+        return Ok(Some(R::REPORT_INTERVAL));
+    }
+
+    match policy.continuous {
+        Some(_) => set_condition(
+            status,
+            ConditionType::Archiving,
+            ConditionStatus::False,
+            ConditionReason::Suspended,
+            "suspend is true",
+            now,
+        ),
+        None => {
+            status.archive = None;
+            status.conditions.retain(|known| known.kind != ConditionType::Archiving);
+        }
+    }
+    Ok(None)
 }
 
 /// Compares the time in a report with the operator's times before and after the query.

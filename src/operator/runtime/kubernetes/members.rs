@@ -187,7 +187,9 @@ impl KubernetesRuntime {
             if !same || pod.metadata.deletion_timestamp.is_some() {
                 return Ok(first.or(Some(pod)));
             }
-            if first.as_ref().is_some_and(|first| pods::address(first).is_none()) && pods::address(&pod).is_some() {
+            let has_just_started =
+                first.as_ref().is_some_and(|first| pods::address(first).is_none()) && pods::address(&pod).is_some();
+            if has_just_started {
                 // The quorum may now depend on it.
                 return Err(Failure::Other(format!(
                     "pod {member} has just started, so it is not deleted"
@@ -260,13 +262,9 @@ impl KubernetesRuntime {
             return Ok(false);
         }
         let current = resources::of_pod(&live).unwrap_or_default();
-        if !pods::in_service(&live)
-            && self
-                .observer
-                .health
-                .get(member)
-                .is_some_and(|health| health.status != HealthStatus::Healthy)
-        {
+        let health = self.observer.health.get(member);
+        let is_unhealthy = health.is_some_and(|health| health.status != HealthStatus::Healthy);
+        if !pods::in_service(&live) && is_unhealthy {
             // It serves nobody, so it has nothing to lose.
             return Ok(false);
         }

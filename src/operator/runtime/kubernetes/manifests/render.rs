@@ -326,6 +326,36 @@ impl Render {
             ..ContainerPort::default()
         };
 
+        let probe = |path, period, timeout, failures| self.probe(path, period, timeout, failures);
+
+        Container {
+            name: containers::MEMBER.into(),
+            image: self.desired.image.clone(),
+            image_pull_policy: self.pull_policy(),
+            // Upstream's image has no entry point.
+            command: (self.desired.engine == Engine::Etcd).then(|| vec!["etcd".into()]),
+            args: Some(self.arguments(member, start)),
+            env: Some(variables),
+            ports: Some(vec![
+                port("tcp-client", CLIENT_PORT),
+                port("tcp-peer", PEER_PORT),
+                port("http-metrics", METRICS_PORT),
+            ]),
+            resources: Some(self.resources()),
+            volume_mounts: Some(self.mounts()),
+            // Opening a large database may take long. The liveness and readiness probes ignore NOSPACE: a full member
+            // still serves reads and deletions, and a restart would not help.
+            startup_probe: Some(probe("/livez", 1, 5, 1800)),
+            liveness_probe: Some(probe("/livez", 10, 10, 6)),
+            readiness_probe: Some(probe("/readyz", 3, 5, 2)),
+            security_context: Some(pod_security::container_context()),
+            // The last log lines explain why a member exited.
+            termination_message_policy: Some("FallbackToLogsOnError".into()),
+            ..Container::default()
+        }
+    }
+
+    fn probe(&self, path: &str, period: i32, timeout: i32, failures: i32) -> Probe {
         let get = |path: &str| HTTPGetAction {
             path: Some(path.to_owned()),
             port: IntOrString::Int(METRICS_PORT),
@@ -334,7 +364,8 @@ impl Render {
         };
         // Older releases of etcd have only /health, which fails without a quorum: restarts would not help then.
         let is_old = !self.desired.runs((3, 4, 29)) || (self.desired.runs((3, 5, 0)) && !self.desired.runs((3, 5, 11)));
-        let probe = |path: &str, period: i32, timeout: i32, failures: i32| Probe {
+
+        Probe {
             http_get: match (is_old, path) {
                 (false, path) => Some(get(path)),
                 (true, "/readyz") => Some(get("/health")),
@@ -348,8 +379,10 @@ impl Render {
             timeout_seconds: Some(timeout),
             failure_threshold: Some(failures),
             ..Probe::default()
-        };
+        }
+    }
 
+    fn mounts(&self) -> Vec<VolumeMount> {
         let mut mounts = vec![VolumeMount {
             name: "data".into(),
             mount_path: MOUNT.into(),
@@ -371,32 +404,7 @@ impl Render {
                 ..VolumeMount::default()
             });
         }
-
-        Container {
-            name: containers::MEMBER.into(),
-            image: self.desired.image.clone(),
-            image_pull_policy: self.pull_policy(),
-            // Upstream's image has no entry point.
-            command: (self.desired.engine == Engine::Etcd).then(|| vec!["etcd".into()]),
-            args: Some(self.arguments(member, start)),
-            env: Some(variables),
-            ports: Some(vec![
-                port("tcp-client", CLIENT_PORT),
-                port("tcp-peer", PEER_PORT),
-                port("http-metrics", METRICS_PORT),
-            ]),
-            resources: Some(self.resources()),
-            volume_mounts: Some(mounts),
-            // Opening a large database may take long. The liveness and readiness probes ignore NOSPACE: a full member
-            // still serves reads and deletions, and a restart would not help.
-            startup_probe: Some(probe("/livez", 1, 5, 1800)),
-            liveness_probe: Some(probe("/livez", 10, 10, 6)),
-            readiness_probe: Some(probe("/readyz", 3, 5, 2)),
-            security_context: Some(pod_security::container_context()),
-            // The last log lines explain why a member exited.
-            termination_message_policy: Some("FallbackToLogsOnError".into()),
-            ..Container::default()
-        }
+        mounts
     }
 
     /// Requests and limits. The default fits a small cluster.

@@ -243,9 +243,8 @@ impl Published {
             && !mutant::planted(Bug::WriteUnchangedStatus)
         {
             let progressed = summary.without_times != last.without_times;
-            if summary.without_progress == last.without_progress
-                && !(progressed && clock::since(last.at) >= PROGRESS_INTERVAL)
-            {
+            let is_progress_due = progressed && clock::since(last.at) >= PROGRESS_INTERVAL;
+            if summary.without_progress == last.without_progress && !is_progress_due {
                 return Ok(());
             }
         }
