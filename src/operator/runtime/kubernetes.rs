@@ -59,6 +59,7 @@ use manifests::names::DATA_FINALIZER;
 use manifests::pod_settings::PodFields;
 pub use observation::observer::KubernetesObserver;
 pub use observation::pods::creation_time;
+pub use preflight::veto::Veto;
 use publish::events::Recorder;
 use serde_json::json;
 pub use settings::Settings;
@@ -77,6 +78,9 @@ pub enum Failure {
     Certificate(#[from] crate::certificates::Error),
     #[error(transparent)]
     Password(#[from] crate::operator::reconciler::passwords::Error),
+    /// The prefix is short, so that the cause fits into the column `PROBLEM`.
+    #[error("not restarted: {0}")]
+    Veto(Box<Veto>),
     #[error("{0}")]
     Other(String),
 }

@@ -11,7 +11,7 @@ pub(super) mod stale_pods;
 pub(super) mod unbound_claims;
 pub(super) mod volumes;
 
-use super::{Failure, KubernetesRuntime};
+use super::{Failure, KubernetesRuntime, Veto};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::operator::runtime::kubernetes::api_client::apply;
@@ -21,7 +21,7 @@ use crate::operator::runtime::kubernetes::manifests::names::{
 use crate::operator::runtime::kubernetes::manifests::resources;
 use crate::operator::runtime::kubernetes::manifests::{containers, placement};
 use crate::operator::runtime::kubernetes::observation::pods;
-use crate::operator::runtime::kubernetes::preflight::{quota, scheduling, successor};
+use crate::operator::runtime::kubernetes::preflight::{quota, scheduling};
 use crate::operator::runtime::kubernetes::publish::record::VolumeRecord;
 use crate::planner::resources::template;
 use crate::planner::state::HealthStatus;
@@ -249,7 +249,7 @@ impl KubernetesRuntime {
     }
 
     /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports
-    /// that. Otherwise checks that it can be replaced.
+    /// that. Otherwise checks that it can be replaced, and fails with a [`Veto`] if it cannot.
     pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Error> {
         let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(false);
@@ -328,11 +328,7 @@ impl KubernetesRuntime {
             tracing::info!(pod = member, %error, "cannot withdraw a resize");
         }
         match (rejection, self.only_node(member).await?) {
-            (Some(why), Some(node)) => Err(successor::keeps_running(format!(
-                "no room for spec.resources on node {node} ({why}), and its volume is bound there: correct that, or \
-                 run kubectl quorate replace"
-            ))
-            .into()),
+            (Some(why), Some(node)) => Err(Failure::from(Veto::ResizeRejected { node, why }).into()),
             _ => {
                 self.abandoned_resize = Some(attempt);
                 Err(Error::InProgress(

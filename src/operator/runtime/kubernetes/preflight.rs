@@ -5,3 +5,4 @@ pub(crate) mod references;
 pub(super) mod scheduling;
 pub(super) mod successor;
 pub(super) mod trial_pod;
+pub(super) mod veto;

@@ -10,7 +10,7 @@ use crate::operator::runtime::kubernetes::manifests::containers;
 use crate::operator::runtime::kubernetes::manifests::resources::{self, with_defaults};
 use crate::operator::runtime::kubernetes::members::pod_security;
 use crate::operator::runtime::kubernetes::observation::{nodes, pods};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime, Veto};
 use k8s_openapi::api::core::v1::{
     LimitRange, Node, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, ResourceRequirements,
 };
@@ -28,11 +28,6 @@ pub(crate) struct Admitted {
     pub pod: PodSpec,
     /// A new RuntimeClass whose additions are missing, because a full quota has ended the dry run.
     pub unknown_class: Option<String>,
-}
-
-/// The prefix is short, so that the cause fits into the column `PROBLEM`.
-pub(crate) fn keeps_running(because: impl std::fmt::Display) -> Failure {
-    Failure::Other(format!("not restarted: {because}"))
 }
 
 impl KubernetesRuntime {
@@ -61,10 +56,7 @@ impl KubernetesRuntime {
                 }
                 (rendered, probe)
             }
-            Err(error) => {
-                let error = Failure::Api(error);
-                return Err(keeps_running(format!("its new pod cannot be created: {error}")));
-            }
+            Err(error) => return Err(Veto::PodRejected(error).into()),
         };
 
         let pod = pod.spec.unwrap_or_default();
@@ -79,10 +71,7 @@ impl KubernetesRuntime {
     async fn with_limit_ranges(&self, rendered: ResourceRequirements) -> Result<ResourceRequirements, Failure> {
         match self.api::<LimitRange>().list(&ListParams::default()).await {
             Ok(ranges) => Ok(apply_defaults(rendered, &ranges.items)),
-            Err(error) => Err(keeps_running(format!(
-                "a ResourceQuota is full, and the LimitRanges cannot be read: {}",
-                Failure::Api(error)
-            ))),
+            Err(error) => Err(Veto::LimitRangesUnreadable(error).into()),
         }
     }
 
@@ -93,33 +82,24 @@ impl KubernetesRuntime {
             next.spec.clone().unwrap_or_default(),
         );
         match references::missing_variable(&self.observer.reader, &namespace, &pod).await? {
-            Some(problem) => Err(keeps_running(format!("its new pod could not start: {problem}"))),
+            Some(problem) => Err(Veto::MissingVariable(problem).into()),
             None => Ok(()),
         }
     }
 
     async fn check_quotas(&self, live: &Pod, next: &Pod, rejection: kube::Error) -> Result<(), Failure> {
         let quotas = self.api::<ResourceQuota>().list(&ListParams::default()).await;
-        let quotas = quotas.map_err(|error| {
-            keeps_running(format!(
-                "a ResourceQuota is full, and it cannot be read: {}",
-                Failure::Api(error)
-            ))
-        })?;
+        let quotas = quotas.map_err(Veto::QuotaUnreadable)?;
         if quotas.items.is_empty() {
-            return Err(keeps_running(format!(
-                "its new pod cannot be created: {}",
-                Failure::Api(rejection)
-            )));
+            return Err(Veto::PodRejected(rejection).into());
         }
+
         let requested = quota::requested(&rejection);
         match quotas
             .iter()
             .find_map(|one| quota::obstacle(one, live, next, &requested))
         {
-            Some(obstacle) => Err(keeps_running(format!(
-                "{obstacle}: raise the quota, or lower spec.resources"
-            ))),
+            Some(obstacle) => Err(Veto::QuotaExceeded(obstacle).into()),
             None => Ok(()),
         }
     }
@@ -147,10 +127,7 @@ impl KubernetesRuntime {
             }
         };
         if let Some(class) = &next.unknown_class {
-            return Err(keeps_running(format!(
-                "a ResourceQuota is full, so the nodes of RuntimeClass {class} cannot be checked: make room for one \
-                 more member"
-            )));
+            return Err(Veto::RuntimeClassUnchecked(class.clone()).into());
         }
 
         let template = parts::PodSpec {
@@ -173,26 +150,14 @@ impl KubernetesRuntime {
             }
         }
 
-        let Some(node) = only else {
-            let cause = if has_matching_node {
-                "no node has room for spec.resources"
-            } else {
-                "no node matches spec.podTemplate and takes new pods"
-            };
-            return Err(keeps_running(format!(
-                "{cause}: correct that, or delete pod {member} to restart it anyway"
-            )));
+        let veto = match only {
+            None if has_matching_node => Veto::NoNodeWithRoom { pod: member.to_owned() },
+            None => Veto::NoMatchingNode { pod: member.to_owned() },
+            Some(node) if has_matching_node => Veto::BoundNodeFull { node },
+            Some(node) if has_ready_node => Veto::BoundNodeExcluded { node },
+            Some(node) => Veto::BoundNodeNotReady { node },
         };
-        let cause = if has_matching_node {
-            format!("no room for spec.resources on node {node}")
-        } else if has_ready_node {
-            format!("a cordon, a taint or spec.podTemplate excludes node {node}")
-        } else {
-            format!("node {node} is not ready")
-        };
-        Err(keeps_running(format!(
-            "{cause}, and its volume is bound there: correct that, or run kubectl quorate replace"
-        )))
+        Err(veto.into())
     }
 
     /// Whether `next` fits beside the other pods of a node. An operator that is limited to some namespaces cannot see
