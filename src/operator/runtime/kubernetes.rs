@@ -2,7 +2,8 @@
 //!
 //! A reconciliation uses the modules in this order: `observation` reads, `coordination` grants turns, `publish` stores
 //! the plan's results, `access` applies Secrets, and `members` or `jobs` execute a step after the checks of
-//! `preflight`. All of them build objects with `manifests`, and reach the API server through `api_client`.
+//! `preflight`. All of them build objects with `manifests`, and reach the API server through `api_client`. `backups` is
+//! the runtime of an `EtcdBackup`.
 //!
 //! Invariants:
 //! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no
@@ -14,6 +15,7 @@
 
 mod access;
 pub mod api_client;
+pub mod backups;
 pub mod coordination;
 pub mod jobs;
 pub mod manifests;
@@ -26,7 +28,7 @@ mod settings;
 // The paths of earlier releases.
 pub use api_client::{cache, watched};
 pub use coordination::fleet;
-pub use jobs::{backups, surveys, volume_command as data_command};
+pub use jobs::{surveys, volume_command as data_command};
 pub use manifests::{containers, names, network_policy, render};
 pub use publish::events;
 

@@ -4,8 +4,8 @@ use super::{Objects, Samples, labels, seconds, truth};
 use crate::api::EtcdBackup;
 use crate::api::continuous::ArchiveStatus;
 use crate::api::status::ConditionType;
-use crate::operator::controller::backups::cluster_of;
 use crate::operator::reconciler::backups::recorder::notable_gaps;
+use crate::operator::runtime::kubernetes::backups::cluster_of;
 use prometheus_client::encoding::DescriptorEncoder;
 
 type Gauge = (

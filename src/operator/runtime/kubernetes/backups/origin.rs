@@ -24,7 +24,7 @@ pub(super) fn inputs(cluster: &EtcdCluster) -> JobInputs {
 impl KubernetesBackups<'_> {
     /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their
     /// Service.
-    pub(super) fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
+    pub fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
         match &object.spec.endpoints {
             Some(endpoints) => self.endpoints_origin(object, endpoints),
             None => self.cluster_origin(object),

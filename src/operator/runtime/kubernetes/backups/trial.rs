@@ -24,7 +24,7 @@ impl KubernetesBackups<'_> {
             ..Origin::default()
         });
         let pod = pod::for_attempt(backup, &attempt, &origin).render(&self.context.runtime.settings);
-        match jobs::create_dry_run(&self.context.clients.backups, &pod).await {
+        match jobs::create_dry_run(self.context.client, &pod).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             Err(kube::Error::Api(status)) if status.code != 429 => {
@@ -39,7 +39,7 @@ impl KubernetesBackups<'_> {
 
     /// Describes an object that the pod needs and that does not exist.
     async fn missing_reference(&self, pod: &PodSpec) -> kube::Result<Option<String>> {
-        let reader = Reader::new(self.context.clients.backups.clone());
+        let reader = Reader::new(self.context.client.clone());
         let volumes = pod.volumes.iter().flatten();
         for claim in volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref()) {
             let claims = reader.namespaced::<PersistentVolumeClaim>(self.namespace);

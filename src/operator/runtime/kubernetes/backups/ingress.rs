@@ -50,7 +50,7 @@ impl KubernetesBackups<'_> {
             )),
         };
 
-        let api = Api::<NetworkPolicy>::namespaced(self.context.clients.backups.clone(), self.namespace);
+        let api = Api::<NetworkPolicy>::namespaced(self.context.client.clone(), self.namespace);
         match api.get_opt(&recorder.name_any()).await? {
             // Users of earlier releases had to write this policy, and may have given it the same name.
             Some(live) if !apply::is_ours(&live, &policy.uid().unwrap_or_default()) => Ok(()),
