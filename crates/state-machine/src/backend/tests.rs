@@ -55,7 +55,7 @@ fn check(read: &Reader<RealDisk>, model: &Model, rng: &mut Rng) {
     }
 }
 
-fn get_sorted(snapshot: &Snapshot<MemoryDisk>, keys: &[impl AsRef<[u8]>]) -> Vec<Option<Bytes>> {
+fn get_sorted(snapshot: &Snapshot<impl disk::Disk>, keys: &[impl AsRef<[u8]>]) -> Vec<Option<Bytes>> {
     let mut values = Vec::new();
     let visit = |_, value| {
         values.push(value);

@@ -138,7 +138,7 @@ impl Model {
         } else {
             request.limit as usize
         };
-        if request.sort_order() == SortOrder::None && !read::has_revision_filter(request) {
+        if request.sort_order() == SortOrder::None && !selection::has_revision_filter(request) {
             kvs.truncate(limit.saturating_add(1));
         }
         let ok = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
