@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::iter;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use crate::error::{Error, lossy};
 use crate::link::{Digest, Link};
 use crate::page::{self, Kind, Page};
 use crate::read::MAX_DEPTH;
+use crate::sweep::Sweep;
 
 /// Size of a bucket header.
 pub(crate) const BUCKET_HEADER: usize = 16;
@@ -134,20 +136,51 @@ impl<D: Disk> Tree<'_, D> {
         }
     }
 
-    /// Returns the leaf and index of a key.
-    pub fn find(&self, key: &[u8]) -> Result<Option<(Page, usize)>, Error> {
-        let mut page = self.root_page()?;
-        let mut depth = 0;
-        while page.kind == Kind::Branch {
-            depth += 1;
-            if depth > MAX_DEPTH {
-                return Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"));
-            }
-            page = self.page(page.child(page.search_child(key)))?;
+    /// Returns the leaf and index of a key. The caller looks up the `following` keys next.
+    fn find(&self, key: &[u8], following: impl Iterator<Item: AsRef<[u8]>>) -> Result<Option<(Page, usize)>, Error> {
+        let leaf = match self.locate(key)? {
+            Leaf::Read(page) => page,
+            Leaf::Unread(link) => self.leaf_before(link, following)?,
+        };
+        if leaf.kind != Kind::Leaf {
+            return Err(Error::corrupt(leaf.id, "its parent describes this branch as a leaf"));
         }
-        let (index, found) = page.search(key);
-        Ok(found.then_some((page, index)))
+
+        let (index, found) = leaf.search(key);
+        Ok(found.then_some((leaf, index)))
     }
+
+    /// Reads a leaf. The leaves of the `following` keys are read next.
+    pub fn leaf_before(&self, link: Link, following: impl Iterator<Item: AsRef<[u8]>>) -> Result<Page, Error> {
+        // An error occurs again when that key is looked up.
+        let following = following.map_while(|key| match self.locate(key.as_ref()) {
+            Ok(Leaf::Unread(link)) => Some(link),
+            Ok(Leaf::Read(_)) | Err(_) => None,
+        });
+        self.shared.page_before(link, following, self.high_water)
+    }
+
+    /// Descends to the leaf that may contain a key.
+    fn locate(&self, key: &[u8]) -> Result<Leaf, Error> {
+        let mut page = self.root_page()?;
+        for _ in 0..=MAX_DEPTH {
+            if page.kind == Kind::Leaf {
+                return Ok(Leaf::Read(page));
+            }
+            let child = page.child(page.search_child(key));
+            if child.is_plain_leaf() && self.shared.trusts_digests() {
+                return Ok(Leaf::Unread(child));
+            }
+            page = self.page(child)?;
+        }
+        Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"))
+    }
+}
+
+/// Only a digest shows that a page is a leaf before it is read.
+enum Leaf {
+    Read(Page),
+    Unread(Link),
 }
 
 /// A bucket as seen by its transaction.
@@ -181,6 +214,12 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
     ///
     /// Errors: [`Error::IsBucket`] if the key is a nested bucket.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.get_before(key, iter::empty::<&[u8]>())
+    }
+
+    /// Like [`Bucket::get`], for a caller that looks up the `following` keys next. If the value is not cached, the
+    /// first of them are read ahead.
+    pub fn get_before(&self, key: &[u8], following: impl Iterator<Item: AsRef<[u8]>>) -> Result<Option<Bytes>, Error> {
         if let Some(change) = self.overlay.and_then(|overlay| overlay.get(key)) {
             return Ok(change.clone());
         }
@@ -189,7 +228,11 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
             let (index, found) = leaf.search(key);
             found.then_some((leaf, index))
         });
-        let found = if nearby.is_some() { nearby } else { tree.find(key)? };
+        let found = if nearby.is_some() {
+            nearby
+        } else {
+            tree.find(key, following)?
+        };
         let Some((leaf, index)) = found else { return Ok(None) };
         if leaf.is_bucket(index) {
             return Err(Error::IsBucket { key: lossy(key) });
@@ -202,6 +245,15 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
     /// A cursor over the keys and values in key order, without nested buckets.
     pub fn cursor(&self) -> Cursor<'tx, D> {
         Cursor::new(self.tree.clone().map(TreeCursor::new), self.overlay)
+    }
+
+    /// A scan in file order over the leaves that may have keys below `to`. `None` if the bucket needs a cursor, because
+    /// it has uncommitted changes, a single leaf or no trusted checksums.
+    pub fn sweep(&self, to: Option<&[u8]>) -> Result<Option<Sweep<'tx, D>>, Error> {
+        match (&self.tree, self.overlay) {
+            (Some(tree), None) => Sweep::new(tree, to),
+            _ => Ok(None),
+        }
     }
 
     /// The nested bucket `name`.
@@ -241,7 +293,7 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
 
 /// The header of a bucket nested in `tree`.
 pub(crate) fn find_bucket<D: Disk>(tree: &Tree<'_, D>, name: &[u8]) -> Result<Option<BucketHeader>, Error> {
-    match tree.find(name)? {
+    match tree.find(name, iter::empty::<&[u8]>())? {
         Some((page, index)) if page.is_bucket(index) => {
             Ok(Some(BucketHeader::read(page.id, &page.value_bytes(index))?))
         }

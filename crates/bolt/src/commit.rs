@@ -96,6 +96,11 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         self.shared.page(link, self.base.high_water)
     }
 
+    /// Like [`CommitBuilder::page`], if the `following` pages are read next.
+    pub fn page_before(&self, link: Link, following: impl Iterator<Item = Link>) -> Result<Page, Error> {
+        self.shared.page_before(link, following, self.base.high_water)
+    }
+
     /// Frees a page of the base snapshot and its overflow pages.
     pub fn free(&mut self, page: &Page) {
         self.freed.push(Extent {

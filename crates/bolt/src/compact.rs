@@ -160,6 +160,11 @@ impl<D: Disk> Db<D> {
     }
 }
 
+/// The size of a leaf, without reading it. A write transaction starts by adding missing digests.
+fn span(link: &Link) -> u64 {
+    link.digest.map_or(1, |digest| digest.span.into())
+}
+
 /// Where the file would end without its unused pages.
 fn move_limit(high_water: u64, freelist: &Freelist) -> u64 {
     let unused = freelist.free().pages() + freelist.pending_pages();
@@ -358,7 +363,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
     }
 
     fn compact_branch(&mut self, page: &Page, index: usize, walk: &mut TreeWalk, depth: usize) -> Result<Slot, Error> {
-        let child = self.page(page.child(index))?;
+        let child = self.page_before(page.child(index), page.children_from(index + 1))?;
         let edit = match self.compact_page(&child, walk, depth + 1)? {
             Some(edit) => edit,
             None if walk.moves(child.id) => NodeEdit {
@@ -381,11 +386,17 @@ impl<D: Disk> CommitBuilder<'_, D> {
             return Ok(Slot::Clean(item));
         }
         walk.reads_left = walk.reads_left.saturating_sub(1);
-        let leaf = self.page(item.child)?;
+
         // A large value may not fit below the limit. Then any lower position is fine, and the next round tries again.
-        if !self.writer.freelist.free().fits_below(leaf.span(), leaf.id) {
+        let fits = |link: &Link| self.writer.freelist.free().fits_below(span(link), link.id);
+        if !fits(&item.child) {
             return Ok(Slot::Clean(item));
         }
+
+        let following = page
+            .children_from(index + 1)
+            .filter(|link| walk.moves(link.id) && fits(link));
+        let leaf = self.page_before(item.child, following)?;
         walk.count(&leaf);
         self.free(&leaf);
         Ok(Slot::Dirty {
@@ -406,8 +417,12 @@ impl<D: Disk> CommitBuilder<'_, D> {
                 break;
             }
             walk.reads_left = walk.reads_left.saturating_sub(1);
-            let leaf = self.page(page.child(next))?;
-            if leaf.kind != Kind::Leaf || leaf.span() > MAX_SHARED_PAGES {
+            let may_merge = |link: &Link| span(link) <= MAX_SHARED_PAGES;
+            if !may_merge(&page.child(next)) {
+                break;
+            }
+            let leaf = self.page_before(page.child(next), page.children_from(next + 1).filter(may_merge))?;
+            if leaf.kind != Kind::Leaf {
                 break;
             }
             used += leaf.used();

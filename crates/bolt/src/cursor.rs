@@ -3,6 +3,7 @@
 //! Invariant: keys are strictly ascending (or descending when moving backward) regardless of the file contents, so
 //! every scan ends. A leaf that breaks the order is an error, and so is an empty one below a branch.
 
+use std::iter;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
@@ -105,7 +106,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
     }
 
     /// Moves to the first item whose key is at least `key`. Returns false if there is none.
-    pub fn seek(&mut self, key: &[u8]) -> Result<bool, Error> {
+    pub fn seek(&mut self, key: &[u8], mut following: impl Iterator<Item: AsRef<[u8]>>) -> Result<bool, Error> {
         self.push_root()?;
         loop {
             let depth = self.stack.len();
@@ -118,7 +119,10 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
                 return Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"));
             }
             *index = page.search_child(key);
-            let child = self.tree.page(page.child(*index))?;
+            let child = match page.child(*index) {
+                link if link.is_plain_leaf() => self.tree.leaf_before(link, &mut following)?,
+                link => self.tree.page(link)?,
+            };
             if child.count() == 0 {
                 return Err(Error::corrupt(child.id, "empty page below a branch"));
             }
@@ -222,8 +226,18 @@ impl<'tx, D: Disk> Cursor<'tx, D> {
 
     /// Moves to the first key that is at least `key`.
     pub fn seek(&mut self, key: &[u8]) -> Result<Option<(Bytes, Bytes)>, Error> {
+        self.seek_before(key, iter::empty::<&[u8]>())
+    }
+
+    /// Like [`Cursor::seek`], for a caller that needs the `following` keys next. If the leaf is not cached, the first
+    /// of them are read ahead.
+    pub fn seek_before(
+        &mut self,
+        key: &[u8],
+        following: impl Iterator<Item: AsRef<[u8]>>,
+    ) -> Result<Option<(Bytes, Bytes)>, Error> {
         match self.overlay {
-            None => self.stored(Direction::Forward, |tree| tree.seek(key)),
+            None => self.stored(Direction::Forward, |tree| tree.seek(key, following)),
             Some(overlay) => self.merged(
                 overlay,
                 Direction::Forward,
@@ -332,7 +346,7 @@ fn seek_bound<D: Disk>(tree: &mut TreeCursor<'_, D>, direction: Direction, from:
         Bound::Included(key) => (key, true),
         Bound::Excluded(key) => (key, false),
     };
-    let found = tree.seek(key)?;
+    let found = tree.seek(key, iter::empty::<&[u8]>())?;
     let equal = found && {
         let (page, index) = tree.item();
         page.key(index) == &key[..]

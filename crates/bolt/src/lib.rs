@@ -12,6 +12,7 @@
 //! adopt    adds missing checksums    scrub   verifies the disk in steps
 //! salvage  reads a damaged file      reachable  the pages in use
 //! siblings merges nodes after deletions
+//! sweep    scans in file order       read_ahead  joins and announces the reads of a scan
 //! ```
 //!
 //! Invariants:
@@ -43,6 +44,7 @@ pub mod salvage;
 mod scrub;
 mod siblings;
 mod stream;
+mod sweep;
 mod update;
 mod verify;
 mod write;
@@ -56,5 +58,6 @@ pub use error::Error;
 pub use read::ReadTx;
 pub use scrub::{Scrub, ScrubProgress};
 pub use stream::Stream;
+pub use sweep::{Summary, Sweep};
 pub use verify::OnDamage;
 pub use write::{MAX_KEY_SIZE, WriteTx};

@@ -70,6 +70,11 @@ pub struct Link {
 }
 
 impl Link {
+    /// Whether the page is known to be a leaf without buckets.
+    pub(crate) fn is_plain_leaf(&self) -> bool {
+        self.digest.is_some_and(|digest| !digest.has_links)
+    }
+
     /// A reference without a checksum.
     pub fn unverified(id: u64) -> Link {
         Link { id, digest: None }

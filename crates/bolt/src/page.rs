@@ -227,6 +227,11 @@ impl Page {
         }
     }
 
+    /// The children of a branch, starting at `index`.
+    pub fn children_from(&self, index: usize) -> impl Iterator<Item = Link> + Clone {
+        (index..self.count()).map(|index| self.child(index))
+    }
+
     /// Whether the page may refer to other pages.
     pub fn has_links(&self) -> bool {
         self.kind == Kind::Branch || (0..self.count()).any(|index| self.is_bucket(index))

@@ -9,7 +9,7 @@
 //!   its last byte.
 
 use bytes::Bytes;
-use disk::{Disk, File};
+use disk::{Disk, File, REQUEST_BYTES};
 
 use crate::error::Error;
 use crate::meta::Meta;
@@ -91,11 +91,14 @@ impl<D: Disk> Stream<D> {
             self.collect_checksums()?;
         }
         let mut chunk = vec![0; len];
+        let size = self.tx.size();
+        let starts = (self.offset..size).step_by(REQUEST_BYTES as usize);
+        let mut upcoming = starts.map(|start| start..size.min(start + REQUEST_BYTES));
         // Reads can be short if the file was truncated. Only free pages were removed.
         self.tx
             .shared()
             .file
-            .read_at(&mut chunk, self.offset)
+            .scan_at(&mut chunk, self.offset, &mut upcoming)
             .map_err(self.tx.shared().io("read"))?;
         self.verify(&chunk)?;
         let (meta, page_size) = (*self.tx.meta(), self.tx.shared().page_size);

@@ -5,11 +5,11 @@
 //! - Damage is recorded here, whichever thread finds it and whatever its caller does with the error.
 //! - Nothing is written to a file with recorded damage, because a salvage needs its free pages.
 
-use std::io;
+use std::iter;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use disk::{Disk, File};
+use disk::{Disk, File, Upcoming};
 use mutant::Bug;
 
 use crate::check::Problem;
@@ -73,10 +73,15 @@ impl<D: Disk> Shared<D> {
 
     /// Returns a tree page of a database with `high_water` pages.
     pub fn page(&self, link: Link, high_water: u64) -> Result<Page, Error> {
+        self.scan_page(link, high_water, &mut iter::empty())
+    }
+
+    /// Like [`Shared::page`], for a caller that knows its next reads.
+    pub fn scan_page(&self, link: Link, high_water: u64, upcoming: Upcoming<'_>) -> Result<Page, Error> {
         if let Some(page) = self.cache.get(link.id).filter(|page| page.digest == link.digest) {
             return Ok(page);
         }
-        let page = self.load(link, high_water)?;
+        let page = self.read_verified(link, high_water, upcoming)?;
         // A few large values would evict all branches, and they are in the page cache of the system.
         if page.kind == Kind::Branch || page.overflow == 0 {
             self.cache.insert(page.clone());
@@ -86,8 +91,12 @@ impl<D: Disk> Shared<D> {
 
     /// Like [`Shared::page`], without the cache.
     pub fn load(&self, link: Link, high_water: u64) -> Result<Page, Error> {
+        self.read_verified(link, high_water, &mut iter::empty())
+    }
+
+    fn read_verified(&self, link: Link, high_water: u64, upcoming: Upcoming<'_>) -> Result<Page, Error> {
         let span = link.digest.map_or(1, |digest| digest.span.into());
-        let page = self.run(link.id, high_water, span).and_then(|(_, data)| {
+        let page = self.run(link.id, high_water, span, upcoming).and_then(|(_, data)| {
             if link.digest.is_some_and(|digest| !digest.matches(&data)) {
                 self.mismatch(link.id)?;
             }
@@ -97,7 +106,7 @@ impl<D: Disk> Shared<D> {
     }
 
     /// Reads page `id` and its overflow pages. The first read takes `span` pages.
-    fn run(&self, id: u64, high_water: u64, span: u64) -> Result<(Header, Vec<u8>), Error> {
+    fn run(&self, id: u64, high_water: u64, span: u64, upcoming: Upcoming<'_>) -> Result<(Header, Vec<u8>), Error> {
         if !(2..high_water).contains(&id) {
             return Err(Error::corrupt(
                 id,
@@ -106,7 +115,8 @@ impl<D: Disk> Shared<D> {
         }
         let file_pages = self.file_len.load(Ordering::Relaxed) / self.page_size as u64;
         let span = span.min(high_water.min(file_pages).saturating_sub(id)).max(1);
-        let mut data = self.read_pages(id, span)?;
+        let mut data = vec![0; span as usize * self.page_size];
+        self.fill(id, &mut data, self.offset(id), upcoming)?;
         let header = Header::read(&data);
         let end = id + 1 + u64::from(header.overflow);
         // Check the length before allocating memory: a corrupt count can mean 16 TiB.
@@ -120,36 +130,25 @@ impl<D: Disk> Shared<D> {
         let read = data.len();
         data.resize((header.overflow as usize + 1) * self.page_size, 0);
         match data.get_mut(read..) {
-            Some(rest) => self.fill(id, rest, self.offset(id + span))?,
+            Some([]) => {}
+            Some(rest) => self.fill(id, rest, self.offset(id + span), &mut iter::empty())?,
             None => data.shrink_to_fit(),
         }
         Ok((header, data))
     }
 
-    /// Reads `count` pages starting at `id`.
-    pub fn read_pages(&self, id: u64, count: u64) -> Result<Vec<u8>, Error> {
-        let mut data = vec![0; count as usize * self.page_size];
-        self.fill(id, &mut data, self.offset(id))?;
-        Ok(data)
-    }
-
     /// Reads bytes of the page `id`, or of the pages after it, without verifying them.
-    pub fn fill(&self, id: u64, buf: &mut [u8], offset: u64) -> Result<(), Error> {
-        self.file
-            .read_exact_at(buf, offset)
-            .map_err(|source| match source.kind() {
-                io::ErrorKind::UnexpectedEof => Error::corrupt(id, "the page is beyond the end of the file"),
-                _ => Error::Io {
-                    verb: "read",
-                    path: self.path.clone(),
-                    source,
-                },
-            })
+    pub fn fill(&self, id: u64, buf: &mut [u8], offset: u64, upcoming: Upcoming<'_>) -> Result<(), Error> {
+        let read = self.file.scan_at(buf, offset, upcoming).map_err(self.io("read"))?;
+        if read < buf.len() {
+            return Err(Error::corrupt(id, "the page is beyond the end of the file"));
+        }
+        Ok(())
     }
 
     /// The freelist that another program has stored, and the pages that contain it.
     pub fn stored_freelist(&self, meta: &Meta) -> Result<(Extent, Extents), Error> {
-        let (header, data) = self.run(meta.freelist, meta.high_water, 1)?;
+        let (header, data) = self.run(meta.freelist, meta.high_water, 1, &mut iter::empty())?;
         let run = Extent {
             start: meta.freelist,
             len: u64::from(header.overflow) + 1,

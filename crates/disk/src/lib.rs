@@ -12,11 +12,18 @@ mod real;
 
 use std::fmt::Debug;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 pub use cached::without_waiting;
 pub use memory::{MemoryDisk, MemoryFile};
 pub use real::{RealDisk, RealFile, disable_sync};
+
+/// Cloud volumes count a request of up to this size as one operation.
+pub const REQUEST_BYTES: u64 = 256 << 10;
+
+/// The byte ranges that a scan reads from now on, in its order. Each is one request to the device.
+pub type Upcoming<'a> = &'a mut dyn Iterator<Item = Range<u64>>;
 
 /// Whether a call failed because the file system or the user's quota is full.
 pub fn is_full(error: &io::Error) -> bool {
@@ -85,7 +92,10 @@ pub trait File: Debug + Send + Sync + 'static {
     fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read_at(buf, offset)
     }
-    /// Keeps reads of this file from queueing much at the disk, as far as the file system allows.
+    /// Like [`File::read_at`], for a scan. If the read needs the device, the first `upcoming` ranges are loaded into
+    /// the page cache with it. Otherwise the iterator is not used, so it may be expensive.
+    fn scan_at(&self, buf: &mut [u8], offset: u64, upcoming: Upcoming<'_>) -> io::Result<usize>;
+    /// Limits read-ahead to the ranges passed to [`File::scan_at`], as far as the file system allows.
     fn limit_read_ahead(&mut self) {}
     /// Advises the system to drop its cached copy of a range.
     fn evict(&self, _offset: u64, _len: u64) {}

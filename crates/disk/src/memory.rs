@@ -14,6 +14,7 @@
 
 mod content;
 mod names;
+mod page_cache;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,9 +22,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{Disk, File, LockKind, Open};
+use crate::{Disk, File, LockKind, Open, Upcoming};
 use content::{Change, Content, WriteOutcome};
 use names::{Entry, NameChange, Names};
+pub use page_cache::DeviceReads;
+use page_cache::PageCache;
 use parking_lot::{Mutex, MutexGuard};
 
 /// An in-memory disk. Clones share the same disk.
@@ -60,6 +63,7 @@ struct State {
     failed_syncs: u64,
     is_cold: bool,
     bytes_read: u64,
+    page_cache: Option<PageCache>,
     /// Whether a crash may leave a sector half old and half new.
     tear_sectors: bool,
     torn_sectors: u64,
@@ -115,6 +119,7 @@ impl MemoryDisk {
             failed_syncs: 0,
             is_cold: false,
             bytes_read: 0,
+            page_cache: None,
             tear_sectors: true,
             torn_sectors: 0,
             last_fault: None,
@@ -212,6 +217,13 @@ impl MemoryDisk {
     /// Number of bytes requested by all reads so far.
     pub fn bytes_read(&self) -> u64 {
         self.state().bytes_read
+    }
+
+    /// Runs `work` with an empty page cache of `cache_bytes`, and counts the reads that reach the device.
+    pub fn device_reads(&self, cache_bytes: u64, work: impl FnOnce()) -> DeviceReads {
+        self.state().page_cache = Some(PageCache::new(cache_bytes));
+        work();
+        self.state().page_cache.take().unwrap_or_default().reads
     }
 
     /// The operation and file hit by the last planned fault.
@@ -585,16 +597,33 @@ impl MemoryFile {
 
 impl File for MemoryFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.scan_at(buf, offset, &mut std::iter::empty())
+    }
+
+    fn scan_at(&self, buf: &mut [u8], offset: u64, upcoming: Upcoming<'_>) -> io::Result<usize> {
         let mut state = self.state()?;
         if state.is_cold && !crate::cached::may_wait() {
             return Err(crate::cached::miss());
         }
         state.bytes_read += buf.len() as u64;
         let inode = state.inodes.get(&self.inode).ok_or(io::ErrorKind::NotFound)?;
-        Ok(inode.live.read(buf, offset))
+        let read = inode.live.read(buf, offset);
+
+        let cache = state.page_cache.as_mut();
+        if cache.is_some_and(|cache| cache.read(self.inode, &(offset..offset + read as u64))) {
+            // The iterator may read from this disk.
+            let batch = MutexGuard::unlocked(&mut state, || page_cache::batch(upcoming));
+            if let Some(cache) = &mut state.page_cache {
+                batch.iter().for_each(|range| cache.load(self.inode, range));
+            }
+        }
+        Ok(read)
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        if let Some(cache) = &mut self.state()?.page_cache {
+            cache.write(self.inode, &(offset..offset + buf.len() as u64));
+        }
         self.change(Change::Write {
             offset,
             data: buf.to_vec(),

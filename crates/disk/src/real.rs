@@ -4,7 +4,7 @@
 //! - Directories have mode 0700 and files 0600, so that other users cannot read keys.
 //! - The empty path, which is the parent of a bare name, is the working directory.
 
-mod read_ahead;
+mod read_queue;
 #[cfg_attr(target_os = "linux", path = "real/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "real/portable.rs")]
 mod system;
@@ -16,8 +16,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use self::read_ahead::BlockLoader;
-use crate::{Disk, File, LockKind, Open, cached};
+use self::read_queue::ReadQueue;
+use crate::{Disk, File, LockKind, Open, Upcoming, cached};
 
 /// The file system of the operating system.
 #[derive(Debug, Clone, Copy, Default)]
@@ -47,7 +47,7 @@ fn or_working_dir(dir: &Path) -> &Path {
 pub struct RealFile {
     file: fs::File,
     /// `None` while the system reads ahead.
-    read_ahead: Option<BlockLoader>,
+    read_queue: Option<ReadQueue>,
     lock: OnceLock<LockKind>,
 }
 
@@ -77,7 +77,7 @@ impl Disk for RealDisk {
         };
         Ok(RealFile {
             file: options.open(path)?,
-            read_ahead: None,
+            read_queue: None,
             lock: OnceLock::new(),
         })
     }
@@ -143,8 +143,20 @@ impl File for RealFile {
         self.read_at(buf, offset)
     }
 
+    fn scan_at(&self, buf: &mut [u8], offset: u64, upcoming: Upcoming<'_>) -> io::Result<usize> {
+        if let Some(queue) = &self.read_queue
+            && cached::may_wait()
+        {
+            match system::read_cached(&self.file, buf, offset) {
+                Some(read) => return Ok(read),
+                None => queue.load(&self.file, upcoming),
+            }
+        }
+        self.read_at(buf, offset)
+    }
+
     fn limit_read_ahead(&mut self) {
-        self.read_ahead = system::disable_read_ahead(&self.file).then(BlockLoader::new);
+        self.read_queue = system::disable_read_ahead(&self.file).then(ReadQueue::new);
     }
 
     fn evict(&self, offset: u64, len: u64) {
@@ -158,12 +170,7 @@ impl File for RealFile {
         }
         let mut done = 0;
         while done < buf.len() {
-            let (rest, offset) = (&mut buf[done..], offset + done as u64);
-            let read = match &self.read_ahead {
-                Some(read_ahead) => read_ahead.read_at(&self.file, rest, offset),
-                None => self.file.read_at(rest, offset),
-            };
-            match read {
+            match self.file.read_at(&mut buf[done..], offset + done as u64) {
                 Ok(0) => break,
                 Ok(n) => done += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -25,6 +25,8 @@ pub struct Snapshot<D: Disk> {
 const STEPS_MAX: usize = 8;
 /// The same for the size of their values. Stepping reads every leaf on the way, and a leaf holds only a few large values.
 const SKIPPED_BYTES_MAX: usize = 4096;
+/// The number of pairs in a summary that does not come from a sweep of the file.
+const SUMMARY_PAIRS: usize = 64;
 
 impl<D: Disk> Snapshot<D> {
     pub(super) fn new(bucket: Bucket, active: Table, frozen: Option<Table>, file: bolt::ReadTx<D>) -> Self {
@@ -61,13 +63,15 @@ impl<D: Disk> Snapshot<D> {
     /// [`Error::Storage`] if the file cannot be read.
     pub fn get_sorted<K: AsRef<[u8]>>(
         &self,
-        keys: impl IntoIterator<Item = K>,
+        keys: impl IntoIterator<Item = K, IntoIter: Clone>,
         mut visit: impl FnMut(usize, Option<Bytes>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let bucket = self.file.bucket(self.bucket.name()).map_err(storage_error)?;
         let mut cursor = bucket.as_ref().map(|bucket| bucket.cursor());
         let mut head: Option<Pair> = None;
-        for (position, key) in keys.into_iter().enumerate() {
+
+        let mut keys = keys.into_iter().enumerate();
+        while let Some((position, key)) = keys.next() {
             let key = key.as_ref();
             if let Some(found) = self.pending(key) {
                 visit(position, found.clone())?;
@@ -88,7 +92,8 @@ impl<D: Disk> Snapshot<D> {
                 skipped_bytes += head.as_ref().map_or(0, |(_, value)| value.len());
             }
             if head.as_ref().is_none_or(|(at, _)| at.as_ref() < key) {
-                head = cursor.seek(key).map_err(storage_error)?;
+                let following = keys.clone().map(|(_, key)| key);
+                head = cursor.seek_before(key, following).map_err(storage_error)?;
             }
             let found = head.as_ref().filter(|(at, _)| at.as_ref() == key);
             visit(position, found.map(|(_, value)| value.clone()))?;
@@ -112,6 +117,50 @@ impl<D: Disk> Snapshot<D> {
             })
         })?;
         Ok(pairs)
+    }
+
+    /// Reads all pairs below `to` in one pass over the file, see [`bolt::Sweep`]. `add` reduces runs of consecutive
+    /// pairs to summaries, which `consume` gets in key order.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the file cannot be read, and any error returned by `add`.
+    pub fn sweep<S: bolt::Summary>(
+        &self,
+        to: Option<&[u8]>,
+        mut add: impl FnMut(&mut S, Bytes, Bytes) -> Result<(), Error>,
+        mut consume: impl FnMut(S),
+    ) -> Result<(), Error> {
+        // An uncommitted value belongs to no leaf, so the sweep ends at the first one. Records are only appended.
+        let tables = || self.frozen.iter().chain([&self.active]);
+        let first_puts = tables().filter_map(|table| table.iter_from(b"").find(|(_, value)| value.is_some()));
+        let end = first_puts.map(|(key, _)| &key[..]).chain(to).min();
+        let first_change = tables().filter_map(|table| Some(table.iter_from(b"").next()?.0)).min();
+        let is_deleted = |key: &Bytes| first_change.is_some_and(|first| key >= first) && self.pending(key).is_some();
+
+        let mut rest: Option<&[u8]> = Some(b"");
+        if let Some(bucket) = self.file.bucket(self.bucket.name()).map_err(storage_error)?
+            && let Some(sweep) = bucket.sweep(end).map_err(storage_error)?
+        {
+            let add_visible = |summary: &mut S, key: Bytes, value| {
+                let is_visible = end.is_none_or(|end| key < end) && !is_deleted(&key);
+                if is_visible { add(summary, key, value) } else { Ok(()) }
+            };
+            sweep.run(add_visible, &mut consume).map_err(storage_error)??;
+            rest = end;
+        }
+
+        let Some(from) = rest else { return Ok(()) };
+        let (mut summary, mut pairs) = (S::default(), 0);
+        self.for_each(from, to, |key, value| {
+            add(&mut summary, key, value)?;
+            pairs += 1;
+            if pairs % SUMMARY_PAIRS == 0 {
+                consume(std::mem::take(&mut summary));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        consume(summary);
+        Ok(())
     }
 
     /// Calls `visit` for each pair in `[from, to)`, in order, until it breaks. Holds one pair at a time.
@@ -185,6 +234,19 @@ impl<D: Disk> Lookup<'_, D> {
     /// # Errors
     /// [`Error::Storage`] if the file cannot be read.
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.get_before(key, std::iter::empty::<&[u8]>())
+    }
+
+    /// Like [`Lookup::get`], for a caller that looks up the `following` keys next. If the value is not cached, the
+    /// first of them are read ahead.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the file cannot be read.
+    pub fn get_before(
+        &mut self,
+        key: &[u8],
+        following: impl Iterator<Item: AsRef<[u8]>>,
+    ) -> Result<Option<Bytes>, Error> {
         let snapshot = self.snapshot;
         if let Some(found) = snapshot.pending(key) {
             return Ok(found.clone());
@@ -194,7 +256,7 @@ impl<D: Disk> Lookup<'_, D> {
         }
         self.stored
             .as_ref()
-            .map_or(Ok(None), |bucket| bucket.get(key))
+            .map_or(Ok(None), |bucket| bucket.get_before(key, following))
             .map_err(storage_error)
     }
 }

@@ -19,6 +19,25 @@ impl Rng {
 
 type Model = BTreeMap<(Bucket, Vec<u8>), Vec<u8>>;
 
+#[derive(Default)]
+struct Pairs(Vec<Pair>);
+
+impl bolt::Summary for Pairs {
+    fn heap_bytes(&self) -> usize {
+        self.0.iter().map(|(_, value)| value.len()).sum()
+    }
+}
+
+fn swept<D: Disk>(snapshot: &Snapshot<D>, to: Option<&[u8]>) -> Vec<Pair> {
+    let mut all = Vec::new();
+    let add = |pairs: &mut Pairs, key, value| {
+        pairs.0.push((key, value));
+        Ok(())
+    };
+    snapshot.sweep(to, add, |pairs| all.extend(pairs.0)).unwrap();
+    all
+}
+
 fn check(read: &Reader<RealDisk>, model: &Model, rng: &mut Rng) {
     for bucket in [Bucket::Key, Bucket::Lease, Bucket::Test] {
         let all: Vec<_> = model
@@ -35,6 +54,10 @@ fn check(read: &Reader<RealDisk>, model: &Model, rng: &mut Rng) {
             .filter(|(k, _)| k.as_ref() >= from.as_slice() && k.as_ref() < to.as_slice())
             .cloned()
             .collect();
+        for end in [None, Some(&to[..])] {
+            let expected = read.scan(bucket, b"", end, 0).unwrap();
+            assert_eq!(swept(&read.snapshot(bucket), end), expected);
+        }
         if limit > 0 {
             some.truncate(limit);
         }

@@ -5,10 +5,14 @@
 //! - Records that a compaction may already have removed are excluded, so members can compact at their own pace.
 //! - A deletion exactly at the compacted revision is excluded: older etcd versions remove it, newer ones keep it.
 
+mod crc;
+
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use disk::Disk;
 
+use self::crc::Piece;
 use super::read::{KvReader, ReadView};
 use super::revision::Revision;
 use crate::error::Error;
@@ -66,24 +70,29 @@ impl KvHasher {
         }
     }
 
-    /// Whether a compaction keeps this revision. Must be called in order.
+    /// Whether a compaction keeps this revision. Consecutive records need no search.
     pub(super) fn keeps(&mut self, revision: Revision) -> bool {
-        while self.keep.get(self.passed).is_some_and(|kept| *kept < revision) {
-            self.passed += 1;
+        let is_below = |position: usize| self.keep.get(position).is_some_and(|kept| *kept < revision);
+        self.passed += usize::from(is_below(self.passed));
+        let has_jumped = is_below(self.passed) || (self.passed > 0 && !is_below(self.passed - 1));
+        if has_jumped {
+            self.passed = self.keep.partition_point(|kept| *kept < revision);
         }
         self.keep.get(self.passed) == Some(&revision)
     }
 
+    /// Whether the hash includes a record.
+    fn covers(&mut self, revision: Revision, tombstone: bool) -> bool {
+        let may_be_removed = (revision.main <= self.compacted && !self.keep.is_empty() && !self.keeps(revision))
+            || (tombstone && revision.main == self.compacted);
+        revision.main <= self.revision && !may_be_removed
+    }
+
     /// Adds the next record.
     pub(super) fn record(&mut self, revision: Revision, tombstone: bool, key: &[u8], value: &[u8]) {
-        let compacted = revision.main <= self.compacted;
-        if revision.main > self.revision
-            || (compacted && !self.keep.is_empty() && !self.keeps(revision))
-            || (tombstone && revision.main == self.compacted)
-        {
-            return;
+        if self.covers(revision, tombstone) {
+            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
         }
-        self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
     }
 
     pub(super) fn hash(&self) -> HashKv {
@@ -157,16 +166,21 @@ impl<D: Disk> ReadView<D> {
         }
         let revision = if revision == 0 { self.current } else { revision };
         let mut hasher = KvHasher::new(self.compacted, revision, self.index.revisions_to_hash(revision));
-        self.records.for_each(b"", None, |key, value| {
+
+        // A negative revision covers no record, but its encoding would sort after all of them.
+        let end = Revision::start_of(revision.max(0).saturating_add(1)).encode();
+        let mut hash = hasher.hash();
+        let add = |piece: &mut Piece, key: Bytes, value: Bytes| {
             let (at, tombstone) = Revision::decode(&key)?;
-            hasher.record(at, tombstone, &key, &value);
-            Ok(if at.main > revision {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            })
-        })?;
-        Ok(hasher.hash())
+            if hasher.covers(at, tombstone) {
+                piece.append(&key);
+                piece.append(&value);
+            }
+            Ok(())
+        };
+        self.records
+            .sweep(Some(&end), add, |piece| hash.hash = piece.after(hash.hash))?;
+        Ok(hash)
     }
 }
 

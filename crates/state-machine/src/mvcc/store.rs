@@ -7,8 +7,11 @@
 //!   records.
 //! - A compaction updates the compacted revision before it deletes records.
 
+mod rebuild;
+#[cfg(test)]
+mod scan_tests;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -19,10 +22,11 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
+use self::rebuild::Rebuilt;
 use super::compact::Compaction;
 use super::counts::Counts;
 use super::hash::CompactionHashes;
-use super::index::{Index, Modification, StoredSize};
+use super::index::Index;
 use super::read::KvReader;
 use super::revision::Revision;
 use super::watch::{Backlog, WatchHub, Watchers};
@@ -181,39 +185,8 @@ impl<D: Disk> LoadedStore<D> {
         let backend = backend.reader();
         let finished = read_compact_revision(&backend, FINISHED_COMPACT)?;
         let scheduled = read_compact_revision(&backend, SCHEDULED_COMPACT)?;
-        let mut index = Index::default();
-        let mut leased = LeasedKeys::new();
-        let mut newest = 1;
-        // Read one record at a time, so that memory use does not depend on the size of the values.
-        let from = Revision { main: 1, sub: 0 }.encode();
-        backend.snapshot(Bucket::Key).for_each(&from, None, |at, record| {
-            let (revision, tombstone) = Revision::decode(&at)?;
-            let bytes = if tombstone {
-                0
-            } else {
-                u32::try_from(record.len()).unwrap_or(0)
-            };
-            let size = StoredSize::of_record(record.len());
-            let kv = decode_record(revision, record)?;
-            newest = revision.main;
-            let modification = Modification {
-                revision,
-                created: kv.create_revision,
-                version: kv.version,
-                tombstone,
-                bytes,
-                lease: kv.lease,
-                size,
-            };
-            // etcd ignores a second deletion in a row, too.
-            index.add(&kv.key, modification);
-            if tombstone || kv.lease == 0 {
-                leased.remove(&kv.key);
-            } else {
-                leased.insert(Bytes::copy_from_slice(&kv.key), kv.lease);
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
+        let Rebuilt { index, leased, newest } = Rebuilt::read(&backend.snapshot(Bucket::Key))?;
+
         // Compactions may have removed all records, including the latest, so their revisions are needed to find the
         // current one.
         let mut current = newest.max(finished.unwrap_or(0)).max(scheduled.unwrap_or(0));
