@@ -89,6 +89,8 @@ impl<D: Disk> CommitBuilder<'_, D> {
         }
         self.spill(MAX_WAITING_PAGES)?;
         self.free(page);
+
+        // The links of a leaf are the roots of its buckets.
         if page.kind == Kind::Leaf {
             let items = (0..page.count()).map(|index| {
                 let mut item = leaf_item(page, index);
@@ -99,6 +101,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             });
             return items.collect::<Result<_, _>>().map(Node::Leaf);
         }
+
         let mut items = Vec::with_capacity(page.count());
         for index in 0..page.count() {
             let child = ahead.child(self.shared, self.base.high_water, page, index)?;
@@ -107,6 +110,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
                 to: (index + 1 < page.count()).then(|| page.key(index + 1)).or(bounds.to),
             };
             bounds.check(&child)?;
+
             if child.has_links() {
                 let node = self.adopt_parent(&child, bounds, ahead, depth + 1)?;
                 items.extend(self.write_split(node, FILL)?);

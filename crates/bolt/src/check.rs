@@ -48,8 +48,8 @@ pub fn check<D: Disk>(tx: &ReadTx<D>) -> Vec<Problem> {
     check_and_visit(tx, &mut |_| ControlFlow::Continue(()))
 }
 
-/// Like [`check`], and passes on the contents of the pages that it reads. They are complete only if there is no problem. If the
-/// visitor stops the check, the result has the problems up to that point.
+/// Like [`check`], and passes on the contents of the pages that it reads. They are complete only if there is no
+/// problem. If the visitor stops the check, the result has the problems up to that point.
 pub fn check_and_visit<D: Disk>(tx: &ReadTx<D>, visit: &mut dyn FnMut(Item) -> ControlFlow<()>) -> Vec<Problem> {
     let stored = match tx.meta().freelist {
         NO_FREELIST => None,
@@ -180,6 +180,7 @@ impl<'a, D: Disk> Check<'a, D> {
             Ok(page) => page,
             Err(error) => return self.report(id, &error),
         };
+
         // Pages that were already visited are skipped, so cycles end here.
         if !self.mark(Extent {
             start: id,
@@ -196,6 +197,8 @@ impl<'a, D: Disk> Check<'a, D> {
             }
             return;
         }
+
+        // A lookup would miss a key outside the range that the parent gives this page.
         let (first, last) = (page.key(0), page.key(page.count() - 1));
         if first < range.from {
             let message = format!(
@@ -215,6 +218,7 @@ impl<'a, D: Disk> Check<'a, D> {
             );
             self.problem(id, message);
         }
+
         for index in 0..page.count() {
             match page.kind {
                 Kind::Branch => {

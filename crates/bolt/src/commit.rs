@@ -3,8 +3,8 @@
 //! Invariants:
 //! - An unfinished `CommitBuilder` returns its allocated pages when dropped. Live pages are never modified, because
 //!   only free pages and pages beyond the high-water mark are written.
-//! - Write order: data pages, sync, meta page, sync. A pacer adds syncs between the data pages. A failed write of a data
-//!   page rolls back cleanly; a failed sync or write of the meta page poisons the database.
+//! - Write order: data pages, sync, meta page, sync. A pacer adds syncs between the data pages. A failed write of a
+//!   data page rolls back cleanly; a failed sync or write of the meta page poisons the database.
 //! - Every page is parsed before it is written, so that neither a bug here nor corrupt input can produce an invalid
 //!   page.
 //! - A page is encoded after the pages that it refers to, because it contains their digests.
@@ -166,6 +166,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             self.freed.push(extent);
         }
         self.check_double_frees()?;
+
         let (high_water, trimmed) = self.writer.freelist.trim(self.high_water);
         self.high_water = high_water;
         self.allocated.extend(trimmed);
@@ -177,10 +178,14 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
             txid: self.base.txid + 1,
             ..self.base
         };
+
+        // The pages must be durable first, or a power cut could leave a meta page that refers to unwritten ones.
         let shared = self.shared;
         if !mutant::planted(Bug::WriteMetaBeforePageSync) {
             shared.sync("sync")?;
         }
+
+        // The slots alternate, so that a torn write leaves the previous meta page intact.
         let slot = if mutant::planted(Bug::WriteBothMetasToOneSlot) {
             0
         } else {
@@ -195,6 +200,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         if !mutant::planted(Bug::SkipMetaSync) {
             shared.sync("sync the meta page of")?;
         }
+
         self.publish(meta);
         Ok(())
     }
@@ -288,12 +294,15 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         // Plain leaves are written in file order. The sort is stable, so all other pages still follow their children.
         images.sort_by_key(|image| if image.has_links { u64::MAX } else { image.run.start });
         self.digests.reserve(images.len());
+
         let mut images = images.into_iter().peekable();
         let mut buffer = Vec::new();
         while let Some(first) = images.peek() {
             if self.is_sync_due {
                 self.shared.sync("sync")?;
             }
+
+            // Adjacent pages share one write.
             let start = self.shared.offset(first.run.start);
             let mut nodes = Vec::new();
             while buffer.len() < MAX_WRITE_BYTES
@@ -315,6 +324,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
                     from..buffer.len(),
                 ));
             }
+
             let data = Bytes::from(buffer);
             // No reader can reach these pages yet, so the cache may change even if the commit fails.
             for (link, range) in nodes {
@@ -328,6 +338,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
                     Kind::Leaf => self.shared.cache.remove(link.id),
                 }
             }
+
             self.shared
                 .file
                 .write_all_at(&data, start)

@@ -245,6 +245,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             moved: 0,
             next_key: None,
         };
+
         let mut headers = Vec::new();
         let mut remaining = None;
         for name in names {
@@ -254,6 +255,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             if position.bucket.as_ref().is_some_and(|from| name > from) {
                 walk.from = Bytes::new();
             }
+
             if let Some(stored) = root.stored_header(&name)? {
                 let change = self.compact_bucket(&stored, &mut walk)?;
                 headers.extend(change.map(|value| Change {
@@ -272,6 +274,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             }
         }
         progress.moved_pages = walk.moved;
+
         // The root tree is small, so it moves whenever it is written, and at the end of the walk.
         let fill = self.shared.options.fill_percent;
         let mut new_root = self.base.root;
@@ -333,6 +336,8 @@ impl<D: Disk> CommitBuilder<'_, D> {
         if page.kind == Kind::Leaf {
             return Ok(None);
         }
+
+        // Earlier steps have handled the children before `start`.
         let start = page.search_child(&walk.from);
         let mut slots: Vec<Slot> = (0..start).map(|index| Slot::Clean(branch_item(page, index))).collect();
         let mut changed = false;
@@ -351,6 +356,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             slots.push(slot);
             index += replaced;
         }
+
         if !changed {
             return Ok(None);
         }
@@ -416,6 +422,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             if leaves.len() >= 2 && pages > MAX_PACKED_PAGES {
                 break;
             }
+
             walk.reads_left = walk.reads_left.saturating_sub(1);
             let may_merge = |link: &Link| span(link) <= MAX_SHARED_PAGES;
             if !may_merge(&page.child(next)) {
@@ -428,6 +435,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             used += leaf.used();
             pages += leaf.span();
             leaves.push(leaf);
+
             // Sizes rule out most merges cheaply. Only then compute the actual split.
             if used > (pages as usize - 1) * page_size {
                 continue;

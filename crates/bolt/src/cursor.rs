@@ -118,6 +118,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
             if depth > MAX_DEPTH {
                 return Err(Error::corrupt(page.id, "the tree is too deep, probably a cycle"));
             }
+
             *index = page.search_child(key);
             let child = match page.child(*index) {
                 link if link.is_plain_leaf() => self.tree.leaf_before(link, &mut following)?,
@@ -128,6 +129,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
             }
             self.stack.push((child, 0));
         }
+
         let (page, index) = self.item();
         if index < page.count() {
             return Ok(true);
@@ -135,6 +137,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
         if page.count() == 0 {
             return self.end();
         }
+
         // All keys of this leaf are less than `key`: continue after its last one.
         self.stack.last_mut().expect("the leaf").1 -= 1;
         self.next()
@@ -165,6 +168,8 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
             }
             Direction::Forward | Direction::Backward => {}
         }
+
+        // The leaf is exhausted: climb to the first branch with a further child.
         while let Some((page, index)) = self.stack.last_mut() {
             match direction {
                 Direction::Forward if *index + 1 < page.count() => *index += 1,
@@ -175,6 +180,8 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
                 }
             }
             self.descend(direction)?;
+
+            // Without this check, a scan of a corrupt tree might never end.
             let (page, index) = self.item();
             let in_order = match direction {
                 Direction::Forward => page.key(index) > leaf.key(from),
@@ -307,6 +314,8 @@ impl<'tx, D: Disk> Cursor<'tx, D> {
                 Direction::Forward => change_after(overlay, bound),
                 Direction::Backward => change_before(overlay, bound),
             };
+
+            // A change hides the stored value of the same key.
             let (key, value) = match (stored, change) {
                 (None, None) => return Ok(None),
                 (Some((key, value)), None) => (key, Some(value)),
@@ -323,6 +332,7 @@ impl<'tx, D: Disk> Cursor<'tx, D> {
                     }
                 }
             };
+
             match value {
                 Some(value) => {
                     self.position = Some(key.clone());

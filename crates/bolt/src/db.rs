@@ -116,6 +116,7 @@ impl<D: Disk> Db<D> {
                 source,
             }
         };
+
         let mode = if options.read_only {
             Open::Read
         } else {
@@ -133,6 +134,7 @@ impl<D: Disk> Db<D> {
                 source,
             },
         })?;
+
         let mut len = file.len().map_err(io("get the length of"))?;
         if !options.read_only && is_uninitialized(&file, len, path, options.page_size)? {
             initialize(&file, path, options.page_size)?;
@@ -141,6 +143,7 @@ impl<D: Disk> Db<D> {
             }
             len = file.len().map_err(io("get the length of"))?;
         }
+
         let mut meta = newest_meta(&file, path, options.page_size)?;
         // The high-water mark can be too high if this is the older meta page and the file was truncated, or if it is
         // corrupt. No tree uses pages beyond the end of the file.
@@ -166,6 +169,7 @@ impl<D: Disk> Db<D> {
             options,
             file,
         });
+
         if !shared.options.read_only {
             shared.find_free_pages(&meta)?;
             // A killed process may have left its last meta page unsynced. The next commit reuses pages of the previous
@@ -356,6 +360,7 @@ fn newest_meta<F: File>(file: &F, path: &Path, page_size: usize) -> Result<Meta,
         data.truncate(n);
         Ok(Meta::read(&data))
     };
+
     let first = read(0)?;
     let second = match first {
         Ok(meta) => read(u64::from(meta.page_size))?,
@@ -377,6 +382,7 @@ fn newest_meta<F: File>(file: &F, path: &Path, page_size: usize) -> Result<Meta,
             second
         }
     };
+
     match (first, second) {
         (Ok(first), Ok(second)) if second.txid > first.txid && second.page_size == first.page_size => Ok(second),
         (Ok(first), _) => Ok(first),

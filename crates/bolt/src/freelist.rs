@@ -310,6 +310,8 @@ pub(crate) fn decode(id: u64, data: &[u8], high_water: u64) -> Result<Extents, E
         );
         return Err(Error::corrupt(id, reason));
     }
+
+    // A count that does not fit into the header precedes the ids.
     let mut ids = data[HEADER..].chunks_exact(8).map(|chunk| u64_at(chunk, 0));
     let count = match header.count {
         0xFFFF => ids
@@ -323,6 +325,7 @@ pub(crate) fn decode(id: u64, data: &[u8], high_water: u64) -> Result<Extents, E
             format!("{count} free pages do not fit into {} bytes", data.len()),
         ));
     }
+
     let mut extents = Extents::default();
     let mut run: Option<Extent> = None;
     for free in ids.take(count as usize) {

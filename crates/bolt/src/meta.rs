@@ -54,6 +54,7 @@ impl Meta {
         if u64_at(body, LEN - 8) != sum && !mutant::planted(Bug::IgnoreMetaChecksum) {
             return Err("checksum mismatch".into());
         }
+
         let meta = Meta {
             page_size: u32_at(body, 8),
             flags: u32_at(body, 12),
@@ -66,6 +67,7 @@ impl Meta {
             high_water: u64_at(body, 40),
             txid: u64_at(body, 48),
         };
+
         if !meta.page_size.is_power_of_two() || !(512..=1 << 16).contains(&meta.page_size) {
             return Err(format!("invalid page size {}", meta.page_size));
         }
@@ -76,6 +78,7 @@ impl Meta {
         if meta.txid > u64::MAX / 2 {
             return Err(format!("invalid transaction id {}", meta.txid));
         }
+
         let in_file = |id: u64| (2..meta.high_water).contains(&id);
         if !in_file(meta.root.id) {
             return Err(format!(

@@ -150,11 +150,13 @@ impl Node {
         (cuts, (pages + size.div_ceil(page_size)) as u64)
     }
 
-    /// Appends the node as the page (run) `id` with `pages` pages. If `pages` is 0, it is an inline page without padding.
+    /// Appends the node as the page (run) `id` with `pages` pages. If `pages` is 0, it is an inline page without
+    /// padding.
     pub fn encode(&self, id: u64, pages: u64, page_size: usize, out: &mut Vec<u8>) {
         let (start, len) = (out.len(), self.size().max(pages as usize * page_size));
         out.reserve(len);
         out.resize(start + HEADER + self.len() * ELEMENT, 0);
+
         let flags = if self.is_leaf() { LEAF } else { BRANCH };
         let overflow = pages.saturating_sub(1) as u32;
         Header {
@@ -164,6 +166,8 @@ impl Node {
             overflow,
         }
         .write(&mut out[start..]);
+
+        // The position of a key is relative to its own element.
         for index in 0..self.len() {
             let at = start + HEADER + index * ELEMENT;
             let pos = (out.len() - at) as u32;
@@ -188,6 +192,8 @@ impl Node {
             out.extend_from_slice(key);
             out.extend_from_slice(value);
         }
+
+        // The digests end the page, where bbolt does not read.
         if let Node::Branch(items) = self {
             out.resize(start + len - items.len() * DIGEST, 0);
             for item in items {

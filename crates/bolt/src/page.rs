@@ -124,6 +124,7 @@ impl Page {
             let reason = format!("{} elements do not fit into {} bytes", self.count, self.data.len());
             return Err(Error::corrupt(self.id, reason));
         }
+
         let mut previous: &[u8] = &[];
         for index in 0..self.count() {
             let (start, key, value) = self.bounds(index);
@@ -146,6 +147,7 @@ impl Page {
             }
             previous = key;
         }
+
         if self.kind == Kind::Branch && self.count == 0 {
             return Err(Error::corrupt(self.id, "branch without children"));
         }

@@ -166,8 +166,8 @@ impl ReadAhead {
         (len <= rest.len()).then(|| self.piece.slice(start..start + len))
     }
 
-    /// Empties `piece`, and returns a buffer for the next one. It reuses memory if possible, because the allocator returns blocks of
-    /// this size to the system, and a new block causes a page fault for every page.
+    /// Empties `piece`, and returns a buffer for the next one. It reuses memory if possible, because the allocator
+    /// returns blocks of this size to the system, and a new block causes a page fault for every page.
     fn take_buffer(&mut self, len: usize) -> Vec<u8> {
         let oldest = std::mem::replace(&mut self.previous, std::mem::take(&mut self.piece));
         let mut buffer = oldest.try_into_mut().map(Vec::from).unwrap_or_default();

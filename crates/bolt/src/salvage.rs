@@ -3,8 +3,8 @@
 //! Invariants:
 //! - Nothing is written, and damage is never an error: it is reported as a gap or as a record that is not intact.
 //! - A page that matches its checksum is intact. If it does not match, none of its records is.
-//! - In a page without a checksum, a sector of zeros or one that cannot be read is the only damage inside of a value that can be
-//!   recognized, and it cannot be distinguished from zeros that were stored.
+//! - In a page without a checksum, a sector of zeros or one that cannot be read is the only damage inside of a value
+//!   that can be recognized, and it cannot be distinguished from zeros that were stored.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -114,7 +114,8 @@ impl<F: File> DamagedFile<F> {
         Ok(damaged)
     }
 
-    /// The root pages of the valid meta pages, newest first. Only if there are two is the first known to be the last commit.
+    /// The root pages of the valid meta pages, newest first. Only if there are two is the first known to be the last
+    /// commit.
     pub fn meta_roots(&self) -> Vec<Link> {
         let mut metas: Vec<Meta> = [0, self.page_size as u64]
             .into_iter()
@@ -124,8 +125,8 @@ impl<F: File> DamagedFile<F> {
         metas.iter().map(|meta| meta.root).collect()
     }
 
-    /// Calls `found` with the id, the offset and the first key of every tree page, used or free. The key is empty if it is not in the
-    /// first page of a run.
+    /// Calls `found` with the id, the offset and the first key of every tree page, used or free. The key is empty if it
+    /// is not in the first page of a run.
     pub fn scan(&self, mut found: impl FnMut(u64, u64, &[u8])) {
         for start in (0..self.len).step_by(SCAN_BYTES) {
             let chunk = self.read(start, SCAN_BYTES);
@@ -145,8 +146,8 @@ impl<F: File> DamagedFile<F> {
         }
     }
 
-    /// The records of a page that may be free; `None` for each one that is lost. Empty if the page is not a leaf. Its checksum is
-    /// in its parent, so walk the live tree first.
+    /// The records of a page that may be free; `None` for each one that is lost. Empty if the page is not a leaf. Its
+    /// checksum is in its parent, so walk the live tree first.
     pub fn leaf(&self, id: u64) -> Vec<Option<Record>> {
         match self.run(id) {
             Some((header, data)) if header.flags == LEAF => self.records(id, &data, Pages::MaybeFreed),
@@ -176,6 +177,7 @@ impl<F: File> DamagedFile<F> {
         let within = |key: &[u8]| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high);
         // A branch stores the first key of each child. A reused page rarely starts with the same one.
         let starts = |key: &[u8]| pages == Pages::Live || low.is_none_or(|low| key == low);
+
         let run = self.run(link.id).filter(|_| depth <= MAX_DEPTH);
         if let (Some(digest), Some((_, data))) = (link.digest, &run)
             && !digest.matches(data)
@@ -186,12 +188,14 @@ impl<F: File> DamagedFile<F> {
             }
             return visit(None);
         }
+
         match run {
             Some((header, data)) if header.flags == LEAF => {
                 let records = match link.digest {
                     Some(_) => elements(&data, &[]),
                     None => self.records(link.id, &data, pages),
                 };
+
                 fn key(record: &Option<Record>) -> Option<&[u8]> {
                     let readable = record.as_ref().filter(|record| record.intact_len >= record.key.len());
                     readable.map(|record| &record.key[..])

@@ -67,6 +67,7 @@ impl<D: Disk> Db<D> {
             first: 0,
             piece: Bytes::new(),
         };
+
         for bucket in tx.buckets()?.into_iter().filter(|name| *name >= from.bucket) {
             let Some(root) = find_bucket(&top, &bucket)?.and_then(|header| header.link()) else {
                 continue;
@@ -86,6 +87,7 @@ impl<D: Disk> Db<D> {
                 });
             }
         }
+
         // The root tree contains the inline buckets, and is small.
         step.budget = u64::MAX;
         step.verify_tree(tx.meta().root, &step.all_keys(tx.meta().root)?)?;

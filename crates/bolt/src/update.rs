@@ -131,6 +131,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             let (node, shrunk) = merge((0..page.count()).map(|index| leaf_item(page, index)), changes, page.id)?;
             return Ok(node.map(|node| NodeEdit { node, shrunk }));
         }
+
         let mut slots = Vec::with_capacity(page.count());
         let mut rest = changes;
         let (mut changed, mut any_shrunk) = (false, false);
@@ -142,6 +143,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             };
             let (own, later) = rest.split_at(count);
             rest = later;
+
             let edited = if own.is_empty() {
                 None
             } else {
@@ -161,6 +163,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
                 }
             }
         }
+
         if !changed {
             return Ok(None);
         }
@@ -226,6 +229,8 @@ fn merge(items: impl Iterator<Item = LeafItem>, changes: &[Change], page: u64) -
                 Ordering::Greater => break,
             }
         }
+
+        // A value must not replace a bucket, nor a bucket a value.
         if let Some(old) = &old
             && (old.flags ^ change.flags) & BUCKET_FLAG != 0
         {
@@ -235,6 +240,7 @@ fn merge(items: impl Iterator<Item = LeafItem>, changes: &[Change], page: u64) -
                 _ => Error::NotBucket { key },
             });
         }
+
         match (&old, &change.value) {
             (None, None) => continue,
             (Some(old), Some(value)) if old.value == value => {
@@ -254,6 +260,7 @@ fn merge(items: impl Iterator<Item = LeafItem>, changes: &[Change], page: u64) -
             });
         }
     }
+
     if !changed {
         return Ok((None, false));
     }

@@ -113,10 +113,12 @@ impl<D: Disk> Shared<D> {
                 format!("the page is outside the database of {high_water} pages"),
             ));
         }
+
         let file_pages = self.file_len.load(Ordering::Relaxed) / self.page_size as u64;
         let span = span.min(high_water.min(file_pages).saturating_sub(id)).max(1);
         let mut data = vec![0; span as usize * self.page_size];
         self.fill(id, &mut data, self.offset(id), upcoming)?;
+
         let header = Header::read(&data);
         let end = id + 1 + u64::from(header.overflow);
         // Check the length before allocating memory: a corrupt count can mean 16 TiB.
@@ -127,6 +129,7 @@ impl<D: Disk> Shared<D> {
             );
             return Err(Error::corrupt(id, reason));
         }
+
         let read = data.len();
         data.resize((header.overflow as usize + 1) * self.page_size, 0);
         match data.get_mut(read..) {

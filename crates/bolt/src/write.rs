@@ -209,6 +209,7 @@ impl<'db, D: Disk> WriteTx<'db, D> {
         let edits = std::mem::take(&mut self.edits);
         let base = self.base;
         let mut commit = CommitBuilder::new(self.shared, &mut self.writer, base);
+
         let mut headers = Vec::new();
         for (name, edit) in edits {
             if let Some(deleted) = &edit.deleted {
@@ -223,6 +224,7 @@ impl<'db, D: Disk> WriteTx<'db, D> {
                 headers.extend(edit.deleted.is_some().then(|| header_change(None)));
                 continue;
             }
+
             let overlay = edit.overlay.into_iter();
             let changes: Vec<Change> = overlay.map(|(key, value)| Change { key, flags: 0, value }).collect();
             let tree = edit.base.as_ref().map(BucketHeader::tree);
@@ -230,6 +232,8 @@ impl<'db, D: Disk> WriteTx<'db, D> {
             let new = commit.update(tree.as_ref(), &changes, edit.fill, true)?;
             headers.extend(header(&new, sequence).map(|value| header_change(Some(value))));
         }
+
+        // The root tree comes last, because it contains the new bucket headers.
         let fill = commit.shared.options.fill_percent;
         let root = match commit.update(Some(&Root::Page(base.root)), &headers, fill, false)? {
             NewRoot::Page(link) => link,

@@ -24,8 +24,8 @@ impl Drop for Scope {
     }
 }
 
-/// Runs code that only reads. Returns `None` if it needs data that the system has not cached, or if the file system cannot tell. Run it
-/// again on a thread that may wait then.
+/// Runs code that only reads. Returns `None` if it needs data that the system has not cached, or if the file system
+/// cannot tell. Run it again on a thread that may wait then.
 pub fn without_waiting<T>(read: impl FnOnce() -> T) -> Option<T> {
     let _scope = Scope(MODE.replace(Mode::CachedOnly));
     let result = read();

@@ -88,7 +88,8 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
 pub trait File: Debug + Send + Sync + 'static {
     /// Reads up to `buf.len()` bytes at `offset`, fewer only at the end of the file. Respects [`without_waiting`].
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Like [`File::read_at`], but from the device instead of the system's page cache, as far as the file system allows.
+    /// Like [`File::read_at`], but from the device instead of the system's page cache, as far as the file system
+    /// allows.
     fn read_uncached_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read_at(buf, offset)
     }
@@ -105,7 +106,8 @@ pub trait File: Debug + Send + Sync + 'static {
     fn set_len(&self, len: u64) -> io::Result<()>;
     /// Reserves space so that writes below `len` cannot fail for lack of it, and extends the file to at least `len`.
     fn preallocate(&self, len: u64) -> io::Result<()>;
-    /// Makes the bytes in `[from, to)` zero and the file `to` bytes long. The range keeps its space if the file system supports that.
+    /// Makes the bytes in `[from, to)` zero and the file `to` bytes long. The range keeps its space if the file system
+    /// supports that.
     fn zero(&self, from: u64, to: u64) -> io::Result<()> {
         self.set_len(from)?;
         self.preallocate(to)

@@ -355,6 +355,7 @@ impl State {
     }
 
     fn crash(&mut self) {
+        // Mode 0 loses all unsynced changes, 1 keeps them, 2 keeps a prefix, 3 damages the last one, and 4 any of them.
         let mode = self.random.below(5);
         for inode in self.inodes.values_mut() {
             let mut content = inode.durable.clone();
@@ -392,12 +393,15 @@ impl State {
             inode.durable = content;
             inode.locks.clear();
         }
+
         let pending = self.names.pending();
         let kept = match mode {
             0 => 0,
             1 => pending,
             _ => self.random.below(pending + 1),
         };
+
+        // A name that the crash brings back refers to space that other files have reused.
         let users: BTreeSet<u64> = self.names.named_files().chain(self.handles.values().copied()).collect();
         self.names.crash(kept);
         for inode in self.names.named_files().filter(|inode| !users.contains(inode)) {
@@ -406,6 +410,7 @@ impl State {
                 inode.durable = inode.live.clone();
             }
         }
+
         self.handles.clear();
         self.faults.clear();
         self.delete_unused();
@@ -421,6 +426,7 @@ impl Disk for MemoryDisk {
         if !state.powered {
             return Err(power_is_off());
         }
+
         let inode = match (state.file_at(path), mode) {
             (Ok(_), Open::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (Ok(inode), Open::Read | Open::Write | Open::WriteOrCreate) => inode,
@@ -437,6 +443,7 @@ impl Disk for MemoryDisk {
             }
             (Err(error), _) => return Err(error),
         };
+
         let handle = state.next_id;
         state.next_id += 1;
         state.handles.insert(handle, inode);
@@ -562,6 +569,7 @@ impl MemoryFile {
         if !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
+
         let (mut change, tears_sectors) = (change, state.tear_sectors);
         let call = match &change {
             Change::Write { .. } => "write",
@@ -576,6 +584,7 @@ impl MemoryFile {
                 Err(kind.into())
             }
         };
+
         let free = state.free();
         let State { inodes, random, .. } = &mut *state;
         let inode = inodes.get_mut(&self.inode).ok_or(io::ErrorKind::NotFound)?;
@@ -587,6 +596,7 @@ impl MemoryFile {
                 return result;
             }
         }
+
         inode.live.apply(&change);
         if !inode.journal.last_mut().is_some_and(|last| last.absorb(&change)) {
             inode.journal.push(change);
@@ -645,11 +655,13 @@ impl File for MemoryFile {
             state.ignored_syncs += 1;
             return Ok(());
         }
+
         let State { inodes, random, .. } = &mut *state;
         let inode = inodes.get_mut(&self.inode).ok_or(io::ErrorKind::NotFound)?;
         match fault {
             Some(Fault::PowerLoss) => Err(power_is_off()),
             Some(Fault::Error(kind)) => {
+                // As on Linux, the changes leave the journal, so a later sync does not write the lost ones.
                 let mut torn = false;
                 for change in inode.journal.drain(..) {
                     inode.durable.survive(&change, |random_outcome| {

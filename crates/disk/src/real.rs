@@ -125,7 +125,8 @@ impl Disk for RealDisk {
         }
     }
 
-    /// The last close frees the cached pages and the blocks of a file, which takes about 10 ms for a segment of the log.
+    /// The last close frees the cached pages and the blocks of a file, which takes about 10 ms for a segment of the
+    /// log.
     fn close_removed(&self, files: Vec<RealFile>) {
         // If no thread can start, the closure is dropped here, and the files with it.
         let thread = std::thread::Builder::new().name("close".to_owned());

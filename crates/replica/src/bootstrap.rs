@@ -3,9 +3,11 @@
 //! Invariants:
 //! - Existing data takes precedence: [`Start`] is used only if there is no log.
 //! - The database is never behind the snapshot with which the log starts, and never ahead of the log.
-//! - A new log appears atomically, together with the entries that add the first members: an interrupted bootstrap leaves no data.
+//! - A new log appears atomically, together with the entries that add the first members: an interrupted bootstrap
+//!   leaves no data.
 //! - A rejected start changes neither the log nor the name of the directory: all checks come first.
-//! - A restored snapshot is not the data that a member had before: its directory gets a name that peers of that member reject.
+//! - A restored snapshot is not the data that a member had before: its directory gets a name that peers of that member
+//!   reject.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -124,6 +126,7 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
             });
         }
     };
+
     check_identity(config, identity)?;
     let state = open_state(disk, config, identity)?;
     if state.applied().index > 0 {
@@ -138,6 +141,7 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     if config.wal_dir.is_some() {
         check_empty(disk, &wal_dir)?;
     }
+
     let incarnation = incarnation(disk, config, false)?;
     if let Some(parent) = wal_dir.parent() {
         disk.create_dir_all(parent).map_err(OpenError::io("creating", parent))?;
@@ -156,6 +160,7 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     };
     let mut wal = Wal::create_with(disk, &wal_dir, &metadata.encode_to_vec(), &hard_state, &entries)?;
     wal.set_segment_bytes(config.segment_bytes);
+
     let mut storage = MemoryStorage::new();
     storage.append(&entries).map_err(raft::Error::from)?;
     storage.set_hard_state(hard_state);
@@ -230,16 +235,19 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         .exists(&received)
         .map_err(OpenError::io("looking for", &received))?;
     let found = match open_state(disk, config, identity) {
-        // A power cut can undo the rename that replaced this file, after its space was reused. The received database and
-        // the log contain everything that it did.
+        // A power cut can undo the rename that replaced this file, after its space was reused. The received database
+        // and the log contain everything that it did.
         Err(error) if has_received && error.damage() == Damage::Corrupt(Part::Database) => None,
         opened => Some(opened?),
     };
+
+    // The check precedes the repair, because a rejected start must not change the log.
     let last = snapshot + log.contents().entries.len() as u64;
     if let Some(state) = &found {
         check_log_end(state, &path, last)?;
     }
     let (mut wal, contents) = log.open_or_repair()?;
+
     let state = match found {
         Some(state) if state.applied().index >= snapshot || !has_received => state,
         old => {
@@ -263,6 +271,8 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
             snapshot,
         });
     }
+
+    // A database that lacks this member is foreign, unless it ends before the entry that adds the member.
     let me = identity.member_id;
     let cluster = state.membership();
     let must_be_member =
@@ -270,12 +280,14 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     if must_be_member && cluster.members().next().is_some() && cluster.member(me).is_none() && !cluster.is_removed(me) {
         return Err(OpenError::ForeignDatabase { path, member: me });
     }
+
     let forced_out = if config.force_new_cluster {
         Some(other_members(&state, &contents.entries, me)?)
     } else {
         check_learners(conf_state(&state).learners, &newest, config.state.learners_max)?;
         None
     };
+
     let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
     snapshotter.remove_leftovers(snapshot + 1)?;
 
@@ -285,12 +297,14 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     // The commit index is not always synced, but every entry in the database was committed.
     if hard_state.commit < applied {
         hard_state.commit = applied;
-        // Raft does not store it again, and a snapshot record is valid only if the log has a commit index that reaches it.
+        // Raft does not store it again, and a snapshot record is valid only if the log has a commit index that reaches
+        // it.
         wal.append(&hard_state, &[])?;
     }
+
     if let Some(others) = forced_out {
-        // etcd truncates the log at the commit index. But the stored index may be behind what was acknowledged, and committing the remaining
-        // entries of the only survivor does no harm (decision 0003).
+        // etcd truncates the log at the commit index. But the stored index may be behind what was acknowledged, and
+        // committing the remaining entries of the only survivor does no harm (decision 0003).
         hard_state.commit = last;
         let changes = removals(others, hard_state);
         hard_state.commit += changes.len() as u64;
@@ -298,10 +312,11 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         wal.sync()?;
         entries.extend(changes);
     }
+
     let mut storage = MemoryStorage::new();
     if snapshot > 0 || applied > 0 {
-        // As in etcd 3.7, the configuration comes from the database, which may be ahead of the snapshot: entries in the database are not
-        // applied to raft again.
+        // As in etcd 3.7, the configuration comes from the database, which may be ahead of the snapshot: entries in the
+        // database are not applied to raft again.
         let metadata = SnapshotMetadata {
             conf_state: Some(conf_state(&state)),
             index: snapshot,
@@ -315,6 +330,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     }
     storage.append(&entries).map_err(raft::Error::from)?;
     storage.set_hard_state(hard_state);
+
     let members = state.membership().members().cloned().collect();
     Ok(MemberStorage {
         identity,
@@ -360,8 +376,8 @@ fn check_learners(mut learners: Vec<u64>, snapshot: &proto::walpb::Snapshot, max
     Ok(())
 }
 
-/// Whether the data is a restored snapshot that no member has used yet: the log consists of the entries that add the members, in term 1,
-/// and the database starts there (etcdutl/snapshot/v3_snapshot.go, saveWALAndSnap).
+/// Whether the data is a restored snapshot that no member has used yet: the log consists of the entries that add the
+/// members, in term 1, and the database starts there (etcdutl/snapshot/v3_snapshot.go, saveWALAndSnap).
 fn is_restored(snapshot: &proto::walpb::Snapshot, applied: u64, later: &[Entry]) -> bool {
     let voters = snapshot
         .conf_state
@@ -370,8 +386,8 @@ fn is_restored(snapshot: &proto::walpb::Snapshot, applied: u64, later: &[Entry])
     voters > 0 && snapshot.term() == 1 && snapshot.index() == voters && applied == voters && later.is_empty()
 }
 
-/// Whether this member had joined the cluster at entry `applied`, according to the log. A member that catches up from the first entry may
-/// stop before the one that adds it.
+/// Whether this member had joined the cluster at entry `applied`, according to the log. A member that catches up from
+/// the first entry may stop before the one that adds it.
 fn joined_by(me: u64, applied: u64, snapshot: &proto::walpb::Snapshot, entries: &[Entry]) -> bool {
     let by_snapshot = snapshot.conf_state.as_ref().is_some_and(|state| {
         let mut all = state.voters.iter().chain(&state.learners);

@@ -1,6 +1,7 @@
 //! Automatic compaction of the key history (etcd etcdserver/api/v3compactor).
 //!
-//! Invariants: every member records samples but only the leader proposes, so that a new leader need not wait a whole period first.
+//! Invariants: every member records samples but only the leader proposes, so that a new leader need not wait a whole
+//! period first.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -44,6 +45,7 @@ impl Compactor {
         if now < self.next_sample {
             return None;
         }
+
         let revision = match self.mode {
             AutoCompaction::Revision(keep) => {
                 self.next_sample = now + REVISION_INTERVAL;
@@ -53,6 +55,7 @@ impl Compactor {
                 let interval = period.min(HOUR);
                 let step = interval / 10;
                 self.next_sample = now + step.max(Duration::from_millis(1));
+
                 let slots = (period.as_nanos() / step.as_nanos().max(1)) as usize + 1;
                 // Once all slots are filled, the oldest sample is about one period old.
                 let oldest = self.samples.front().copied().unwrap_or(0);
@@ -60,6 +63,7 @@ impl Compactor {
                 if self.samples.len() > slots {
                     self.samples.pop_front();
                 }
+
                 let wait = if self.succeeded { interval } else { period };
                 if now.saturating_sub(self.last_success) < wait {
                     return None;
@@ -67,6 +71,7 @@ impl Compactor {
                 oldest
             }
         };
+
         if !is_leader || revision <= 0 || revision == self.last_revision {
             return None;
         }

@@ -118,7 +118,8 @@ impl<D: Disk> Backend<D> {
     /// Opens or creates the file, and creates missing buckets of [`Bucket::REQUIRED`].
     ///
     /// # Errors
-    /// [`Error::Storage`] if the file cannot be opened or is locked, [`Error::StorageCorrupt`] if it is not a bolt file.
+    /// [`Error::Storage`] if the file cannot be opened or is locked, [`Error::StorageCorrupt`] if it is not a bolt
+    /// file.
     pub fn open(disk: D, path: &Path, options: Options) -> Result<Backend<D>, Error> {
         let db = Arc::new(bolt::Db::open(disk, path, options.file.clone()).map_err(storage_error)?);
         let file = db.read().map_err(storage_error)?;
@@ -129,6 +130,7 @@ impl<D: Disk> Backend<D> {
             }
         }
         drop(file);
+
         // Offline tools open files read-only; missing buckets read as empty.
         if !missing.is_empty() && !options.file.read_only {
             let mut tx = db.write().map_err(storage_error)?;
@@ -137,6 +139,7 @@ impl<D: Disk> Backend<D> {
             }
             tx.commit().map_err(storage_error)?;
         }
+
         let file = db.read().map_err(storage_error)?;
         let layers = Layers {
             active: Tables::default(),
@@ -272,8 +275,8 @@ impl<D: Disk> Backend<D> {
         self.bytes + self.ops * WRITE_OVERHEAD_BYTES
     }
 
-    /// Whether the next commit has reached its size. Unless another one is still running, because the disk is slower than the
-    /// writes, it can start now.
+    /// Whether the next commit has reached its size. Unless another one is still running, because the disk is slower
+    /// than the writes, it can start now.
     pub fn is_full(&self) -> bool {
         let max = self.options.batch_bytes_max;
         self.bytes >= max || (self.committing && self.pending_bytes() >= max)

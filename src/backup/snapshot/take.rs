@@ -1,8 +1,8 @@
 //! Takes one backup: stream, check, store, read back.
 //!
 //! Invariants:
-//! - The snapshot is opened and compared with the hashes of the members before anything is stored. One that they outvote is not stored,
-//!   and one on which they cannot decide is stored, but not verified.
+//! - The snapshot is opened and compared with the hashes of the members before anything is stored. One that they
+//!   outvote is not stored, and one on which they cannot decide is stored, but not verified.
 //! - The manifest is written last. If the backup fails or runs out of time before that, its artifact is deleted.
 //! - No object is replaced or deleted, except for what an earlier attempt at the same backup has left.
 //! - At most two copies of the database are in the spool directory at a time.
@@ -66,6 +66,7 @@ impl BackupJob {
         let timeout = crate::system::clock::scaled_to_size(self.timeout, db_bytes);
         let (store, end) = (&self.location.store, Instant::now() + timeout);
         let late = || Error::Timeout(timeout);
+
         let mut free = Vec::new();
         for key in &self.keys {
             match timeout_at(end, read_manifest(store, key)).await.map_err(|_| late())? {
@@ -78,6 +79,7 @@ impl BackupJob {
                 Err(error) => return Err(error),
             }
         }
+
         // Not every store refuses to replace an object, and only a key that the user has chosen may be in use.
         if let Some(key) = &self.location.key {
             match store.get(key).await {
@@ -93,6 +95,7 @@ impl BackupJob {
             }
             .into());
         };
+
         let spool = Spool::create(&self.spool, &self.name).await?;
         let (mut manifest, files, support) = timeout_at(end, self.prepare(member, others, &spool))
             .await
@@ -105,6 +108,7 @@ impl BackupJob {
         if files.artifact.0 != *snapshot {
             spool.remove(&files.artifact.0).await;
         }
+
         let published = timeout_at(
             end,
             self.verify_and_publish(&mut manifest, support, snapshot, &spool, on_verify),
@@ -135,6 +139,7 @@ impl BackupJob {
                 stored => return stored.map(|()| (*key).clone()),
             }
         }
+
         match put(last).await {
             // The key is unique, so an earlier attempt has left this object.
             Err(store::Error::Exists { .. }) if self.location.key.is_none() && self.keys.last() == Some(last) => {
@@ -180,6 +185,7 @@ impl BackupJob {
             what: format!("unusable: {error}"),
         };
         let snapshot = structure::open(path).await.map_err(unusable)?;
+
         let revision = snapshot.end.revision;
         let (summary, live, live_keys, mut responses) = tokio::join!(
             structure::examine(&snapshot),
@@ -202,6 +208,7 @@ impl BackupJob {
             Ok(_) => {}
             Err(error) => tracing::info!(%error, revision, "could not compare the snapshot with the member"),
         }
+
         // etcd's hash of an empty key space depends on the progress of its compaction.
         responses.retain(|(_, found)| found.hash == hash || !matches!(live_keys, Ok(0)));
         let own = HashKv {
@@ -221,6 +228,7 @@ impl BackupJob {
                 ),
             });
         }
+
         let manifest = Manifest {
             format: if seal.is_some() { FORMAT } else { 1 },
             backup: self.name.clone(),
@@ -271,6 +279,7 @@ impl BackupJob {
             on_verify();
             // From here on, what holds for the snapshot file holds for the stored artifact.
             fetch::read_back(&self.location, manifest, std::io::sink(), snapshot).await?;
+
             if verification == Verification::Restore {
                 let data = spool.path("restored");
                 self.etcdutl.restore_to(snapshot, &data).await?;
@@ -283,8 +292,11 @@ impl BackupJob {
                     compare(store, key, "count of keys in a member", &found.keys, &keys)?;
                 }
             }
+
+            // After a tie, it is unknown whether the snapshot has the right data.
             manifest.verified = (support == Ordering::Greater).then(Timestamp::now);
         }
+
         let file = spool.path("manifest.json");
         let json = serde_json::to_vec_pretty(manifest).map_err(|error| Error::Tool(format!("manifest: {error}")))?;
         fs::write(&file, json).await.map_err(Error::unwritable(&file))?;

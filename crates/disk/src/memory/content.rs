@@ -60,8 +60,8 @@ pub fn draw_in_flight(random: &mut Random) -> WriteOutcome {
 }
 
 impl Change {
-    /// Adds a later write that starts within one of this write's sectors, and returns whether it did. The page cache holds
-    /// one version of a sector, so the later bytes cannot reach the disk without the earlier ones.
+    /// Adds a later write that starts within one of this write's sectors, and returns whether it did. The page cache
+    /// holds one version of a sector, so the later bytes cannot reach the disk without the earlier ones.
     pub fn absorb(&mut self, later: &Change) -> bool {
         let (Change::Write { offset, data }, Change::Write { offset: at, data: more }) = (self, later) else {
             return false;

@@ -33,7 +33,8 @@ pub fn read_direct(file: &File, buf: &mut [u8], offset: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Fills the buffer from the page cache, or returns `None`. Not every file system supports that: ext4, XFS and Btrfs do.
+/// Fills the buffer from the page cache, or returns `None`. Not every file system supports that: ext4, XFS and Btrfs
+/// do.
 pub fn read_cached(file: &File, buf: &mut [u8], offset: u64) -> Option<usize> {
     let len = buf.len();
     let read = match preadv2(file, &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) {

@@ -1,5 +1,5 @@
-//! What a member does and proposes by itself: it publishes its attributes and, while it leads, revokes leases, updates the cluster version
-//! and compacts the history.
+//! What a member does and proposes by itself: it publishes its attributes and, while it leads, revokes leases, updates
+//! the cluster version and compacts the history.
 //!
 //! Invariants:
 //! - Decisions made here take effect only through the log. A proposal that was lost is repeated.
@@ -68,7 +68,8 @@ impl<D: Disk> Replica<D> {
     /// Runs on every tick.
     pub(super) fn run_background_tasks(&mut self, now: Uptime) -> Result<(), Fatal> {
         self.publish_if_needed(now);
-        // The alarm was lost with a leader: clients get their errors anyway, and the next write beyond the quota raises it again.
+        // The alarm was lost with a leader: clients get their errors anyway, and the next write beyond the quota raises
+        // it again.
         let timeout = 2 * self.config.election_timeout();
         if self
             .background
@@ -183,7 +184,8 @@ impl<D: Disk> Replica<D> {
 
     fn propose_internal(&mut self, proposal: InternalProposal, mut request: InternalRaftRequest, now: Uptime) {
         let id = self.ids.next();
-        // Revoking a lease requires permission to write its keys: the leader does it as root (etcd server/auth/store.go, WithRoot).
+        // Revoking a lease requires permission to write its keys: the leader does it as root (etcd
+        // server/auth/store.go, WithRoot).
         let auth = self.state.auth();
         let as_root = request.lease_revoke.is_some() && auth.is_enabled();
         request.header = Some(RequestHeader {

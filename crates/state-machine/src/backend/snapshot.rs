@@ -23,7 +23,8 @@ pub struct Snapshot<D: Disk> {
 
 /// Number of pairs that a cursor steps over before it seeks from the root instead.
 const STEPS_MAX: usize = 8;
-/// The same for the size of their values. Stepping reads every leaf on the way, and a leaf holds only a few large values.
+/// The same for the size of their values. Stepping reads every leaf on the way, and a leaf holds only a few large
+/// values.
 const SKIPPED_BYTES_MAX: usize = 4096;
 /// The number of pairs in a summary that does not come from a sweep of the file.
 const SUMMARY_PAIRS: usize = 64;
@@ -81,6 +82,7 @@ impl<D: Disk> Snapshot<D> {
                 visit(position, None)?;
                 continue;
             };
+
             // The next key is usually close, so step forward before seeking from the root.
             let (mut steps, mut skipped_bytes) = (0, 0);
             while head.as_ref().is_some_and(|(at, _)| at.as_ref() < key)
@@ -187,6 +189,7 @@ impl<D: Disk> Snapshot<D> {
             Some(cursor) => cursor.seek(from).map_err(storage_error)?,
             None => None,
         };
+
         loop {
             // Take the smallest next key of all layers, with the value from the topmost layer that contains it.
             let heads = [
@@ -200,6 +203,7 @@ impl<D: Disk> Snapshot<D> {
             if to.is_some_and(|to| key.as_ref() >= to) {
                 return Ok(());
             }
+
             let mut value = None;
             if file.as_ref().is_some_and(|head| head.0 == key) {
                 value = file.take().map(|head| head.1);
@@ -213,6 +217,7 @@ impl<D: Disk> Snapshot<D> {
             if let Some((_, hiding)) = active.next_if(|head| *head.0 == key) {
                 value = hiding.clone();
             }
+
             if let Some(value) = value
                 && visit(key, value)?.is_break()
             {

@@ -138,7 +138,8 @@ impl<D: Disk> Store<D> {
         self.records_compacted
     }
 
-    /// The number of records that compactions have read. It also grows during a step, which takes seconds on a slow disk.
+    /// The number of records that compactions have read. It also grows during a step, which takes seconds on a slow
+    /// disk.
     pub fn records_scanned(&self) -> u64 {
         self.shared.records_scanned.load(Ordering::Relaxed)
     }
@@ -169,6 +170,7 @@ impl<D: Disk> Store<D> {
                 CompactionStatus::Idle
             };
         }
+
         self.compact_job_running = false;
         self.records_compacted += piece.dropped.len() as u64;
         for key in piece.dropped {
@@ -178,6 +180,8 @@ impl<D: Disk> Store<D> {
             self.compactions.push_front(piece.compaction);
             return CompactionStatus::InProgress;
         }
+
+        // The marker follows the last deletions, so that a restart resumes an unfinished compaction.
         let revision = piece.compaction.revision;
         backend.put(
             Bucket::Meta,
@@ -214,6 +218,7 @@ impl<D: Disk> CompactJob<D> {
         let revision = self.compaction.revision;
         let (mut dropped, mut done) = (Vec::new(), false);
         let (mut items, mut bytes, mut kept_bytes) = (0, 0, 0);
+
         match &mut self.compaction.phase {
             Phase::Index(from, kept) => {
                 items = self.budget;
@@ -244,6 +249,7 @@ impl<D: Disk> CompactJob<D> {
                         // Copy the key: a slice would keep its page in memory until the commit.
                         dropped.push(Bytes::copy_from_slice(&key));
                     }
+
                     (items, bytes) = (items + 1, bytes + value.len());
                     if items < self.budget && bytes < STEP_BYTES_MAX {
                         return Ok(ControlFlow::Continue(()));
@@ -251,6 +257,7 @@ impl<D: Disk> CompactJob<D> {
                     stopped_at = Some(at);
                     Ok(ControlFlow::Break(()))
                 })?;
+
                 match stopped_at {
                     Some(last) => {
                         *from = Revision {
@@ -263,6 +270,7 @@ impl<D: Disk> CompactJob<D> {
                 }
             }
         }
+
         Ok(CompactResult {
             compaction: self.compaction,
             surviving_bytes: if dropped.is_empty() { 0 } else { kept_bytes },
