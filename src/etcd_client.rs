@@ -40,6 +40,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(1500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout of reads of the whole database.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
+/// A hash gets further time to read the file at this rate, because the database may exceed the member's memory.
+const HASH_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// Timeout of a defragmentation or compaction.
 const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -527,7 +529,8 @@ impl Member {
 
     /// The hash at `revision`; 0 is the latest.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
-        self.call("hashkv", self.scaled(SCAN_TIMEOUT), self.calls.hash_kv(revision))
+        let reading = Duration::from_secs(self.db_bytes.load(Ordering::Relaxed) / HASH_BYTES_PER_SECOND_MIN);
+        self.call("hashkv", SCAN_TIMEOUT + reading, self.calls.hash_kv(revision))
             .await
     }
 
