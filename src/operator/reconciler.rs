@@ -20,6 +20,7 @@ pub mod exit_log;
 pub mod external;
 mod limits;
 pub mod member_names;
+pub mod opening;
 pub mod pace;
 pub mod passwords;
 mod prerequisites;

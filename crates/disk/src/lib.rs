@@ -17,7 +17,7 @@ use std::path::Path;
 
 pub use cached::without_waiting;
 pub use memory::{MemoryDisk, MemoryFile};
-pub use real::{RealDisk, RealFile, disable_sync};
+pub use real::{RealDisk, RealFile, disable_sync, finished_reads};
 
 /// Cloud volumes count a request of up to this size as one operation.
 pub const REQUEST_BYTES: u64 = 256 << 10;

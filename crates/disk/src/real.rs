@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use self::read_queue::ReadQueue;
 use crate::{Disk, File, LockKind, Open, Upcoming, cached};
@@ -29,6 +29,13 @@ static SYNC_DISABLED: AtomicBool = AtomicBool::new(false);
 /// or corrupt data. For tests on machines with slow disks.
 pub fn disable_sync() {
     SYNC_DISABLED.store(true, Ordering::Relaxed);
+}
+
+static READS: AtomicU64 = AtomicU64::new(0);
+
+/// A count that grows whenever a read that may wait for the device has finished, in any file of this process.
+pub fn finished_reads() -> u64 {
+    READS.load(Ordering::Relaxed)
 }
 
 fn sync_enabled() -> bool {
@@ -149,7 +156,10 @@ impl File for RealFile {
             && cached::may_wait()
         {
             match system::read_cached(&self.file, buf, offset) {
-                Some(read) => return Ok(read),
+                Some(read) => {
+                    READS.fetch_add(1, Ordering::Relaxed);
+                    return Ok(read);
+                }
                 None => queue.load(&self.file, upcoming),
             }
         }
@@ -178,6 +188,7 @@ impl File for RealFile {
                 Err(error) => return Err(error),
             }
         }
+        READS.fetch_add(1, Ordering::Relaxed);
         Ok(done)
     }
 

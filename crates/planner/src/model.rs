@@ -95,6 +95,8 @@ struct SimMember {
     partitioned: bool,
     /// It serves, but the operator's calls fail until then.
     silent_until: Timestamp,
+    /// It makes progress in opening its data until then.
+    opens_until: Option<Timestamp>,
     database: Database,
     node: Node,
     /// Reported instead of the actual content of the volume.

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Sockets are bound before the data directory is touched, so a busy port leaves no files behind.
 //! - Clients are served only after the member has published its attributes in the log: a client that can connect finds
-//!   an active member. Metrics and health checks are served from the beginning.
+//!   an active member. Metrics and health checks are served as soon as its data is open.
 
 mod bootstrap;
 mod config_log;
@@ -14,6 +14,7 @@ mod leaderless;
 mod limits;
 #[cfg(target_os = "linux")]
 mod notify;
+mod opening;
 mod replica_config;
 mod resolve;
 mod root_password;
@@ -94,7 +95,13 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let client_tls = Tls::new(&config, Endpoint::Client)?;
     let peer_tls = Tls::new(&config, Endpoint::Peer)?;
     let tokens = Tokens::parse(&config.auth_token).map_err(StartError::Tokens)?;
-    let sockets = sockets::bind(&config)?;
+    let mut sockets = sockets::bind(&config)?;
+    let (stop, stop_signal) = watch::channel(false);
+    let opening = opening::Opening::new();
+    let serve_metrics =
+        |listener| serve::serve_metrics(listener, client_tls.clone(), opening.clone(), stop.subscribe());
+    let metrics_tasks = sockets.metrics.drain(..).map(serve_metrics).collect();
+
     config_log::log_config(&config, bootstrap::has_own_data(&config)?);
     let metrics = Arc::new(Metrics::new(config.metrics == "extensive"));
     let peer_urls = config::url_strings(&config.initial_advertise_peer_urls);
@@ -123,7 +130,8 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         defragment::defragment(&mut replica, defragment_threshold).map_err(StartError::Defragment)?;
         Ok::<_, StartError>((replica, writer))
     });
-    let (replica, writer) = opened
+    let (replica, writer) = opening
+        .track(opened)
         .await
         .map_err(|error| StartError::Thread(io::Error::other(error)))??;
 
@@ -149,7 +157,9 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let (kv, leases, watches) = (state.reader(), state.leases().clone(), state.store().watch_hub());
     let auth = Authentication::new(&config, state.auth().clone(), tokens);
     if is_initialized && config.features.initial_corrupt_check {
-        corruption::check_before_start(kv.clone(), transport.client(), &replica.members()).await?;
+        let members = replica.members();
+        let check = corruption::check_before_start(kv.clone(), transport.client(), &members);
+        opening.track(check).await?;
     }
     let restored_peers = corruption::restored::peers(member_id, kv.current_revision(), &replica.members());
     let settings = run::Settings {
@@ -161,7 +171,6 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         pacer,
     };
     let (handle, ended) = run::start(replica, writer, transport.clone(), settings)?;
-    let (stop, stop_signal) = watch::channel(false);
     let member = Arc::new(Member {
         handle: handle.clone(),
         kv,
@@ -181,11 +190,12 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         removed,
     });
     transport.start(handle, Arc::new(Arc::downgrade(&member)));
+    opening.finish(member.clone());
     Ok(Server::new(
         member,
         sockets,
-        client_tls,
-        peer_tls,
+        metrics_tasks,
+        [client_tls, peer_tls],
         stop,
         ended,
         restored_peers,

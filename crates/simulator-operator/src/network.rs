@@ -70,6 +70,10 @@ impl Dialer for SimNetwork {
                     }
                     return crate::kubernetes::recorder::connect(&state, address).ok_or_else(refused);
                 }
+                // Simulated members have no metrics port.
+                if port == 2381 {
+                    return Err(refused());
+                }
                 let process = state.etcd.process_at(address).ok_or_else(refused)?;
                 let partitioned = state.etcd.is_silent(process);
                 (process.tls.clone(), partitioned)

@@ -242,6 +242,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
             (has_failed || member.health_for(view.now) >= SILENCE_MIN) && view.healthy_voters() >= view.quorum()
         }
         Process::Running { since } => {
+            let since = member.last_start_progress(since);
             let is_withdrawn = view.voters().count() == 1 && !has_working_settings(view, member);
             has_failed
                 || (!member.in_service

@@ -325,7 +325,7 @@ fn is_hung(view: &ClusterView<'_>, member: &Member) -> bool {
     let after = view.spec.repair.after;
     let had_time = match member.process {
         Process::Running { since } | Process::Pending { since, .. } => {
-            view.now.since(since) >= GRACE_STARTED.min(after)
+            view.now.since(member.last_start_progress(since)) >= GRACE_STARTED.min(after)
         }
         Process::Exited { restarts, .. } => restarts > 2,
         Process::Absent | Process::Unknown { .. } => false,
@@ -361,6 +361,9 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
     let Some(member) = view.member_for(listed).filter(|m| !is_silent(m)) else {
         return format!("{name}: unreachable, may still be running");
     };
+
+    let is_recent = |at| view.now.since(at) < GRACE_STARTED;
+    let is_opening = member.report.is_none() && member.opening_progress.is_some_and(is_recent);
     match &member.data {
         Data::Corrupt { reason } => format!("{name}: {}", cause::damage(reason)),
         Data::Foreign { found } => format!("{name}: its volume holds foreign data ({found})"),
@@ -372,6 +375,7 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
             Process::Running { .. } if needs_snapshot(view, member) => {
                 format!("{name}: does not catch up; if its volume has no room for a snapshot, raise spec.storage.size")
             }
+            Process::Running { .. } if is_opening => format!("{name}: is opening its data"),
             Process::Running { .. } => format!("{name}: running, but does not respond; a restart may bring it back"),
             Process::Pending { .. } | Process::Exited { .. } => {
                 format!("{name}: does not start ({})", bootstrap::detail(member))

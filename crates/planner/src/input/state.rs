@@ -118,6 +118,8 @@ pub struct Member {
     pub health: Health,
     /// Why the operator cannot call it although it runs. Its health is unknown.
     pub access_denied: Option<Rejected>,
+    /// When it last made progress in opening its data, or finished. Determined only while it is not healthy.
+    pub opening_progress: Option<Timestamp>,
     /// Its own report, if it responded during this observation.
     pub report: Option<MemberReport>,
     /// Last log entry, read from the stopped data directory by [`Step::InspectLog`](crate::Step::InspectLog).
@@ -542,6 +544,7 @@ impl Member {
             data: Data::Fresh,
             disk_full: false,
             access_denied: None,
+            opening_progress: None,
             health: Health {
                 status: HealthStatus::Unknown,
                 message: "never started".into(),
@@ -579,6 +582,12 @@ impl Member {
     /// Time since the member became healthy or stopped being healthy.
     pub fn health_for(&self, now: Timestamp) -> Duration {
         now.since(self.health.since)
+    }
+
+    /// When the timeouts of a process that was `started` at this time begin. Opening a large database on a slow volume
+    /// can exceed any of them, and neither a restart nor a successor would be faster.
+    pub fn last_start_progress(&self, started: Timestamp) -> Timestamp {
+        self.opening_progress.map_or(started, |at| at.max(started))
     }
 
     /// Since when its process has waited for a node.

@@ -115,6 +115,7 @@ impl World {
             external_url: None,
             peer_problem: None,
             tokens: None,
+            opening_progress: m.opens_until.map(|end| end.min(self.now)),
             access_denied: self
                 .rejected
                 .filter(|_| m.running.is_some() && m.silent_until > self.now),

@@ -6,6 +6,7 @@
 //!
 //! - `bootstrap N` creates a cluster of N members named a, b, c, ...; a leads
 //! - `set KEY [VALUE..]` edits the spec
+//! - `opening NAME SECONDS`: the member reports progress in opening its data for this long
 //! - `external`: from now on, the members are external, and the operator sees the cluster for the first time. `restart`
 //!   starts members that were killed
 //! - `adopt`: the same, but the operator is about to take over the cluster; `adopt GOAL` changes the goal
@@ -203,6 +204,10 @@ impl Script {
             "silence" => {
                 let end = self.world.now.plus(Duration::from_secs(number(1)?));
                 self.each(&rest[..1], |w, i| w.members[i].silent_until = end)?;
+            }
+            "opening" => {
+                let end = self.world.now.plus(Duration::from_secs(number(1)?));
+                self.each(&rest[..1], |w, i| w.members[i].opens_until = Some(end))?;
             }
             "heal" if rest.is_empty() => self.world.members.iter_mut().for_each(|n| n.partitioned = false),
             "heal" => self.each(rest, |w, i| w.members[i].partitioned = false)?,

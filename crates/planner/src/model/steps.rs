@@ -145,6 +145,7 @@ impl World {
             pending: None,
             partitioned: false,
             silent_until: self.now,
+            opens_until: None,
             database: super::Database {
                 size: MIB,
                 used: MIB,

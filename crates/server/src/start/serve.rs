@@ -8,12 +8,13 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::limits;
+use super::opening::Opening;
 use super::root_password;
 use super::server::GRACE_PERIOD;
 use super::sockets::ClientProtocols;
 use crate::grpc::{Grpc, debug_authority, is_grpc};
 use crate::handle::Handle;
-use crate::http::{Gateway, handle_metrics_request, handle_request};
+use crate::http::{Gateway, handle_request};
 use crate::listener::{Accepts, HttpOptions, Listener, Services, Stop, Traffic, serve, serve_http1, stopped};
 use crate::member::Member;
 use crate::peer::Transport;
@@ -28,7 +29,7 @@ pub(super) async fn serve_peers(listener: Listener, tls: Option<Arc<Tls>>, trans
     .await;
 }
 
-pub(super) async fn serve_metrics(listener: Listener, tls: Option<Arc<Tls>>, member: Arc<Member>, stop: Stop) {
+pub(super) async fn serve_metrics(listener: Listener, tls: Option<Arc<Tls>>, opening: Opening, stop: Stop) {
     tracing::info!(address = %listener.url, "serving metrics");
     let options = HttpOptions {
         first_request_timeout: Some(HANDSHAKE_TIMEOUT),
@@ -36,10 +37,10 @@ pub(super) async fn serve_metrics(listener: Listener, tls: Option<Arc<Tls>>, mem
         ..HttpOptions::default()
     };
     serve(listener, tls, options, Arc::default(), stop, move |_| {
-        let member = member.clone();
+        let opening = opening.clone();
         let requests = service_fn(move |request| {
-            let member = member.clone();
-            async move { Ok(handle_metrics_request(&member, &request).await) }
+            let opening = opening.clone();
+            async move { Ok(opening.serve(&request).await) }
         });
         Services { requests, calls: None }
     })

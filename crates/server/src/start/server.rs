@@ -40,8 +40,8 @@ impl Server {
     pub(super) fn new(
         member: Arc<Member>,
         sockets: Sockets,
-        client_tls: Option<Arc<Tls>>,
-        peer_tls: Option<Arc<Tls>>,
+        metrics_tasks: JoinSet<()>,
+        [client_tls, peer_tls]: [Option<Arc<Tls>>; 2],
         stop: watch::Sender<bool>,
         ended: oneshot::Receiver<ExitReason>,
         restored_peers: Vec<u64>,
@@ -60,11 +60,7 @@ impl Server {
         monitors.spawn(scrub::repeat(member.clone()));
         monitors.spawn(leaderless::report(member.clone()));
         monitors.spawn(limits::share(member.clone()));
-        let mut client_tasks = JoinSet::new();
-        for listener in sockets.metrics {
-            let (tls, member) = (client_tls.clone(), member.clone());
-            client_tasks.spawn(serve::serve_metrics(listener, tls, member, stop.subscribe()));
-        }
+        let mut client_tasks = metrics_tasks;
         let clients = sockets.clients;
         let client_ports = clients.iter().filter_map(|(listener, _)| listener.port()).collect();
         let (ready_sender, ready) = watch::channel(false);

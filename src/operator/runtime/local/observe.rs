@@ -61,6 +61,11 @@ impl LocalObserver {
         for member in &mut observed.members {
             self.update_volume(member);
         }
+        let volumes = &self.record.volumes;
+        let metrics_address = |name: &str| Some(("127.0.0.1".to_owned(), volumes.get(name)?.ports.metrics.into()));
+        self.opening
+            .complete(self.connections.dialer(), &mut observed.members, metrics_address, now())
+            .await;
         match self.observe_external(&observed.members, &observed.journal).await {
             Ok(external) => observed.members.extend(external),
             Err(error) => observed.problems.push(error.to_string()),
@@ -165,6 +170,7 @@ impl LocalObserver {
             peer_problem: None,
             tokens: None,
             access_denied: None,
+            opening_progress: None,
             volume: Volume {
                 deleted: !directory && presence == Presence::Absent,
                 ..state.observed(&volume.uid, Timestamp(volume.created))

@@ -10,6 +10,7 @@ use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::external::ExternalMembers;
 use crate::operator::reconciler::member_names::FreshNames;
+use crate::operator::reconciler::opening::OpeningProgress;
 use crate::operator::reconciler::runtime::{Error, MemberVolume, Observer};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::Engine;
@@ -46,6 +47,7 @@ pub struct LocalObserver {
     /// Client URLs by member, of the members that were running when they were last observed.
     pub(super) endpoints: BTreeMap<String, String>,
     pub(super) external: ExternalMembers,
+    pub(super) opening: OpeningProgress,
     /// Annotations of the manifest to which a command has given another value.
     pub(super) overridden: Vec<String>,
 }
@@ -72,6 +74,7 @@ impl LocalObserver {
             surveys: BTreeMap::new(),
             endpoints: BTreeMap::new(),
             external: ExternalMembers::default(),
+            opening: OpeningProgress::default(),
             overridden: Vec::new(),
         })
     }

@@ -298,6 +298,7 @@ impl Candidate {
                 timeout(&format!("does not start ({})", cause::short(reason)))
             }
             Process::Running { since } if could_form_quorum(view) => {
+                let since = member.last_start_progress(*since);
                 let opening = Duration::from_secs(self.db_bytes / OPEN_BYTES_PER_SECOND_MIN);
                 let detail = if member.healthy() {
                     "its pod is not ready".into()
@@ -305,7 +306,7 @@ impl Candidate {
                     bootstrap::detail(member)
                 };
                 timeout(&format!("does not serve ({detail})"))
-                    .filter(|_| waited(*since) >= patience.max(OPEN_TIME_MIN).saturating_add(opening))
+                    .filter(|_| waited(since) >= patience.max(OPEN_TIME_MIN).saturating_add(opening))
             }
             Process::Absent | Process::Pending { .. } | Process::Running { .. } | Process::Unknown { .. } => None,
         }

@@ -89,7 +89,8 @@ pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option
     }
     Some(match &member.process {
         // The start resets the clock: members of a cluster that hibernated for a week have been down for a week.
-        Process::Pending { since, .. } | Process::Running { since } => sick.min(view.now.since(*since)),
+        Process::Pending { since, .. } => sick.min(view.now.since(*since)),
+        Process::Running { since } => sick.min(view.now.since(member.last_start_progress(*since))),
         Process::Exited { restarts, .. } if *restarts < 5 => Duration::ZERO,
         Process::Absent => Duration::ZERO,
         Process::Exited { .. } | Process::Unknown { .. } => sick,

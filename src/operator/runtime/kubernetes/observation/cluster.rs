@@ -11,7 +11,9 @@ use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::reconciler::{etcd, exit_log, running_settings};
-use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER_UID, INSTANCE, RESIZED, SHAPE, TEMPLATE};
+use crate::operator::runtime::kubernetes::manifests::names::{
+    CLUSTER_UID, INSTANCE, METRICS_PORT, RESIZED, SHAPE, TEMPLATE,
+};
 use crate::operator::runtime::kubernetes::manifests::{containers, pod_settings};
 use crate::operator::runtime::kubernetes::members::chores::Chore;
 use crate::operator::runtime::kubernetes::members::unbound_claims;
@@ -210,6 +212,10 @@ impl KubernetesObserver {
         for member in &mut members {
             self.update_volume(member, claims.get(&member.name), pods.get(&member.name));
         }
+        let metrics_address = |name: &str| Some((pods::address(pods.get(name)?)?, METRICS_PORT));
+        self.opening
+            .complete(self.connections.dialer(), &mut members, metrics_address, at)
+            .await;
         super::blocked::mark_blocked_connections(&mut members, at);
         members
     }
@@ -351,6 +357,7 @@ impl KubernetesObserver {
             peer_problem: None,
             tokens: None,
             access_denied: None,
+            opening_progress: None,
             volume: Volume {
                 topology: binding.topology,
                 is_terminating: claim.is_some_and(|claim| self.watched.is_volume_terminating(claim)),

@@ -8,6 +8,7 @@ use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::etcd_client::Connections;
 use crate::operator::reconciler::external::ExternalMembers;
 use crate::operator::reconciler::member_names::FreshNames;
+use crate::operator::reconciler::opening::OpeningProgress;
 use crate::operator::reconciler::runtime::{Error, MemberVolume, Observer};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::operator::runtime::kubernetes::access::adopted_services::AdoptedServices;
@@ -50,6 +51,7 @@ pub struct KubernetesObserver {
     /// Client URLs of the members that were running when they were last observed.
     pub(crate) endpoints: BTreeMap<String, String>,
     pub(crate) external: ExternalMembers,
+    pub(crate) opening: OpeningProgress,
     pub(crate) adopted_services: AdoptedServices,
     /// Members that may be running, with the addresses of those that can be called.
     pub(crate) running: BTreeMap<String, Option<String>>,
@@ -87,6 +89,7 @@ impl KubernetesObserver {
             fresh_names: FreshNames::default(),
             endpoints: BTreeMap::new(),
             external: ExternalMembers::default(),
+            opening: OpeningProgress::default(),
             adopted_services: AdoptedServices::default(),
             running: BTreeMap::new(),
             nodes: NodeCache::default(),
