@@ -136,7 +136,10 @@ fn read<D: Disk>(
 
     if !in_file_order {
         let mut lookup = stored.lookup();
-        return (0..records.len()).try_for_each(|position| found(position, lookup.get(&key(position))?));
+        return (0..records.len()).try_for_each(|position| {
+            let following = (position + 1..records.len()).map(key);
+            found(position, lookup.get_before(&key(position), following)?)
+        });
     }
 
     let mut order: Vec<usize> = (0..records.len()).collect();

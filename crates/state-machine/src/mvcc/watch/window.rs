@@ -147,16 +147,23 @@ fn indexed_changes<D: Disk>(
 impl<D: Disk> Reader<'_, D> {
     fn look_up(&mut self, changes: &[Modification]) -> Result<(), Error> {
         let (mut records, end) = (self.view.records.lookup(), self.end);
-        for &Modification {
-            revision, tombstone, ..
-        } in changes.iter().take_while(|change| change.revision.main <= end)
-        {
-            let key = if tombstone {
-                revision.encode_tombstone()
+        let key = |change: &Modification| {
+            if change.tombstone {
+                change.revision.encode_tombstone()
             } else {
-                revision.encode()
-            };
-            let record = records.get(&key)?.ok_or_else(|| missing(revision))?;
+                change.revision.encode()
+            }
+        };
+
+        let mut rest = changes.iter().take_while(|change| change.revision.main <= end);
+        while let Some(
+            change @ &Modification {
+                revision, tombstone, ..
+            },
+        ) = rest.next()
+        {
+            let record = records.get_before(&key(change), rest.clone().map(key))?;
+            let record = record.ok_or_else(|| missing(revision))?;
             if self.add(revision, tombstone, record)?.is_break() {
                 break;
             }
