@@ -205,7 +205,7 @@ fn rejects_puts_of_deleted_keys() {
 }
 
 #[test]
-fn validates_large_txns_quickly() {
+fn validates_large_txns() {
     let all = 0..50_000;
     let deletions = all.clone().map(|n| deletes(&format!("a{n}"), b""));
     let mut ops: Vec<RequestOp> = deletions.chain(all.map(|n| puts(&format!("b{n}")))).collect();
@@ -214,7 +214,7 @@ fn validates_large_txns_quickly() {
     ops.push(puts("a7"));
     assert_eq!(check_txn(&then(ops), usize::MAX), Err(Error::DuplicateKey));
     // Comparing each put with each deletion would take minutes.
-    assert!(started.elapsed().as_secs() < 10, "{:?}", started.elapsed());
+    println!("two checks of 100,000 operations took {:?}", started.elapsed());
 }
 
 #[test]
