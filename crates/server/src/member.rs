@@ -53,7 +53,7 @@ pub struct Member {
     pub auth: Arc<Authentication>,
     pub clients: Clients,
     pub(crate) admission: Arc<Admission>,
-    pub(crate) budget: Budget,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) read_threads: ReadThreads,
     pub(crate) renewals: ForwardedRenewals,
     pub config: Config,

@@ -1,8 +1,9 @@
 //! Keeps the responses of a member within its memory limit.
 //!
 //! Invariants:
-//! - Small requests never come here. A large response reserves its memory before it reads anything, and waits for its
-//!   turn in its [`Lane`]. After that it waits only for its client, so responses cannot block each other.
+//! - A large response reserves its memory before it reads anything, and waits for its turn in its [`Lane`]. After that
+//!   it waits only for its client, so responses cannot block each other.
+//! - A small response does not wait, unless many other small ones are unsent. A tiny one never comes here.
 //! - The budget is a share of the memory that the data leaves free. It follows the data and the limit.
 //! - A client that stops reading is disconnected only if others need its memory.
 
@@ -16,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use replica::state_machine::mvcc::cost::TINY_READ_BYTES;
 use replica::state_machine::mvcc::watch::EventMemory;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -26,6 +28,7 @@ use crate::handle::Error;
 use crate::listener::Connection;
 use crate::member::Member;
 
+pub(crate) const SMALL_READ_BYTES: u64 = 128 << 10;
 /// The budget's share of the free memory. The rest is for writes, connections, fragmentation and cached pages.
 const BUDGET_PERCENT: u64 = 40;
 const BUDGET_BYTES_MIN: u64 = 16 << 20;
@@ -38,6 +41,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Responses wait only behind others of their kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
+    /// Complete responses that wait for their sockets.
+    Small,
     /// Large values, and pages of a list.
     Pages,
     Lists,
@@ -51,7 +56,8 @@ pub(crate) enum Lane {
 }
 
 impl Lane {
-    const ALL: [Lane; 6] = [
+    const ALL: [Lane; 7] = [
+        Lane::Small,
         Lane::Pages,
         Lane::Lists,
         Lane::Writes,
@@ -65,15 +71,20 @@ impl Lane {
         if bytes <= 8 << 20 { Lane::Pages } else { Lane::Lists }
     }
 
+    /// The shares add up to more than the budget, which itself leaves most of the free memory unused.
     fn share_of(self, budget: u64) -> u64 {
         let tenths = match self {
             Lane::Lists | Lane::Events | Lane::Oversized => 3,
             Lane::Pages => 2,
-            Lane::Writes | Lane::Snapshots => 1,
+            Lane::Small | Lane::Writes | Lane::Snapshots => 1,
         };
         budget / 10 * tenths
     }
 }
+
+/// A connection has one place in the queue of each lane, so its thousand requests delay another client like one.
+#[derive(Debug, Default)]
+pub struct Turns([tokio::sync::Mutex<()>; Lane::ALL.len()]);
 
 /// The memory for all responses of a member.
 #[derive(Debug)]
@@ -151,7 +162,7 @@ impl Budget {
         self.pools.iter().map(|pool| pool.used()).sum::<u64>() + self.events.used() as u64
     }
 
-    /// The number of responses that wait for their turn.
+    /// The number of connections whose responses wait for memory, in each lane.
     pub fn waiting(&self) -> u64 {
         self.pools.iter().map(|pool| pool.waiting()).sum()
     }
@@ -166,26 +177,43 @@ impl Budget {
 
     /// Waits for the turn of a response that needs about `bytes`.
     pub async fn reserve(&self, lane: Lane, bytes: u64, client: &Connection) -> Result<Grant, Error> {
+        let wait = |lane: Lane, bytes, required| async move {
+            let _turn = client.turns.0[lane as usize].lock().await;
+            self.pool(lane).reserve(bytes, required).await.ok_or(Error::Stopped)
+        };
+
         let (mut oversized, oversized_from) = (None, (self.total() / 8).max(BUDGET_BYTES_MIN / 4));
         if bytes >= oversized_from {
-            oversized = Some(
-                self.pool(Lane::Oversized)
-                    .reserve(bytes, bytes)
-                    .await
-                    .ok_or(Error::Stopped)?
-                    .0,
-            );
+            oversized = Some(wait(Lane::Oversized, bytes, bytes).await?.0);
         }
 
         // Any free memory is enough. Otherwise a large response would wait until the slowest client is done.
         let own_bytes = if oversized.is_some() { 0 } else { bytes };
-        let (reservation, _unsettled) = self.pool(lane).reserve(own_bytes, 1).await.ok_or(Error::Stopped)?;
+        let (reservation, _unsettled) = wait(lane, own_bytes, 1).await?;
         Ok(Grant {
             flow: self.flow(lane, client),
             reservation,
             oversized,
             oversized_from,
             _unsettled,
+        })
+    }
+
+    /// The size up to which a response may be made without waiting.
+    pub fn immediate_bytes(&self) -> u64 {
+        if self.pool(Lane::Small).is_full() {
+            TINY_READ_BYTES
+        } else {
+            SMALL_READ_BYTES
+        }
+    }
+
+    /// Counts such a response until it is sent. Returns `None` if it is tiny.
+    pub fn count_immediate(&self, bytes: usize, client: &Connection) -> Option<Flow> {
+        (bytes as u64 > TINY_READ_BYTES).then(|| {
+            let flow = self.flow(Lane::Small, client);
+            flow.hold(self.pool(Lane::Small).take(bytes as u64));
+            flow
         })
     }
 
@@ -230,7 +258,12 @@ pub(crate) async fn monitor(member: Arc<Member>) {
 
         let is_critical = limit.is_some_and(|limit| anonymous >= limit / 100 * CRITICAL_PERCENT);
         let watchers_wait = budget.events.is_short() && member.watches.waits_for_memory();
-        let is_needed = |lane| is_critical || (lane == Lane::Events && watchers_wait);
+        let is_needed = |lane| match lane {
+            _ if is_critical => true,
+            Lane::Events => watchers_wait,
+            Lane::Small => budget.pool(lane).is_full(),
+            _ => false,
+        };
         metrics
             .stalled_clients
             .add(budget.disconnect_stalled(Instant::now(), is_needed));
@@ -310,6 +343,28 @@ mod tests {
             .unwrap()
             .settle(MIB);
         assert!(start(&budget, Lane::Lists, 400 * MIB, &client).is_some());
+    }
+
+    #[test]
+    fn unsent_small_responses_make_further_ones_wait() {
+        let (budget, client) = (budget(), Connection::default());
+        let respond = || budget.count_immediate(budget.immediate_bytes() as usize, &client);
+        let mut unsent: Vec<_> = std::iter::from_fn(respond).take(1000).collect();
+        assert_eq!((unsent.len(), budget.immediate_bytes()), (160, TINY_READ_BYTES));
+        unsent.pop();
+        assert_eq!(budget.immediate_bytes(), SMALL_READ_BYTES);
+    }
+
+    #[tokio::test]
+    async fn connections_take_turns() {
+        let (budget, clients) = (budget(), <[Connection; 2]>::default());
+        let mut running: Vec<_> = std::iter::from_fn(|| start(&budget, Lane::Lists, 20 * MIB, &clients[0])).collect();
+        let mut waiting = [0, 0, 0, 1].map(|n| Box::pin(budget.reserve(Lane::Lists, 20 * MIB, &clients[n])));
+        assert!(waiting.iter_mut().all(|request| request.now_or_never().is_none()));
+
+        running.truncate(1);
+        let grants = waiting.each_mut().map(|request| request.now_or_never());
+        assert_eq!(grants.map(|grant| grant.is_some()), [true, false, false, true]);
     }
 
     #[tokio::test]

@@ -223,7 +223,7 @@ metrics! {
     response_reserved: Gauge "quorate_server_response_reserved_bytes" Gauge::default(),
         "The memory that large responses and watch events have reserved.";
     responses_waiting: Gauge "quorate_server_responses_waiting" Gauge::default(),
-        "Large responses that wait for memory.";
+        "Large responses that wait for memory, at most one for each connection and kind.";
     stalled_clients: Counter "quorate_server_stalled_clients_disconnected_total" Counter::default(),
         "Clients that were disconnected because they did not read their responses while memory was short.";
     database_commit: Histogram "quorate_server_database_commit_duration_seconds" millis(),

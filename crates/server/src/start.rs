@@ -174,7 +174,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let member = Arc::new(Member {
         handle: handle.clone(),
         kv,
-        budget: Budget::new(watches.memory()),
+        budget: Arc::new(Budget::new(watches.memory())),
         watches,
         leases,
         auth,

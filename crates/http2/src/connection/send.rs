@@ -54,7 +54,7 @@ impl Connection {
     }
 
     /// Sends a whole response as the client's windows allow.
-    fn queue_response(
+    pub fn queue_response(
         &mut self,
         stream: u32,
         head: Fields<'_>,

@@ -227,6 +227,10 @@ impl DirectCalls {
         let len = receipt.response_bytes;
         call.read(receipt);
         self.api.finish_unary(call);
+
+        if let Some(flow) = self.api.member.budget.count_immediate(len, &self.api.connection) {
+            return http.queue_response(stream, &HEAD, [flow.frame(encoded::message(message))], &TRAILERS);
+        }
         let write = |output: &mut BytesMut| {
             write_prefix(len, output);
             message.encode_raw(output);

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::mvcc::cost::{KEY_BYTES, SMALL_READ_BYTES};
+use replica::state_machine::mvcc::cost::KEY_BYTES;
 use replica::state_machine::mvcc::listing::Part;
 use replica::state_machine::quota::LEASE_COST;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -25,7 +25,7 @@ use crate::auth::Caller;
 use crate::clients::demand::Demand;
 use crate::handle::Error;
 use crate::member::BUFFER_BYTES;
-use crate::memory::Lane;
+use crate::memory::{Lane, SMALL_READ_BYTES};
 use crate::metadata::Metadata;
 
 /// The estimated memory for a key or a lease in a list and in its encoding.

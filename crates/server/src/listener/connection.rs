@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -10,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::stream::{MaybeTlsStream, RawStream};
 use super::{Accepts, Listener, Socket};
+use crate::memory::Turns;
 use crate::tls::{Endpoint, HANDSHAKE_TIMEOUT, Tls};
 
 /// etcd client/pkg/transport/keepalive_listener.go
@@ -38,6 +40,7 @@ pub struct Connection {
     pub common_name: Option<String>,
     /// Closes the connection at once.
     pub disconnect: CancellationToken,
+    pub turns: Arc<Turns>,
 }
 
 /// Sets the options that Go sets on every connection: TCP_NODELAY, and keepalive to detect a peer that is gone.
@@ -128,8 +131,8 @@ async fn tls_handshake(
     let connection = Connection {
         remote,
         secure: true,
-        disconnect: CancellationToken::new(),
         common_name,
+        ..Connection::default()
     };
     Ok(Some((Either::Right(Box::new(stream)), connection)))
 }

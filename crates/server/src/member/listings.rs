@@ -1,13 +1,12 @@
 //! Selects the keys of a response: at once if they are few, and otherwise when the budget has room.
 
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::mvcc::cost::SMALL_READ_BYTES;
 use replica::state_machine::mvcc::{Listing, ReadCost, Records};
 
 use super::Member;
 use crate::handle::Error;
 use crate::listener::Connection;
-use crate::memory::{Flow, Lane};
+use crate::memory::{Flow, Lane, SMALL_READ_BYTES};
 
 /// The frames of a response that wait for the socket, and the buffers of its connection.
 pub(crate) const BUFFER_BYTES: u64 = 512 << 10;
@@ -16,7 +15,7 @@ pub(crate) const BUFFER_BYTES: u64 = 512 << 10;
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub listing: Listing,
-    /// `None` if the response is small, and completely in memory.
+    /// `None` if the response is tiny, and completely in memory.
     pub flow: Option<Flow>,
 }
 
@@ -55,9 +54,10 @@ impl Member {
         Order { client, cost, stage }: Order<'_>,
         select: impl Fn() -> Result<(Listing, T), Refusal> + Send + 'static,
     ) -> Result<(Reply, T), Error> {
+        let budget = self.budget.clone();
         let mut select = move || {
             let (listing, more) = select()?;
-            Ok::<_, Refusal>((listing.load_if_small()?, more))
+            Ok::<_, Refusal>((listing.load_within(budget.immediate_bytes())?, more))
         };
 
         // The cost is an estimate. A response that turns out to be large starts again with a reservation.
@@ -67,7 +67,7 @@ impl Member {
             (result, select) = self.read_threads.small(may_refuse, move || (select(), select)).await?;
             let (listing, more) = result?;
             if memory_of(&listing).is_none() {
-                return Ok((listing.into(), more));
+                return Ok((self.immediate(listing, client), more));
             }
         }
 
@@ -87,10 +87,20 @@ impl Member {
         // The thread keeps the grant, because it continues if the client disconnects.
         let reply = move || {
             let (listing, more) = select()?;
-            let flow = memory_of(&listing).map(|bytes| grant.settle(bytes));
-            Ok((Reply { listing, flow }, more))
+            Ok::<_, Refusal>((memory_of(&listing).map(|bytes| grant.settle(bytes)), listing, more))
         };
-        super::read_threads::spawn(reply).await?
+        Ok(match super::read_threads::spawn(reply).await?? {
+            (None, listing, more) => (self.immediate(listing, client), more),
+            (flow, listing, more) => (Reply { listing, flow }, more),
+        })
+    }
+
+    /// The reply with a listing that is completely in memory.
+    pub(super) fn immediate(&self, listing: Listing, client: &Connection) -> Reply {
+        Reply {
+            flow: self.budget.count_immediate(listing.encoded_len(), client),
+            listing,
+        }
     }
 }
 

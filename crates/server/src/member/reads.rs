@@ -10,7 +10,6 @@ use proto::etcdserverpb::{
     AlarmMember, AlarmType, HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
 };
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::mvcc::cost::SMALL_READ_BYTES;
 use replica::state_machine::txn;
 
 use super::{Member, Order, Reply, Stage};
@@ -129,7 +128,7 @@ impl Member {
         if is_short(request)
             && let Some(reply) = self.read_short(caller, request)?
         {
-            return Ok(reply);
+            return Ok(self.immediate(reply.listing, client));
         }
 
         // Writes need the permit, and must not wait while this read does.
@@ -159,7 +158,12 @@ impl Member {
     /// Returns `None` if the read needs the disk, or has large values.
     fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Option<Reply>, Error> {
         let read = self.authorize_range(caller, request)?;
-        let result = disk::without_waiting(|| self.kv.view().range_within(request, SMALL_READ_BYTES).transpose());
+        let result = disk::without_waiting(|| {
+            self.kv
+                .view()
+                .range_within(request, self.budget.immediate_bytes())
+                .transpose()
+        });
         let result = result
             .flatten()
             .map(|result| Ok(Response::ResponseRange(result?).into()));

@@ -57,13 +57,13 @@ impl Member {
 }
 
 /// The number of keys in each range of a read. Either all of them are in memory, or none.
-fn key_counts(Reply { listing, flow }: &Reply) -> String {
+fn key_counts(Reply { listing, .. }: &Reply) -> String {
     let loaded = |response: &Response| match response {
         Response::ResponseRange(range) => range.kvs.len(),
         _ => 0,
     };
     let counts: Vec<usize> = match &listing.response {
-        _ if flow.is_some() => listing.lists().map(|records| records.keys()).collect(),
+        _ if listing.lists().next().is_some() => listing.lists().map(|records| records.keys()).collect(),
         Response::ResponseTxn(txn) => txn.responses.iter().flat_map(|op| &op.response).map(loaded).collect(),
         range => vec![loaded(range)],
     };

@@ -74,7 +74,11 @@ impl Pool {
         (self.used() + bytes <= self.capacity.load(Relaxed) / 2).then(|| self.take(bytes))
     }
 
-    fn take(self: &Arc<Self>, bytes: u64) -> Reservation {
+    pub fn is_full(&self) -> bool {
+        self.used() >= self.capacity.load(Relaxed)
+    }
+
+    pub fn take(self: &Arc<Self>, bytes: u64) -> Reservation {
         self.used.fetch_add(bytes, Relaxed);
         Reservation {
             pool: self.clone(),

@@ -10,8 +10,8 @@ use super::selection::{bytes_per_key, fetch_limit};
 
 /// Visiting a key in the index counts as reading this many bytes.
 pub const KEY_BYTES: u64 = 32;
-/// A read up to this size is made at once, in memory. A larger one waits for its turn, and is streamed.
-pub const SMALL_READ_BYTES: u64 = 128 << 10;
+/// A response with up to this size of keys and values is always made at once, in memory.
+pub const TINY_READ_BYTES: u64 = 16 << 10;
 /// A page at an earlier revision counts the keys of its range, but visits only those near later changes.
 const PAST_KEYS_PER_BYTE: u64 = 4;
 /// Work is measured in keys. Reading or copying this many bytes takes about as long as handling one key.

@@ -10,7 +10,6 @@ use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnResponse};
 use proto::fields::{field_len, put_field_prefix};
 
-use super::cost::SMALL_READ_BYTES;
 use super::read::ReadView;
 use super::records::Records;
 use crate::error::Error;
@@ -97,12 +96,12 @@ impl Listing {
         self.len_of(&self.response, &mut Path::new())
     }
 
-    /// Reads the keys if they are small. Otherwise the listing stays as it is.
+    /// Reads the keys if they take at most `bytes_max`. Otherwise the listing stays as it is.
     ///
     /// # Errors
     /// See [`Listing::load`].
-    pub fn load_if_small(self) -> Result<Listing, Error> {
-        if self.lists().map(Records::encoded_len).sum::<usize>() as u64 > SMALL_READ_BYTES {
+    pub fn load_within(self, bytes_max: u64) -> Result<Listing, Error> {
+        if self.lists().map(Records::encoded_len).sum::<usize>() as u64 > bytes_max {
             return Ok(self);
         }
         self.load().map(Listing::from)

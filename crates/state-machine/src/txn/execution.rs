@@ -53,7 +53,7 @@ impl Execution {
             open: Vec::new(),
             deletion: None,
             read_budget: Budget::new(READ_WORK_MAX),
-            read_bytes_left: cost::SMALL_READ_BYTES,
+            read_bytes_left: cost::TINY_READ_BYTES,
             deferred: Vec::new(),
         }
     }
