@@ -90,6 +90,8 @@ pub struct Turns([tokio::sync::Mutex<()>; Lane::ALL.len()]);
 #[derive(Debug)]
 pub(crate) struct Budget {
     pools: [Arc<Pool>; Lane::ALL.len()],
+    /// Whole responses of very slow clients. They count as data, so the budget shrinks around them.
+    parked: Arc<Pool>,
     events: Arc<EventMemory>,
     total: AtomicU64,
     /// The most that one response can get.
@@ -127,6 +129,7 @@ impl Budget {
     pub fn new(events: Arc<EventMemory>) -> Budget {
         let budget = Budget {
             pools: Default::default(),
+            parked: Arc::default(),
             events,
             total: 0.into(),
             ceiling: 0.into(),
@@ -143,6 +146,8 @@ impl Budget {
         // The allocator keeps freed memory for the next response, so more may be free than the kernel knows.
         let ceiling = free.max(limit / 8);
         self.ceiling.store(ceiling, Relaxed);
+        self.parked
+            .set_capacity(if limit == u64::MAX { 2 * BUDGET_BYTES_MAX } else { free });
 
         let shared = free.saturating_sub(self.pool(Lane::Oversized).used());
         let total = (shared / 100 * BUDGET_PERCENT).clamp(BUDGET_BYTES_MIN, BUDGET_BYTES_MAX);
@@ -221,6 +226,14 @@ impl Budget {
     pub fn try_extend(&self, flow: &Flow, bytes: usize) -> bool {
         let spare = self.pool(Lane::Lists).reserve_spare(bytes as u64);
         spare.map(|reservation| flow.hold(reservation)).is_some()
+    }
+
+    /// Lets a response keep its rest in memory, if all such rests take at most half of what is free.
+    pub fn try_park(&self, flow: &Flow, bytes: usize) -> bool {
+        self.parked
+            .reserve_spare(bytes as u64)
+            .map(|reservation| flow.hold(reservation))
+            .is_some()
     }
 
     /// Starts a response without a reservation.
@@ -343,6 +356,13 @@ mod tests {
             .unwrap()
             .settle(MIB);
         assert!(start(&budget, Lane::Lists, 400 * MIB, &client).is_some());
+    }
+
+    #[test]
+    fn the_rest_of_a_slow_response_may_exceed_the_budget() {
+        let budget = budget();
+        let flow = budget.flow(Lane::Lists, &Connection::default());
+        assert_eq!([240 << 20; 2].map(|bytes| budget.try_park(&flow, bytes)), [true, false]);
     }
 
     #[test]

@@ -95,7 +95,7 @@ async fn unpin(member: &Member, flow: &Flow, parts: VecDeque<Part>) -> Result<Ve
     let mut unpinned = VecDeque::new();
     for part in parts {
         unpinned.push_back(match part {
-            Part::Records { field, records } if member.budget.try_extend(flow, records.encoded_len()) => {
+            Part::Records { field, records } if member.budget.try_park(flow, records.encoded_len()) => {
                 Part::Encoded(read(member, records, field, usize::MAX).await?.0)
             }
             Part::Records { field, mut records } => {
