@@ -28,7 +28,9 @@ if [ -n "${BINARIES:-}" ]; then
 else
   programs=${CARGO_TARGET_DIR:-$root/target}/$([ "$profile" = dev ] && echo debug || echo "$profile")
   # Both packages at once: for one alone cargo chooses other features of shared libraries and builds them again.
-  build() { RUSTC_WRAPPER=$root/images/rustc-static cargo build --locked --profile "$profile" -p quorate{,-server} --bins; }
+  build() {
+    RUSTC_WRAPPER=$root/images/rustc-static cargo build --locked --profile "$profile" -p quorate -p quorate-server --bins
+  }
   build
   # cargo does not see the flags of the wrapper: a program that was linked without them needs a newer source.
   if is_dynamic quorate; then touch src/main.rs; fi
