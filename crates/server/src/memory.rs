@@ -51,7 +51,7 @@ pub(crate) enum Lane {
     Snapshots,
     /// The memory of responses that would fill their own lane. One of them may take all that is free.
     Oversized,
-    /// Watch events. They are shared between clients, so the store counts them.
+    /// The unsent frames of watch streams. The events are shared between clients, so the store counts those.
     Events,
 }
 
@@ -144,7 +144,7 @@ impl Budget {
         let limit = limit.unwrap_or(u64::MAX);
         let free = limit.saturating_sub(anonymous.saturating_sub(self.used()));
         // The allocator keeps freed memory for the next response, so more may be free than the kernel knows.
-        let ceiling = free.max(limit / 8);
+        let ceiling = free.max(limit / 32);
         self.ceiling.store(ceiling, Relaxed);
         self.parked
             .set_capacity(if limit == u64::MAX { 2 * BUDGET_BYTES_MAX } else { free });
@@ -238,7 +238,7 @@ impl Budget {
 
     /// Starts a response without a reservation.
     pub fn flow(&self, lane: Lane, client: &Connection) -> Flow {
-        let (flow, progress) = Flow::new(lane, client);
+        let (flow, progress) = Flow::new(lane, client, (lane == Lane::Events).then(|| self.pool(lane).clone()));
         self.flows.lock().push(progress);
         flow
     }
@@ -273,8 +273,8 @@ pub(crate) async fn monitor(member: Arc<Member>) {
         let watchers_wait = budget.events.is_short() && member.watches.waits_for_memory();
         let is_needed = |lane| match lane {
             _ if is_critical => true,
-            Lane::Events => watchers_wait,
-            Lane::Small => budget.pool(lane).is_full(),
+            Lane::Events if watchers_wait => true,
+            Lane::Small | Lane::Events => budget.pool(lane).is_full(),
             _ => false,
         };
         metrics
@@ -363,6 +363,16 @@ mod tests {
         let budget = budget();
         let flow = budget.flow(Lane::Lists, &Connection::default());
         assert_eq!([240 << 20; 2].map(|bytes| budget.try_park(&flow, bytes)), [true, false]);
+    }
+
+    #[test]
+    fn watch_streams_share_the_memory_for_their_frames() {
+        let budget = budget();
+        let [stalled, other] = [(); 2].map(|()| budget.flow(Lane::Events, &Connection::default()));
+        let frame = stalled.frame(vec![0; 60 << 20]);
+        assert!(other.is_crowded());
+        drop(frame);
+        assert!(!other.is_crowded());
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub enum Error {
     /// The request needs a database commit. Its code is not `Unavailable`, which clients would retry silently.
     #[error("the disk is full: {0}")]
     DiskFull(String),
-    /// The keys of a response cannot be selected within the memory limit. The request has had no effect.
+    /// The request cannot be executed within the memory limit. The request has had no effect.
     #[error("the request needs more memory than this member has: use a limit or fewer keys, or raise the memory limit")]
     ExceedsMemory,
     /// A local failure that the client did not cause; the text names the operation.

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::Lane;
-use super::pool::Reservation;
+use super::pool::{Pool, Reservation};
 use crate::listener::Connection;
 
 /// A client that takes no frame for this long has stalled.
@@ -30,11 +30,16 @@ struct State {
     sent_frames: AtomicUsize,
     changed: Notify,
     reservations: Mutex<Vec<Reservation>>,
+    /// Counts the frames of an endless stream, which cannot reserve memory for its whole life.
+    frame_pool: Option<Arc<Pool>>,
 }
 
 impl Flow {
-    pub(super) fn new(lane: Lane, client: &Connection) -> (Flow, Progress) {
-        let state = Arc::default();
+    pub(super) fn new(lane: Lane, client: &Connection, frame_pool: Option<Arc<Pool>>) -> (Flow, Progress) {
+        let state = Arc::new(State {
+            frame_pool,
+            ..State::default()
+        });
         let progress = Progress {
             lane,
             state: Arc::downgrade(&state),
@@ -53,9 +58,19 @@ impl Flow {
     pub fn frame(&self, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         self.0.unsent_bytes.fetch_add(data.as_ref().len(), Relaxed);
         Bytes::from_owner(Frame {
+            _reservation: self
+                .0
+                .frame_pool
+                .as_ref()
+                .map(|pool| pool.take(data.as_ref().len() as u64)),
             data,
             state: self.0.clone(),
         })
+    }
+
+    /// Whether the unsent frames of all such streams have used up their memory.
+    pub fn is_crowded(&self) -> bool {
+        self.0.frame_pool.as_ref().is_some_and(|pool| pool.is_full())
     }
 
     /// Waits until at most `bytes` are unsent.
@@ -68,6 +83,7 @@ impl Flow {
 
 struct Frame<T: AsRef<[u8]>> {
     data: T,
+    _reservation: Option<Reservation>,
     state: Arc<State>,
 }
 

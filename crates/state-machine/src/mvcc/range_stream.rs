@@ -13,6 +13,8 @@ use crate::txn;
 
 /// Number of keys in the first chunk.
 const FIRST_CHUNK_KEYS: i64 = 10;
+/// Selecting a tiny key takes more memory than sending it.
+const CHUNK_KEYS_MAX: i64 = 10_000;
 
 /// The part of a range that has not been read.
 #[derive(Debug, Clone)]
@@ -98,5 +100,5 @@ fn adjust_chunk(keys: i64, bytes: usize, wanted: usize) -> i64 {
         bytes if bytes > wanted.saturating_mul(2) => keys / 2,
         _ => keys,
     };
-    adjusted.max(1)
+    adjusted.clamp(1, CHUNK_KEYS_MAX)
 }

@@ -37,7 +37,8 @@ pub(super) fn bytes_per_key(request: &RangeRequest) -> u64 {
         _ if is_in_key_order(request) => 0,
         _ => size_of::<Candidate<i64, ()>>(),
     };
-    (row + rank) as u64
+    // A list that grows is copied, and the allocator may keep its earlier memory.
+    2 * (row + rank) as u64
 }
 
 impl<D: Disk> ReadView<D> {

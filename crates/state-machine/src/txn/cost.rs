@@ -8,6 +8,10 @@ use super::{Budget, compare};
 use crate::mvcc::cost::KEY_BYTES;
 use crate::mvcc::{KeyRange, ReadCost, ReadView};
 
+/// A deletion is one revision, so all its keys are in memory at once: as changes for watchers, as tombstones in the
+/// index, and as uncommitted records.
+const DELETED_KEY_BYTES: u64 = 450;
+
 /// The cost of the compares, and of the ranges in the branch that the view selects. If the index cannot decide that
 /// with one lookup for each compare, the more expensive branch counts.
 pub fn read_cost<D: Disk>(view: &ReadView<D>, txn: &TxnRequest) -> ReadCost {
@@ -52,16 +56,46 @@ fn branch_cost<D: Disk>(view: &ReadView<D>, ops: &[RequestOp]) -> ReadCost {
 
 /// Only the memory counts, because a previous value can be read only once for each write.
 pub fn deletion_cost<D: Disk>(view: &ReadView<D>, delete: &DeleteRangeRequest) -> ReadCost {
-    if !delete.prev_kv {
-        return ReadCost::default();
-    }
     let range = RangeRequest {
         key: delete.key.clone(),
         range_end: delete.range_end.clone(),
         ..RangeRequest::default()
     };
+    let read = view.range_cost(&range);
+    let previous_bytes = if delete.prev_kv { read.memory_bytes } else { 0 };
     ReadCost {
-        memory_bytes: view.range_cost(&range).memory_bytes,
+        memory_bytes: read.keys as u64 * DELETED_KEY_BYTES + previous_bytes,
         ..ReadCost::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::{Backend, Options};
+    use crate::mvcc::Store;
+
+    #[test]
+    fn a_deletion_needs_memory_for_each_key_but_counts_as_no_read() {
+        let mut backend = Backend::open(disk::MemoryDisk::new(0), "/db".as_ref(), Options::default()).unwrap();
+        let (mut store, _) = Store::open(&backend).unwrap();
+        let mut write = store.write(&mut backend);
+        for key in ["a", "b", "c"] {
+            write.put(key.into(), "value".into(), 0);
+        }
+        write.end();
+
+        let delete = DeleteRangeRequest {
+            key: "a".into(),
+            range_end: "c".into(),
+            prev_kv: false,
+        };
+        let cost = branch_cost(
+            &store.reader().view(),
+            &[RequestOp {
+                request: Some(Request::RequestDeleteRange(delete)),
+            }],
+        );
+        assert_eq!((cost.memory_bytes, cost.bytes()), (2 * DELETED_KEY_BYTES, 0));
     }
 }

@@ -88,7 +88,7 @@ impl KvRequest for DeleteRangeRequest {
 
     fn validate(&self, member: &Member) -> Result<(), Error> {
         txn::check_delete_range(self)?;
-        check_response_fits(member, self.operation())
+        check_memory(member, self.operation())
     }
 
     fn needs_permit(&self) -> bool {
@@ -106,7 +106,7 @@ impl KvRequest for TxnRequest {
     fn validate(&self, member: &Member) -> Result<(), Error> {
         let ops_max = usize::try_from(member.config.max_txn_ops).unwrap_or(usize::MAX);
         txn::check_txn(self, ops_max)?;
-        check_response_fits(member, self.operation())
+        check_memory(member, self.operation())
     }
 
     fn is_disputed(&self, member: &Member) -> bool {
@@ -118,21 +118,21 @@ impl KvRequest for TxnRequest {
     }
 }
 
-/// A write cannot be refused once it is in the log, so this is decided before it is proposed.
-fn check_response_fits(member: &Member, request: Operation<'_>) -> Result<(), Error> {
-    // Most writes return single keys at most, and need no view.
-    let mut returns_ranges = false;
+/// A write cannot be refused once it is in the log, where it would end every member, also after a restart.
+fn check_memory(member: &Member, request: Operation<'_>) -> Result<(), Error> {
+    // Most writes concern single keys, and need no view.
+    let mut has_ranges = false;
     request.for_each(&mut |op| {
-        returns_ranges |= match op {
+        has_ranges |= match op {
             Operation::Range(range) => !range.range_end.is_empty(),
-            Operation::Delete(delete) => delete.prev_kv && !delete.range_end.is_empty(),
+            Operation::Delete(delete) => !delete.range_end.is_empty(),
             Operation::Put(_) | Operation::Txn(_) => false,
         }
     });
 
     let cost = match request {
-        Operation::Delete(delete) if returns_ranges => txn::deletion_cost(&member.kv.view(), delete),
-        Operation::Txn(request) if returns_ranges => txn::read_cost(&member.kv.view(), request),
+        Operation::Delete(delete) if has_ranges => txn::deletion_cost(&member.kv.view(), delete),
+        Operation::Txn(request) if has_ranges => txn::read_cost(&member.kv.view(), request),
         _ => return Ok(()),
     };
     member.budget.check_fits(cost.memory_bytes)

@@ -16,6 +16,8 @@ use crate::memory::Flow;
 /// Small messages share a frame up to this size.
 const FRAME_BYTES: usize = 32 << 10;
 const UNSENT_BYTES_MAX: usize = 96 << 10;
+/// While many streams are behind, each sends one frame of this size at a time.
+const CROWDED_FRAME_BYTES: usize = 4 << 10;
 /// The field of `WatchResponse` for the events, and that of `KeyValue` for the value.
 const EVENTS_FIELD: u32 = 11;
 const VALUE_FIELD: u32 = 5;
@@ -50,7 +52,7 @@ impl Output {
         }: Message,
     ) -> Result<(), Status> {
         encoded::check_len(len)?;
-        self.buffer.reserve(FRAME_BYTES.min(PREFIX_BYTES + len));
+        self.buffer.reserve(self.frame_bytes().min(PREFIX_BYTES + len));
         encoded::write_prefix(len, &mut self.buffer);
         head.encode_raw(&mut self.buffer);
 
@@ -69,7 +71,7 @@ impl Output {
     async fn write_pair(&mut self, field: u32, kv: &KeyValue) {
         let len = kv.encoded_len();
         put_field_prefix(field, len, &mut self.buffer);
-        if kv.value.len() < FRAME_BYTES {
+        if kv.value.len() < self.frame_bytes() {
             self.make_room(len).await;
             return kv.encode_raw(&mut self.buffer);
         }
@@ -81,7 +83,7 @@ impl Output {
         }
         .encode_raw(&mut self.buffer);
         put_field_prefix(VALUE_FIELD, kv.value.len(), &mut self.buffer);
-        for piece in kv.value.chunks(FRAME_BYTES) {
+        for piece in kv.value.chunks(self.frame_bytes()) {
             self.make_room(piece.len()).await;
             self.buffer.extend_from_slice(piece);
         }
@@ -92,19 +94,30 @@ impl Output {
         .encode_raw(&mut self.buffer);
     }
 
+    fn frame_bytes(&self) -> usize {
+        if self.flow.is_crowded() {
+            CROWDED_FRAME_BYTES
+        } else {
+            FRAME_BYTES
+        }
+    }
+
     /// Starts a new frame if the current one cannot take this many bytes.
     async fn make_room(&mut self, bytes: usize) {
-        if self.buffer.len() + bytes > FRAME_BYTES {
+        if self.buffer.len() + bytes > self.frame_bytes() {
             self.flush().await;
-            self.buffer.reserve(FRAME_BYTES);
+            self.buffer.reserve(self.frame_bytes());
         }
     }
 
     pub async fn flush(&mut self) {
         if !self.is_flushed() {
-            self.flow.drain_to(UNSENT_BYTES_MAX).await;
             self.items
                 .send(Ok(self.flow.frame(std::mem::take(&mut self.buffer))))
+                .await;
+            // A stream waits with an empty buffer, so all its unsent data is counted.
+            self.flow
+                .drain_to(if self.flow.is_crowded() { 0 } else { UNSENT_BYTES_MAX })
                 .await;
         }
     }
