@@ -10,7 +10,9 @@ const SHARE_MAX: f64 = 0.75;
 
 pub(super) fn memory(facts: &Facts) -> Finding {
     let check = "anonymous memory below 75% of the limit";
-    let usage: Option<Vec<_>> = facts.members.iter().map(usage).collect();
+    // Another check reports the members without metrics, which must not hide how full the others are.
+    let scraped = facts.members.iter().filter(|member| member.samples.is_some());
+    let usage: Option<Vec<_>> = scraped.map(usage).collect();
     let fullest = usage
         .into_iter()
         .flatten()
