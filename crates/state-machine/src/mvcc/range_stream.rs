@@ -94,10 +94,10 @@ fn after(key: &[u8]) -> Bytes {
     next.freeze()
 }
 
-fn adjust_chunk(keys: i64, bytes: usize, wanted: usize) -> i64 {
+fn adjust_chunk(keys: i64, bytes: usize, target_bytes: usize) -> i64 {
     let adjusted = match bytes {
-        bytes if bytes < wanted / 2 => keys.saturating_mul(2),
-        bytes if bytes > wanted.saturating_mul(2) => keys / 2,
+        bytes if bytes < target_bytes / 2 => keys.saturating_mul(2),
+        bytes if bytes > target_bytes.saturating_mul(2) => keys / 2,
         _ => keys,
     };
     adjusted.clamp(1, CHUNK_KEYS_MAX)

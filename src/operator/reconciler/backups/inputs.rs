@@ -1,5 +1,4 @@
-//! What a backup job is told about its cluster. Both runtimes derive it from the published status, with this one
-//! function.
+//! The cluster information that a backup job needs. Both runtimes derive it here from the published status.
 
 use crate::api::status::EtcdClusterStatus;
 use crate::planner::backup::Provenance;

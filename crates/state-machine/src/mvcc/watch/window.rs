@@ -122,7 +122,7 @@ fn indexed_changes<D: Disk>(
     from: i64,
 ) -> Option<Vec<Modification>> {
     let ranges: BTreeSet<_> = group.iter().map(|(_, watcher)| &watcher.keys).collect();
-    // The search is repeated for each window. If much of the history is watched, a scan wastes less time than that.
+    // Each window searches the index again. If the watched keys make up most of the history, a scan is cheaper.
     let stored = |range| view.totals(range).stored_bytes;
     let is_dense = ranges
         .iter()
