@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 pub struct Options {
     /// Number of times that a random member is killed
     #[arg(long, default_value_t = 50)]
-    pub kills: usize,
+    kills: usize,
     /// Number of times that the leader is stopped for five seconds
     #[arg(long, default_value_t = 10)]
-    pub stalls: usize,
+    stalls: usize,
     /// Number of times that all members are killed at once
     #[arg(long, default_value_t = 10)]
-    pub blackouts: usize,
+    blackouts: usize,
     /// Writes per second
     #[arg(long, default_value_t = 100)]
-    pub rate: u32,
+    rate: u32,
     /// No fault is injected after this many seconds
     #[arg(long, default_value_t = 1800)]
-    pub seconds: u64,
+    seconds: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

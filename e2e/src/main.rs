@@ -43,7 +43,6 @@ use clap::{Parser, Subcommand};
 use harness::process::Programs;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 /// End-to-end suites. QUORATE_E2E_KEEP=1 keeps the directories of clusters.
 #[derive(Debug, Parser)]
@@ -132,12 +131,6 @@ enum Suite {
     Large(large::Options),
     /// etcd's own tests on our server
     Conformance(conformance::Options),
-    /// Most suites, as far as the time allows
-    All {
-        /// No suite is started after this many seconds
-        #[arg(long, default_value_t = 120)]
-        seconds: u64,
-    },
 }
 
 #[tokio::main]
@@ -217,7 +210,6 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::BenchSize(options) => bench_size::suite(&programs, &options).await,
         Suite::Large(options) => large::suite(&programs, &options).await,
         Suite::Conformance(options) => conformance::suite(&programs, &options).await,
-        Suite::All { seconds } => all(&programs, seconds).await,
     }
 }
 
@@ -246,81 +238,4 @@ async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Re
         }
         _ => bench::suite(programs, options).await,
     }
-}
-
-/// Runs the suites that find most per second first.
-async fn all(programs: &Programs, seconds: u64) -> anyhow::Result<bool> {
-    let end = Instant::now() + Duration::from_secs(seconds);
-    let mut passed = true;
-    let mut skipped = Vec::new();
-    for name in [
-        "etcdctl",
-        "exchange",
-        "external",
-        "adoption",
-        "chaos",
-        "repair",
-        "recovery",
-        "bad-input",
-        "mixed",
-        "engines",
-        "rotation",
-        "doctor",
-        "bench",
-    ] {
-        if Instant::now() > end {
-            skipped.push(name);
-            continue;
-        }
-        let remaining = end.saturating_duration_since(Instant::now()).as_secs();
-        passed &= match name {
-            "etcdctl" => etcdctl::suite(programs).await?,
-            "exchange" => exchange::suite(programs).await?,
-            "mixed" => mixed::suite(programs).await?,
-            "external" => external::suite(programs).await?,
-            "engines" => engines::suite(programs).await?,
-            "adoption" => adoption::suite(programs).await?,
-            "chaos" => {
-                let options = chaos::Options {
-                    kills: 4,
-                    stalls: 1,
-                    blackouts: 1,
-                    rate: 50,
-                    seconds: remaining.min(30),
-                };
-                chaos::suite(programs, &options).await?
-            }
-            "repair" => repair::suite(programs, &[repair::Part::Directory]).await?,
-            "recovery" => recovery::suite(programs).await?,
-            "bad-input" => bad_input::suite(programs).await?,
-            "doctor" => doctor::suite(programs).await?,
-            "rotation" => rotation::suite(programs).await?,
-            _ => {
-                let options = bench::Options {
-                    quick: true,
-                    only: None,
-                    clients: Vec::new(),
-                    rounds: 1,
-                    member_cores: None,
-                    nodes: 5000,
-                    kube_bin_dir: None,
-                    client_cores: None,
-                    tls: false,
-                    memory: false,
-                    baseline: None,
-                    skip: Vec::new(),
-                    output: bench::Output::Table,
-                    seconds: remaining.clamp(10, 60),
-                };
-                bench::suite(programs, &options).await?
-            }
-        };
-    }
-    if !skipped.is_empty() {
-        println!(
-            "not run within {seconds} s: {}; run them by name, or increase --seconds",
-            skipped.join(", ")
-        );
-    }
-    Ok(passed)
 }
