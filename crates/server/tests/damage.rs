@@ -4,11 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::fixture::process::{quorate, start_member};
+use crate::fixture::process::{quorate, start_alone};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, HashKvRequest, PutRequest, RangeRequest};
-use test_support::{Identity, Process, eventually, initial_cluster, run};
+use test_support::{Identity, Process, eventually, run};
 use tonic::transport::Channel;
 
 struct Member {
@@ -46,8 +46,7 @@ impl Member {
     }
 
     fn start(&self, flags: &[&str]) -> Process {
-        let cluster = initial_cluster(std::slice::from_ref(&self.identity));
-        start_member(&quorate(), &self.identity, &self.path("data"), &cluster, flags)
+        start_alone(&quorate(), &self.identity, &self.path("data"), flags)
     }
 
     async fn connect(&self) -> KvClient<Channel> {

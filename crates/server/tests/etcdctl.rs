@@ -8,8 +8,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::fixture::process::{quorate, start_member};
-use test_support::{Identity, Process, ReservedPort, initial_cluster, tool, wait_for};
+use crate::fixture::process::{quorate, start_alone};
+use test_support::{Identity, Process, ReservedPort, tool, wait_for};
 
 /// One command per line. `<<` is followed by stdin, in which `\n` is a newline. `$LEASE` is the last granted lease,
 /// `$MEMBER` the member, `$DIR` the program's directory and `$DEAD` an address that refuses connections.
@@ -439,15 +439,8 @@ struct Output {
 impl Program {
     fn start(path: PathBuf, etcd: &Path, dead: String) -> Program {
         let dir = tempfile::tempdir().unwrap();
-        let members = [Identity::new("m0")];
-        let process = start_member(
-            etcd,
-            &members[0],
-            &dir.path().join("data"),
-            &initial_cluster(&members),
-            &[],
-        );
-        let [identity] = members;
+        let identity = Identity::new("m0");
+        let process = start_alone(etcd, &identity, &dir.path().join("data"), &[]);
         let mut program = Program {
             path,
             identity,

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use crate::fixture::process::{quorate, start_member};
-use test_support::{Identity, initial_cluster};
+use crate::fixture::process::{quorate, start_alone};
+use test_support::Identity;
 
 fn etcdctl(member: &Identity, arguments: &[&str]) -> Child {
     Command::new(quorate())
@@ -22,13 +22,12 @@ fn etcdctl(member: &Identity, arguments: &[&str]) -> Child {
 #[test]
 fn lock_is_given_up_when_the_member_stops_answering() {
     let dir = tempfile::tempdir().unwrap();
-    let members = [Identity::new("m")];
-    let cluster = initial_cluster(&members);
-    let member = start_member(&quorate(), &members[0], &dir.path().join("m"), &cluster, &[]);
+    let identity = Identity::new("m");
+    let member = start_alone(&quorate(), &identity, &dir.path().join("m"), &[]);
 
-    let holder = etcdctl(&members[0], &["lock", "--ttl=8", "alone"]);
+    let holder = etcdctl(&identity, &["lock", "--ttl=8", "alone"]);
     let guard = etcdctl(
-        &members[0],
+        &identity,
         &[
             "lock",
             "--ttl=8",

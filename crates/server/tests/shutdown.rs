@@ -1,14 +1,14 @@
 //! A member without connections stops without waiting for the end of its grace period.
 
-use crate::fixture::process::{quorate, start_member};
-use test_support::{Identity, initial_cluster};
+use crate::fixture::process::{quorate, start_alone};
+use test_support::Identity;
 
 /// Starts and stops a member. Returns the number of tasks that were still running when the grace period ended.
 fn cancelled_tasks() -> u64 {
     let dir = tempfile::tempdir().unwrap();
     let (identity, data_dir) = (Identity::new("m"), dir.path().join("m"));
     let log = || std::fs::read_to_string(data_dir.with_extension("log")).unwrap();
-    let mut member = start_member(&quorate(), &identity, &data_dir, &initial_cluster([&identity]), &[]);
+    let mut member = start_alone(&quorate(), &identity, &data_dir, &[]);
     member.wait_for("the member is ready", || {
         log().contains("ready to serve client requests")
     });

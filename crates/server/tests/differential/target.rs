@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb::WatchResponse;
-use test_support::{Identity, Process, eventually, initial_cluster};
+use test_support::{Identity, Process, eventually};
 use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::client::{Client, RawCodec};
-use crate::fixture::process::start_member;
+use crate::fixture::process::start_alone;
 
 /// IDs from here on belong to watchers that only show whether all events have arrived. Their events are not compared.
 pub const HELPER_WATCH_IDS: i64 = 1_000_000;
@@ -36,17 +36,10 @@ pub struct Target {
 
 impl Target {
     pub async fn start(program: &Path, name: &str, dir: &Path) -> Target {
-        let members = [Identity::new("m")];
+        let identity = Identity::new("m");
         let flags = ["--bcrypt-cost=4", "--log-level=warn", "--unsafe-no-fsync"];
-        let process = start_member(
-            program,
-            &members[0],
-            &dir.join(name),
-            &initial_cluster(&members),
-            &flags,
-        );
-        let channel = Channel::from_shared(members[0].client.url()).unwrap().connect_lazy();
-        let [identity] = members;
+        let process = start_alone(program, &identity, &dir.join(name), &flags);
+        let channel = Channel::from_shared(identity.client.url()).unwrap().connect_lazy();
         let mut target = Target {
             _process: process,
             _identity: identity,

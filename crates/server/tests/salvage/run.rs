@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use super::directory::Directory;
 use super::workload::{History, Keyspace, log_in};
 use crate::fixture::member::with_token;
-use crate::fixture::process::{quorate, start_member};
+use crate::fixture::process::{quorate, start_alone};
 
 /// A cluster of one member, which is killed when this is dropped.
 pub struct Member {
@@ -27,8 +27,7 @@ pub struct Member {
 impl Member {
     pub async fn start(program: &Path, identity: &Identity, data_dir: &Path, flags: &[&str]) -> Member {
         let flags = [flags, &["--bcrypt-cost=4", "--snapshot-count=100"]].concat();
-        let cluster = initial_cluster(std::slice::from_ref(identity));
-        let process = start_member(program, identity, data_dir, &cluster, &flags);
+        let process = start_alone(program, identity, data_dir, &flags);
         let description = format!("a member starts from {}", data_dir.display());
         let channel = eventually(&description, async || {
             let channel = Channel::from_shared(identity.client.url())
