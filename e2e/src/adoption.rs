@@ -170,7 +170,7 @@ async fn wait(local: &LocalCluster, wanted: &str, voters: usize) -> anyhow::Resu
 }
 
 async fn plan(local: &LocalCluster) -> anyhow::Result<String> {
-    let (manifest, directory) = (local.manifest_path(), local.directory());
+    let (manifest, directory) = (local.manifest_path(), local.root());
     let (manifest, directory) = (manifest.display().to_string(), directory.display().to_string());
     let plan = local
         .quorate(&["plan", "-f", &manifest, "--dir", &directory])
@@ -239,7 +239,7 @@ async fn hand_over(
     root: PathBuf,
     with_tls: bool,
 ) -> anyhow::Result<Vec<Successor>> {
-    let directory = local.directory().display().to_string();
+    let directory = local.root().display().to_string();
     let handover = async |arguments: &[&str]| -> anyhow::Result<String> {
         let mut all = vec!["kubectl", "handover", "db", "--dir", &directory];
         all.extend(arguments);

@@ -58,7 +58,7 @@ impl<'a> Bench<'a> {
         ))?;
         let (revision, end) = (self.cluster.access()?.revision().await?, Instant::now() + TIMEOUT);
         loop {
-            let text = std::fs::read_to_string(self.cluster.root().join("backups/log.json")).unwrap_or_default();
+            let text = std::fs::read_to_string(self.cluster.cluster().join("backups/log.json")).unwrap_or_default();
             let archived =
                 serde_json::from_str::<Value>(&text).unwrap_or_default()["status"]["archive"]["revision"].as_i64();
             if if on {
@@ -119,7 +119,7 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
     let mut report = Report::new("bench, continuous backup");
     let bench = Bench::create(programs).await?;
     let [directory, into] =
-        [bench.cluster.directory(), bench.cluster.scratch("restored.db")].map(|path| path.display().to_string());
+        [bench.cluster.root(), bench.cluster.scratch("restored.db")].map(|path| path.display().to_string());
     let backups = bench.cluster.manifest_path().with_file_name("backups");
     let source = serde_json::json!({ "directory": { "path": backups } }).to_string();
     bench.record(true).await?;

@@ -111,7 +111,7 @@ fn read_source(path: &str) -> anyhow::Result<String> {
 
 /// Waits for the directory that stands for a client's Secret.
 async fn secret(local: &LocalCluster, name: &str) -> anyhow::Result<PathBuf> {
-    let directory = local.root().join("clients").join(name);
+    let directory = local.cluster().join("clients").join(name);
     let exists = |_: &Status| directory.join("endpoints").exists();
     local.wait_until(&format!("the Secret {name}"), TIMEOUT, exists).await?;
     Ok(directory)

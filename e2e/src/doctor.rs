@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
-use test_support::ReservedPort;
+use test_support::{MemberFlags, ReservedPort, Urls};
 use tokio::process::Command;
 
 /// Part of a finding's name, and of its remedy.
@@ -155,21 +155,26 @@ async fn plain(programs: &Programs, directory: &Path, report: &mut Report) -> an
 async fn open(programs: &Programs, directory: &Path, report: &mut Report) -> anyhow::Result<()> {
     let tls = Tls::generate(&directory.join("tls"))?;
     let (client_port, peer_port) = (ReservedPort::new(), ReservedPort::new());
-    let (client, peer) = (client_port.number(), peer_port.number());
+    let (client, peer) = (client_port.number(), peer_port.url());
     let file = |name: &str| directory.join("tls").join(name).display().to_string();
     let url = format!("https://127.0.0.1:{client}");
     let access = tls.access(vec![url.clone()]);
+    let member = MemberFlags {
+        name: "open",
+        data_dir: &directory.join("data"),
+        client: Urls {
+            listen: &format!("https://0.0.0.0:{client}"),
+            advertise: &url,
+        },
+        peer: Urls::same(&peer),
+        initial_cluster: &format!("open={peer}"),
+    };
     let start = async |quota: i64| {
         let mut command = Command::new(programs.upstream("etcd")?);
         command
-            .args(["--name=open", "--log-level=warn", "--auto-compaction-retention=1h"])
+            .args(member.to_vec())
+            .args(["--log-level=warn", "--auto-compaction-retention=1h"])
             .arg(format!("--quota-backend-bytes={quota}"))
-            .arg(format!("--data-dir={}", directory.join("data").display()))
-            .arg(format!("--listen-client-urls=https://0.0.0.0:{client}"))
-            .arg(format!("--advertise-client-urls={url}"))
-            .arg(format!("--listen-peer-urls=http://127.0.0.1:{peer}"))
-            .arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"))
-            .arg(format!("--initial-cluster=open=http://127.0.0.1:{peer}"))
             .arg(format!("--cert-file={}", file("cert.pem")))
             .arg(format!("--key-file={}", file("key.pem")));
         let etcd = BackgroundProcess::start(command, &directory.join("open.log"))?;

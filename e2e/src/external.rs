@@ -71,7 +71,7 @@ async fn run(programs: &Programs, report: &mut Report) -> anyhow::Result<()> {
 }
 
 async fn command(local: &LocalCluster, arguments: &[&str]) -> anyhow::Result<String> {
-    let directory = local.directory().display().to_string();
+    let directory = local.root().display().to_string();
     let mut all = vec!["kubectl"];
     all.extend(arguments);
     all.extend(["--dir", &directory]);
@@ -135,13 +135,13 @@ async fn back_up(local: &mut LocalCluster, spec: &str, tls: &Tls) -> anyhow::Res
         .replace("name: db", "name: copy");
     local.extra_documents += &format!("---\n{restored}");
     local.write_spec(spec)?;
-    let status = local.directory().join("copy/status.yaml");
+    let status = local.root().join("copy/status.yaml");
     let end = Instant::now() + TIMEOUT;
     while read_status(&status).is_none_or(|status| status.phase != "Running") {
         ensure!(Instant::now() < end, "not restored:\n{}", local.log_tail());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let copy = Access::from_client_env(&local.directory().join("copy/client.env"))?;
+    let copy = Access::from_client_env(&local.root().join("copy/client.env"))?;
     let mut counts = Vec::new();
     for access in [local.access()?, copy] {
         let mut client = access.client().await?;
@@ -155,7 +155,7 @@ async fn back_up(local: &mut LocalCluster, spec: &str, tls: &Tls) -> anyhow::Res
 async fn inspect(local: &LocalCluster) -> anyhow::Result<String> {
     let top = command(local, &["top", "db"]).await?;
     ensure!(top.contains("junk/"), "{top}");
-    let directory = local.directory().display().to_string();
+    let directory = local.root().display().to_string();
     let arguments = ["kubectl", "doctor", "db", "--dir", &directory];
     let doctor = local.quorate(&arguments).await?.stdout;
     // Quorate did not start the members, so the remedies are flags.
@@ -186,7 +186,7 @@ async fn fail(local: &LocalCluster, servers: &mut Servers) -> anyhow::Result<Str
 }
 
 async fn delete(local: &LocalCluster, servers: &Servers) -> anyhow::Result<String> {
-    let directory = local.directory().display().to_string();
+    let directory = local.root().display().to_string();
     local
         .quorate(&["local", "delete", "db", "--dir", &directory])
         .await?

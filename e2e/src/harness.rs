@@ -1,6 +1,7 @@
 //! What the suites share: clusters, child processes, load, faults and reports. The other modules of this crate are suites.
 
 pub mod access;
+pub mod api_server;
 pub mod hanging_disk;
 pub mod history;
 pub mod load;

@@ -143,7 +143,7 @@ impl Large<'_> {
         );
         client.compact(revision, Some(physical)).await?;
         let mut command = Command::new(&self.programs.quorate);
-        command.args(["kubectl", "defrag", "--dir"]).arg(self.local.directory());
+        command.args(["kubectl", "defrag", "--dir"]).arg(self.local.root());
         run(command, TIMEOUT).await?.success()?;
         for mut client in self.clients().await? {
             let status = client.status().await?;
@@ -158,7 +158,7 @@ impl Large<'_> {
     /// Only the backup is left.
     async fn restore(&mut self) -> anyhow::Result<String> {
         self.local.interrupt().await?;
-        std::fs::remove_dir_all(self.local.directory())?;
+        std::fs::remove_dir_all(self.local.root())?;
         self.local.extra_documents.clear();
         let bootstrap = "bootstrap: {restore: {source: {directory: {path: backups}}}}";
         self.local.write_spec(&format!("{}\n{bootstrap}", self.spec))?;

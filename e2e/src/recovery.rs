@@ -41,7 +41,7 @@ struct AvailabilityMonitor {
 impl AvailabilityMonitor {
     fn start(local: &LocalCluster) -> AvailabilityMonitor {
         let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, path) = (Arc::clone(&stop), local.root().join("status.yaml"));
+        let (stopped, path) = (Arc::clone(&stop), local.status_path());
         let task = tokio::spawn(async move {
             let mut statuses = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
@@ -433,7 +433,7 @@ async fn automatic_from_manifest(programs: &Programs) -> anyhow::Result<String> 
     // The operator's records of backups are lost, too. Only the store is left.
     local.kill_operator().await?;
     delete_all_members(&local)?;
-    std::fs::remove_dir_all(local.root().join("backups"))?;
+    std::fs::remove_dir_all(local.cluster().join("backups"))?;
     local.start_operator()?;
     let recovered = wait_recovered(&local, &before).await?;
     let new_revision = check_restored(&local, last_revision).await?;
@@ -458,7 +458,7 @@ async fn restore_from_store(programs: &Programs) -> anyhow::Result<String> {
     ] {
         local.kill_operator().await?;
         delete_all_members(&local)?;
-        std::fs::remove_dir_all(local.directory())?;
+        std::fs::remove_dir_all(local.root())?;
         local.write_spec(&format!("replicas: 3\nbootstrap:\n  restore:\n    {restore}"))?;
         local.start_operator()?;
         let start = Instant::now();

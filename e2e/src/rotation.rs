@@ -71,7 +71,7 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
     let old = local.scratch("old-tls");
     std::fs::create_dir(&old)?;
     for file in ["ca.crt", "client.crt", "client.key"] {
-        std::fs::copy(local.root().join("tls").join(file), old.join(file))?;
+        std::fs::copy(local.cluster().join("tls").join(file), old.join(file))?;
     }
     let names = local.member_names();
     let pids: BTreeMap<String, Option<i32>> = names.iter().map(|name| (name.clone(), local.pid(name))).collect();
@@ -93,7 +93,7 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
     ] {
         report.check(stage, local.wait_for_log(stage, STAGE_TIMEOUT).await);
     }
-    let current = local.root().join("tls");
+    let current = local.cluster().join("tls");
     report.check(
         "a client that has not reloaded its files is served",
         health(&local, &old, &old).await,
@@ -144,7 +144,7 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
     );
     local
         .quorate_within(
-            &["revoke", "--yes", "--dir", &local.directory().to_string_lossy()],
+            &["revoke", "--yes", "--dir", &local.root().to_string_lossy()],
             STAGE_TIMEOUT,
         )
         .await?

@@ -8,8 +8,9 @@ use crate::harness::local::LocalCluster;
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
 use anyhow::{Context, ensure};
-use servers::{BUCKET, Expiry, Store};
+use servers::{Expiry, Store};
 use std::time::{Duration, Instant};
+use test_support::store::BUCKET;
 
 /// Longer than the minute between two backups of the schedule.
 const TIMEOUT: Duration = Duration::from_secs(180);

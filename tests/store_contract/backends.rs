@@ -9,15 +9,12 @@ use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use std::any::Any;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
-use test_support::{Process, ReservedPort, run, tool, try_run};
+pub use test_support::store::BUCKET;
+use test_support::store::{Bucket, GOOGLE_KEY, StoreKind, StoreSetup};
 
-pub const BUCKET: &str = "backups";
 const AZURE_ACCOUNT: &str = "quorate";
 const AZURE_KEY: &str = "c2VjcmV0";
-/// Emulators need no token, so this key signs none.
-const GOOGLE_KEY: &str = r#"{"type": "service_account", "private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
@@ -119,148 +116,47 @@ impl Backend {
         }
     }
 
+    fn third_party(protocol: Protocol, kind: StoreKind) -> Backend {
+        let (account, key) = match protocol {
+            Protocol::Azure => (AZURE_ACCOUNT, AZURE_KEY),
+            Protocol::S3 | Protocol::Google => (ACCESS_KEY, SECRET_KEY),
+        };
+        let setup = StoreSetup::new(kind, account, key).unwrap();
+        Backend::new(protocol, setup.address(), (setup.start(), setup))
+    }
+
     pub fn versitygw() -> Backend {
-        let arguments = format!("--access {ACCESS_KEY} --secret {SECRET_KEY} --port 127.0.0.1:PORT0 posix objects");
-        Server::start(Command::new(tool("versitygw")), &arguments).with_s3_bucket()
+        Backend::third_party(Protocol::S3, StoreKind::Versitygw(Bucket::Plain))
     }
 
     pub fn locked_versitygw() -> Backend {
-        let arguments = format!(
-            "--access {ACCESS_KEY} --secret {SECRET_KEY} --port 127.0.0.1:PORT0 posix --versioning-dir ../versions objects"
-        );
-        Server::start(Command::new(tool("versitygw")), &arguments).with_locked_bucket()
+        Backend::third_party(Protocol::S3, StoreKind::Versitygw(Bucket::Locked))
     }
 
     pub fn minio() -> Backend {
-        Backend::start_minio().with_s3_bucket()
+        Backend::third_party(Protocol::S3, StoreKind::Minio(Bucket::Plain))
     }
 
     pub fn locked_minio() -> Backend {
-        Backend::start_minio().with_locked_bucket()
-    }
-
-    fn start_minio() -> Server {
-        let mut minio = Command::new(tool("minio"));
-        minio.envs([("MINIO_ROOT_USER", ACCESS_KEY), ("MINIO_ROOT_PASSWORD", SECRET_KEY)]);
-        minio.envs([("MINIO_UPDATE", "off"), ("MINIO_BROWSER", "off")]);
-        Server::start(minio, "server objects --address 127.0.0.1:PORT0 --certs-dir certs")
+        Backend::third_party(Protocol::S3, StoreKind::Minio(Bucket::Locked))
     }
 
     pub fn seaweedfs() -> Backend {
-        let mut weed = Command::new(tool("weed"));
-        weed.envs([("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)]);
-        let arguments = "server -dir=objects -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.volumeSizeLimitMB=256 \
-            -volume.max=32 -s3 -s3.port=PORT0 -s3.port.grpc=PORT1 -s3.port.iceberg=0 -master.port=PORT2 -master.port.grpc=PORT3 \
-            -volume.port=PORT4 -volume.port.grpc=PORT5 -filer.port=PORT6 -filer.port.grpc=PORT7";
-        Server::start(weed, arguments).with_s3_bucket()
+        Backend::third_party(Protocol::S3, StoreKind::SeaweedFs)
     }
 
     pub fn azurite() -> Backend {
-        let mut azurite = Command::new(tool("azurite-blob"));
-        azurite.env("AZURITE_ACCOUNTS", format!("{AZURE_ACCOUNT}:{AZURE_KEY}"));
-        let server = Server::start(
-            azurite,
-            "--blobHost 127.0.0.1 --blobPort PORT0 --disableTelemetry --skipApiVersionCheck",
-        );
-        let url = format!("http://{}/{AZURE_ACCOUNT}", server.address());
-        run(Command::new(tool("azure-container")).args([&url, AZURE_ACCOUNT, AZURE_KEY, BUCKET]));
         Backend {
             path: format!("/{AZURE_ACCOUNT}"),
-            ..Backend::new(Protocol::Azure, server.address(), server)
+            ..Backend::third_party(Protocol::Azure, StoreKind::Azurite)
         }
     }
 
     pub fn fake_gcs() -> Backend {
-        let server = Server::start(Command::new(tool("fake-gcs")), &format!("127.0.0.1:PORT0 {BUCKET}"));
         Backend {
             has_multipart_uploads: false,
             is_strict: false,
-            ..Backend::new(Protocol::Google, server.address(), server)
+            ..Backend::third_party(Protocol::Google, StoreKind::FakeGcs)
         }
-    }
-}
-
-struct Server {
-    process: Process,
-    ports: [ReservedPort; 8],
-    _directory: tempfile::TempDir,
-}
-
-impl Server {
-    /// `arguments` has the placeholders PORT0 to PORT7. Clients connect to the first.
-    fn start(mut command: Command, arguments: &str) -> Server {
-        let (ports, directory) = (
-            std::array::from_fn(|_| ReservedPort::new()),
-            tempfile::tempdir().unwrap(),
-        );
-        for name in ["objects", "versions"] {
-            std::fs::create_dir(directory.path().join(name)).unwrap();
-        }
-        let arguments = ports
-            .iter()
-            .enumerate()
-            .fold(arguments.to_owned(), |text, (index, port): (_, &ReservedPort)| {
-                text.replace(&format!("PORT{index}"), &port.number().to_string())
-            });
-        command.current_dir(directory.path()).args(arguments.split_whitespace());
-        let mut process = Process::spawn(&mut command, &directory.path().join("log"));
-        process.wait_for("the store listens", || std::net::TcpStream::connect(ports[0].address()));
-        Server {
-            process,
-            ports,
-            _directory: directory,
-        }
-    }
-
-    fn address(&self) -> String {
-        self.ports[0].address()
-    }
-
-    fn with_s3_bucket(mut self) -> Backend {
-        self.put_bucket("", &[]);
-        Backend::new(Protocol::S3, self.address(), self)
-    }
-
-    /// Nobody can delete a version for a day.
-    fn with_locked_bucket(mut self) -> Backend {
-        let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
-            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
-        self.put_bucket("", &["-H", "x-amz-bucket-object-lock-enabled: true"]);
-        self.put_bucket(
-            "?object-lock=",
-            &[
-                "-d",
-                rule,
-                "-H",
-                "Content-Type: text/xml",
-                "-H",
-                "Content-MD5: bAtV4GhRHjlhyrqo+OfhYg==",
-            ],
-        );
-        Backend::new(Protocol::S3, self.address(), self)
-    }
-
-    fn put_bucket(&mut self, query: &str, arguments: &[&str]) {
-        let mut curl = Command::new(tool("curl"));
-        curl.args([
-            "--silent",
-            "--fail-with-body",
-            "--noproxy",
-            "*",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-X",
-            "PUT",
-        ]);
-        curl.args([
-            "-H",
-            "x-amz-content-sha256: UNSIGNED-PAYLOAD",
-            "--user",
-            &format!("{ACCESS_KEY}:{SECRET_KEY}"),
-        ]);
-        curl.args(arguments)
-            .arg(format!("http://{}/{BUCKET}{query}", self.address()));
-        self.process
-            .wait_for("the bucket is created", || try_run(&mut curl, ""));
     }
 }

@@ -4,16 +4,15 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::json;
 use tempfile::TempDir;
 
-use crate::{Etcd, Process, ReservedPort, run, tool, try_run, wait_for};
+use crate::{ApiServerSetup, Etcd, Process, run, tool, try_run, wait_for};
 
 pub struct ApiServer {
     // Fields are dropped in this order.
     process: Process,
     _store: Option<(Etcd, TempDir)>,
-    _port: ReservedPort,
+    setup: ApiServerSetup,
     directory: TempDir,
 }
 
@@ -32,53 +31,23 @@ impl ApiServer {
     /// Starts this binary with a store that the caller runs, and waits until it is ready. `flags` override the defaults.
     pub fn start_with(binary: &Path, etcd_servers: &str, flags: &[&str]) -> ApiServer {
         let directory = tempfile::tempdir().expect("a directory");
-        let write = |name: &str, text: String| std::fs::write(directory.path().join(name), text).expect(name);
-        let port = ReservedPort::new();
-        let token = format!("{:032x}", rand::random::<u128>());
-        write("tokens.csv", format!("{token},admin,admin,system:masters\n"));
-        // The API server cannot derive the public key from this format.
-        let key = rcgen::KeyPair::generate().expect("a key");
-        write("accounts.key", key.serialize_pem() + &key.public_key_pem());
-        let cluster = json!({
-            "server": format!("https://{}", port.address()),
-            "certificate-authority": directory.path().join("apiserver.crt"),
-        });
-        let kubeconfig = json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
-            "clusters": [{"name": "test", "cluster": cluster}],
-            "users": [{"name": "admin", "user": {"token": token}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin", "namespace": "default"}}],
-        });
-        write("kubeconfig", kubeconfig.to_string());
-
-        let mut command = Command::new(binary);
+        let setup = ApiServerSetup::new(directory.path(), None).expect("writes the server's files");
+        let mut command = setup.command(binary).expect("the binary has a path");
         command
-            .current_dir(&directory)
             .arg(format!("--etcd-servers={etcd_servers}"))
-            .arg(format!("--secure-port={}", port.number()))
-            .args([
-                "--bind-address=127.0.0.1",
-                "--advertise-address=127.0.0.1",
-                "--endpoint-reconciler-type=none",
-                "--cert-dir=.",
-                "--token-auth-file=tokens.csv",
-                "--authorization-mode=RBAC",
-                "--service-cluster-ip-range=10.96.0.0/16",
-                "--service-account-issuer=https://kubernetes.default.svc",
-                "--service-account-key-file=accounts.key",
-                "--service-account-signing-key-file=accounts.key",
-                "--disable-admission-plugins=ServiceAccount",
-            ])
+            .arg("--authorization-mode=RBAC")
+            .arg("--disable-admission-plugins=ServiceAccount")
             .args(flags);
-        let mut process = Process::spawn(&mut command, &directory.path().join("kube-apiserver.log"));
-        process.wait_for("kube-apiserver listens", || TcpStream::connect(port.address()));
+
+        let mut process = Process::spawn(&mut command, &setup.log_path());
+        process.wait_for("kube-apiserver listens", || TcpStream::connect(setup.address()));
         let mut server = ApiServer {
             process,
             _store: None,
-            _port: port,
+            setup,
             directory,
         };
-        for path in ["/readyz", "/api/v1/namespaces/default"] {
+        for path in ApiServerSetup::READINESS_PATHS {
             let mut get = server.command("kubectl");
             get.args(["get", "--request-timeout=30s", "--raw", path]);
             server.process.wait_for(path, || try_run(&mut get, ""));
@@ -88,7 +57,7 @@ impl ApiServer {
 
     /// The kubeconfig of a cluster administrator.
     pub fn kubeconfig(&self) -> PathBuf {
-        self.directory.path().join("kubeconfig")
+        self.setup.kubeconfig()
     }
 
     /// A tool such as kubectl or helm that talks to this server, and ignores the user's configuration.

@@ -1,13 +1,14 @@
 //! A directory of the local platform with the cluster `db`, and the operator that manages it.
 
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::{Process, output_text, wait_for};
+use crate::{LocalDirectory, Process, output_text, wait_for};
 
 pub struct LocalCluster {
     quorate: PathBuf,
-    pub directory: tempfile::TempDir,
+    pub directory: LocalDirectory,
     pub operator: Option<Process>,
     /// Runs the members instead of our server.
     pub server: Option<PathBuf>,
@@ -24,43 +25,29 @@ impl LocalCluster {
     pub fn new(quorate: impl Into<PathBuf>) -> LocalCluster {
         LocalCluster {
             quorate: quorate.into(),
-            directory: tempfile::tempdir().expect("a directory"),
+            directory: LocalDirectory::new(tempfile::tempdir().expect("a directory")),
             operator: None,
             server: None,
         }
     }
 
-    /// The value of `--dir`.
-    pub fn root(&self) -> PathBuf {
-        self.directory.path().join("data")
-    }
-
-    /// The directory of the cluster `db`.
-    pub fn cluster(&self) -> PathBuf {
-        self.root().join("db")
-    }
-
     pub fn write_manifest(&self, text: &str) {
-        std::fs::write(self.directory.path().join("db.yaml"), text).expect("writes the manifest");
+        self.directory.write_manifest(text).expect("writes the manifest");
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(&self.quorate);
-        command.args(arguments).arg(self.root());
-        if let Some(server) = &self.server {
-            command.env("QUORATE_SERVER_BIN", server);
-        }
-        command
+    fn environment(&self) -> Option<(&str, &PathBuf)> {
+        self.server.as_ref().map(|server| ("QUORATE_SERVER_BIN", server))
     }
 
     /// Runs `quorate` with the directory as its last argument. Returns whether it succeeded, and all that it printed.
     pub fn quorate(&self, arguments: &[&str]) -> (bool, String) {
-        outcome(&mut self.command(arguments))
+        let mut command = Command::new(&self.quorate);
+        outcome(command.args(arguments).arg(self.root()).envs(self.environment()))
     }
 
     /// Runs our `etcdctl` as a user with `client.env`. Returns whether it succeeded, and all that it printed.
     pub fn etcdctl(&self, arguments: &[&str]) -> (bool, String) {
-        let env = std::fs::read_to_string(self.cluster().join("client.env")).expect("client.env");
+        let env = std::fs::read_to_string(self.client_env()).expect("client.env");
         let mut command = Command::new(&self.quorate);
         for line in env.lines().filter_map(|line| line.strip_prefix("export ")) {
             let (name, value) = line.split_once('=').expect("a variable");
@@ -70,10 +57,10 @@ impl LocalCluster {
     }
 
     pub fn start_operator(&mut self) {
-        let log = self.directory.path().join("up.log");
+        let log = self.log_path();
         std::fs::write(&log, "").expect("empties the log");
-        let mut command = self.command(&["local", "up", "--dir"]);
-        command.arg("-f").arg(self.directory.path().join("db.yaml"));
+        let mut command = self.up_command(&self.quorate);
+        command.envs(self.environment());
         self.operator = Some(Process::spawn(&mut command, &log));
     }
 
@@ -84,12 +71,20 @@ impl LocalCluster {
 
     /// Output of the operator since its last start.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("up.log")).unwrap_or_default()
+        std::fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
     /// Waits for a text in the operator's output.
     pub fn wait_for_log(&self, text: &str) {
         wait_for(&format!("the operator logs {text:?}"), || self.log().contains(text));
+    }
+}
+
+impl Deref for LocalCluster {
+    type Target = LocalDirectory;
+
+    fn deref(&self) -> &LocalDirectory {
+        &self.directory
     }
 }
 
@@ -101,10 +96,7 @@ impl Drop for LocalCluster {
                 .into_iter()
                 .flatten()
                 .flatten();
-            for path in backups
-                .map(|entry| entry.path())
-                .chain([self.cluster().join("status.yaml")])
-            {
+            for path in backups.map(|entry| entry.path()).chain([self.status_path()]) {
                 eprintln!(
                     "--- {}\n{}",
                     path.display(),

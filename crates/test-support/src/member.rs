@@ -5,6 +5,44 @@ use std::process::Command;
 
 use crate::{Process, ReservedPort};
 
+/// The flags that every member needs.
+pub struct MemberFlags<'a> {
+    pub name: &'a str,
+    pub data_dir: &'a Path,
+    pub client: Urls<'a>,
+    pub peer: Urls<'a>,
+    pub initial_cluster: &'a str,
+}
+
+/// Where a member listens, and where it tells others to connect.
+pub struct Urls<'a> {
+    pub listen: &'a str,
+    pub advertise: &'a str,
+}
+
+impl Urls<'_> {
+    pub fn same(url: &str) -> Urls<'_> {
+        Urls {
+            listen: url,
+            advertise: url,
+        }
+    }
+}
+
+impl MemberFlags<'_> {
+    pub fn to_vec(&self) -> Vec<String> {
+        vec![
+            format!("--name={}", self.name),
+            format!("--data-dir={}", self.data_dir.display()),
+            format!("--listen-client-urls={}", self.client.listen),
+            format!("--advertise-client-urls={}", self.client.advertise),
+            format!("--listen-peer-urls={}", self.peer.listen),
+            format!("--initial-advertise-peer-urls={}", self.peer.advertise),
+            format!("--initial-cluster={}", self.initial_cluster),
+        ]
+    }
+}
+
 /// The name and the addresses of a member, which it keeps when it restarts.
 pub struct Identity {
     pub name: String,
@@ -24,14 +62,15 @@ impl Identity {
     /// Starts `server` as this member. `flags` override the defaults. The log is next to the data directory.
     pub fn start(&self, server: &mut Command, data_dir: &Path, initial_cluster: &str, flags: &[&str]) -> Process {
         let (client, peer) = (self.client.url(), self.peer.url());
+        let member = MemberFlags {
+            name: &self.name,
+            data_dir,
+            client: Urls::same(&client),
+            peer: Urls::same(&peer),
+            initial_cluster,
+        };
         server
-            .arg(format!("--name={}", self.name))
-            .arg(format!("--data-dir={}", data_dir.display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster={initial_cluster}"))
+            .args(member.to_vec())
             .args(flags)
             // Enables etcd's internal checks, as its own tests do.
             .env("ETCD_VERIFY", "all");

@@ -2,9 +2,10 @@
 
 use super::{TIMEOUT, check_contains};
 use crate::harness::local::{LocalCluster, manifest};
-use crate::harness::process::Programs;
+use crate::harness::process::{self, Programs};
 use crate::harness::report::Report;
 use anyhow::{Context, ensure};
+use std::time::Duration;
 
 struct InvalidManifest {
     name: &'static str,
@@ -66,14 +67,11 @@ pub async fn check(programs: &Programs, report: &mut Report) {
 async fn rejected_by_up(programs: &Programs, manifest: &InvalidManifest) -> anyhow::Result<String> {
     let local = LocalCluster::prepare(programs, "replicas: 3")?;
     local.write_manifest(&manifest.text)?;
-    let (file, directory) = (local.manifest_path(), local.directory());
-    let (file, directory) = (file.to_string_lossy(), directory.to_string_lossy());
-    let output = local
-        .quorate(&["local", "up", "-f", &file, "--dir", &directory])
-        .await?;
+    let file = local.manifest_path().display().to_string();
+    let output = process::run(local.up_command(&programs.quorate).into(), Duration::from_secs(60)).await?;
     ensure!(output.code == Some(1), "exit code {:?}", output.code);
-    ensure!(!local.root().exists(), "a cluster was created");
-    check_contains(&output.stderr.replace(&*file, "FILE"), manifest.error)
+    ensure!(!local.cluster().exists(), "a cluster was created");
+    check_contains(&output.stderr.replace(&file, "FILE"), manifest.error)
 }
 
 /// The last valid manifest remains in effect.
@@ -102,10 +100,10 @@ async fn deleted_by_command_only(programs: &Programs) -> anyhow::Result<String> 
         .wait_for_log("keeps running; to delete it: quorate local delete db", TIMEOUT)
         .await?;
     local.access()?.client().await?.put("still", "there", None).await?;
-    let directory = local.directory();
+    let directory = local.root();
     let directory = directory.to_string_lossy();
     let output = local.quorate(&["local", "delete", "db", "--dir", &directory]).await?;
     ensure!(output.code == Some(0), "{}", output.stderr);
-    ensure!(!local.root().exists(), "its directory still exists");
+    ensure!(!local.cluster().exists(), "its directory still exists");
     Ok(output.stdout.trim().replace('\n', "; "))
 }

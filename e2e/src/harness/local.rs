@@ -10,17 +10,16 @@ use crate::harness::process::{
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use serde::Deserialize;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use test_support::LocalDirectory;
 use tokio::process::Command;
-
-/// Name of the cluster in every manifest.
-const CLUSTER: &str = "db";
 
 #[derive(Debug)]
 pub struct LocalCluster {
     programs: Programs,
-    temp: tempfile::TempDir,
+    directory: LocalDirectory,
     operator: Option<BackgroundProcess>,
     /// Further documents of the manifest, each starting with `---`.
     pub extra_documents: String,
@@ -120,16 +119,11 @@ pub fn read_status(path: &Path) -> Option<Status> {
     serde_yaml::from_str(&text).ok()
 }
 
-#[derive(Debug, Deserialize)]
-struct PidFile {
-    pid: i32,
-}
-
 /// The manifest of a cluster with this spec, in YAML.
 pub fn manifest(spec: &str) -> String {
     let spec: Vec<String> = spec.lines().map(|line| format!("  {line}")).collect();
     format!(
-        "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: {CLUSTER}\nspec:\n{}\n",
+        "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata:\n  name: db\nspec:\n{}\n",
         spec.join("\n")
     )
 }
@@ -153,7 +147,7 @@ impl LocalCluster {
         }
         let local = LocalCluster {
             programs: programs.clone(),
-            temp: tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?,
+            directory: LocalDirectory::new(tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?),
             operator: None,
             extra_documents: String::new(),
             environment: Vec::new(),
@@ -178,38 +172,12 @@ impl LocalCluster {
 
     /// Replaces the spec in the manifest.
     pub fn write_spec(&self, spec: &str) -> anyhow::Result<()> {
-        self.write_manifest(&(manifest(spec) + &self.extra_documents))
-    }
-
-    /// Replaces the manifest atomically.
-    pub fn write_manifest(&self, text: &str) -> anyhow::Result<()> {
-        let new = self.manifest_path().with_extension("new");
-        std::fs::write(&new, text)?;
-        std::fs::rename(&new, self.manifest_path())?;
-        Ok(())
-    }
-
-    pub fn manifest_path(&self) -> PathBuf {
-        self.temp.path().join("cluster.yaml")
-    }
-
-    /// The value of `--dir`.
-    pub fn directory(&self) -> PathBuf {
-        self.temp.path().join("d")
+        Ok(self.write_manifest(&(manifest(spec) + &self.extra_documents))?)
     }
 
     /// A path for other files of a suite.
     pub fn scratch(&self, name: &str) -> PathBuf {
-        self.temp.path().join(name)
-    }
-
-    /// The directory of the cluster.
-    pub fn root(&self) -> PathBuf {
-        self.directory().join(CLUSTER)
-    }
-
-    pub fn client_env(&self) -> PathBuf {
-        self.root().join("client.env")
+        self.path().join(name)
     }
 
     /// For a load that follows changes of the members.
@@ -223,15 +191,9 @@ impl LocalCluster {
     }
 
     pub fn start_operator(&mut self) -> anyhow::Result<()> {
-        let mut command = Command::new(&self.programs.quorate);
-        command
-            .args(["local", "up", "-f"])
-            .arg(self.manifest_path())
-            .arg("--dir")
-            .arg(self.directory())
-            .envs(self.environment.iter().map(|(name, value)| (name, value)));
-        let log = self.temp.path().join("operator.log");
-        self.operator = Some(BackgroundProcess::start(command, &log)?);
+        let mut command = self.up_command(&self.programs.quorate);
+        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
+        self.operator = Some(BackgroundProcess::start(command.into(), &self.log_path())?);
         Ok(())
     }
 
@@ -257,8 +219,8 @@ impl LocalCluster {
 
     /// The operator's output, and its events.
     pub fn log(&self) -> String {
-        let log = std::fs::read_to_string(self.temp.path().join("operator.log")).unwrap_or_default();
-        let events = std::fs::read_to_string(self.root().join("events.log")).unwrap_or_default();
+        let log = std::fs::read_to_string(self.log_path()).unwrap_or_default();
+        let events = std::fs::read_to_string(self.cluster().join("events.log")).unwrap_or_default();
         log + &events
     }
 
@@ -274,7 +236,7 @@ impl LocalCluster {
 
     /// The published status, if there is one.
     pub fn status(&self) -> Option<Status> {
-        read_status(&self.root().join("status.yaml"))
+        read_status(&self.status_path())
     }
 
     /// Waits until the status meets a condition. Returns how long that took.
@@ -335,16 +297,6 @@ impl LocalCluster {
         }
     }
 
-    pub fn member_directory(&self, name: &str) -> PathBuf {
-        self.root().join("members").join(name)
-    }
-
-    /// Pid of a member, from its pid file.
-    pub fn pid(&self, member: &str) -> Option<i32> {
-        let text = std::fs::read(self.member_directory(member).join("pid")).ok()?;
-        serde_json::from_slice::<PidFile>(&text).ok().map(|file| file.pid)
-    }
-
     pub async fn quorate(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         self.quorate_within(arguments, Duration::from_secs(60)).await
     }
@@ -355,28 +307,15 @@ impl LocalCluster {
         run(command, timeout).await
     }
 
-    /// Names of the members with a directory, sorted.
-    pub fn member_names(&self) -> Vec<String> {
-        let entries = std::fs::read_dir(self.root().join("members"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let mut names: Vec<String> = entries
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .collect();
-        names.sort();
-        names
-    }
-
     /// Signals a member. Returns whether it was running.
     pub fn signal(&self, member: &str, signal: Signal) -> bool {
         self.pid(member)
-            .is_some_and(|pid| signal_user_of(self.temp.path(), pid, signal))
+            .is_some_and(|pid| signal_user_of(self.path(), pid, signal))
     }
 
     /// Whether a process of the operator or a member is running.
     pub fn has_processes(&self) -> bool {
-        other_pids().any(|pid| uses_directory(pid, self.temp.path()))
+        other_pids().any(|pid| uses_directory(pid, self.path()))
     }
 
     /// Deletes a member's directory. It is renamed first, because its process may still create files in it.
@@ -418,22 +357,30 @@ impl LocalCluster {
     }
 }
 
+impl Deref for LocalCluster {
+    type Target = LocalDirectory;
+
+    fn deref(&self) -> &LocalDirectory {
+        &self.directory
+    }
+}
+
 impl Drop for LocalCluster {
     fn drop(&mut self) {
         // The operator first, because it restarts members.
         if let Some(pid) = self.operator.take().as_ref().and_then(BackgroundProcess::pid) {
-            signal_user_of(self.temp.path(), pid, Signal::SIGKILL);
-            while uses_directory(pid, self.temp.path()) {
+            signal_user_of(self.path(), pid, Signal::SIGKILL);
+            while uses_directory(pid, self.path()) {
                 std::thread::sleep(Duration::from_millis(5));
             }
         }
         // Members without a pid file, too.
         for pid in other_pids() {
-            signal_user_of(self.temp.path(), pid, Signal::SIGKILL);
+            signal_user_of(self.path(), pid, Signal::SIGKILL);
         }
         if std::env::var_os("QUORATE_E2E_KEEP").is_some() {
-            self.temp.disable_cleanup(true);
-            println!("        directory kept: {}", self.temp.path().display());
+            self.directory.keep();
+            println!("        directory kept: {}", self.path().display());
         }
     }
 }

@@ -6,13 +6,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use test_support::ReservedPort;
-use tokio::process::Command;
+pub use test_support::store::BUCKET;
+use test_support::store::{Bucket, StoreKind, StoreSetup};
 
 pub const ACCESS_KEY: &str = "quorate-e2e";
 pub const SECRET_KEY: &str = "a-secret-of-the-suite";
-/// The only bucket at the start.
-pub const BUCKET: &str = "backups";
 
 /// A running server. It is killed when this value is dropped.
 pub struct S3Server {
@@ -21,35 +19,29 @@ pub struct S3Server {
     pub root: PathBuf,
     pub endpoint: String,
     program: PathBuf,
-    _port: ReservedPort,
-    _directory: tempfile::TempDir,
+    setup: StoreSetup,
 }
 
-async fn launch(program: &Path, endpoint: &str, root: &Path) -> anyhow::Result<BackgroundProcess> {
-    let listen = endpoint.trim_start_matches("http://");
-    let mut command = Command::new(program);
-    command
-        .env("ROOT_ACCESS_KEY", ACCESS_KEY)
-        .env("ROOT_SECRET_KEY", SECRET_KEY);
-    command.args(["--port", listen, "posix"]).arg(root);
-    let process = BackgroundProcess::start(command, &root.with_file_name("versitygw.log"))?;
-    process.wait_listening(listen, Duration::from_secs(60)).await?;
+/// Runs a store of any kind, and waits until it listens.
+pub async fn launch(program: &Path, setup: &StoreSetup) -> anyhow::Result<BackgroundProcess> {
+    let process = BackgroundProcess::start(setup.command(program)?.into(), &setup.log_path())?;
+    process
+        .wait_listening(&setup.address(), Duration::from_secs(60))
+        .await?;
     Ok(process)
 }
 
 impl S3Server {
     /// `program` is versitygw.
     pub async fn on(program: PathBuf, address: IpAddr) -> anyhow::Result<S3Server> {
-        let (port, directory) = (ReservedPort::on(address)?, tempfile::tempdir()?);
-        let (endpoint, root) = (port.url(), directory.path().join("objects"));
-        std::fs::create_dir_all(root.join(BUCKET))?;
+        let setup = StoreSetup::on(address, StoreKind::Versitygw(Bucket::Plain), ACCESS_KEY, SECRET_KEY)?;
+        std::fs::create_dir(setup.objects().join(BUCKET))?;
         Ok(S3Server {
-            process: launch(&program, &endpoint, &root).await?,
-            root,
-            endpoint,
+            process: launch(&program, &setup).await?,
+            root: setup.objects(),
+            endpoint: setup.endpoint(),
             program,
-            _port: port,
-            _directory: directory,
+            setup,
         })
     }
 
@@ -87,7 +79,7 @@ impl S3Server {
 
     /// Starts a killed server again, with its objects and its port.
     pub async fn restart(&mut self) -> anyhow::Result<()> {
-        self.process = launch(&self.program, &self.endpoint, &self.root).await?;
+        self.process = launch(&self.program, &self.setup).await?;
         Ok(())
     }
 

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use test_support::ReservedPort;
+use test_support::{MemberFlags, ReservedPort, Urls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -253,19 +253,24 @@ impl Servers {
     fn start_as(&mut self, n: usize, cluster_state: &str) -> anyhow::Result<()> {
         let initial = self.initial_cluster();
         let member = &mut self.members[n];
+        let member_flags = MemberFlags {
+            name: &member.name,
+            data_dir: &member.data,
+            client: Urls::same(&member.client_url),
+            peer: Urls {
+                listen: &member.listen_peer_url,
+                advertise: &member.peer_url,
+            },
+            initial_cluster: &initial,
+        };
+
         let wrapper = member.wrapper.iter().map(Path::new);
         let words: Vec<&Path> = wrapper.chain([member.program.as_path()]).collect();
         let mut command = command_on(self.cores.as_deref(), words[0]);
         command
             .args(&words[1..])
-            .arg(format!("--name={}", member.name))
-            .arg(format!("--data-dir={}", member.data.display()))
-            .arg(format!("--listen-client-urls={}", member.client_url))
-            .arg(format!("--advertise-client-urls={}", member.client_url))
-            .arg(format!("--listen-peer-urls={}", member.listen_peer_url))
-            .arg(format!("--initial-advertise-peer-urls={}", member.peer_url))
+            .args(member_flags.to_vec())
             .arg(format!("--listen-metrics-urls=http://{}", member.metrics_address))
-            .arg(format!("--initial-cluster={initial}"))
             .arg(format!("--initial-cluster-state={cluster_state}"))
             .arg("--log-level=warn")
             .args(&self.flags);
@@ -276,6 +281,7 @@ impl Servers {
                 ["dedicated", "shared"][(self.first_thread_layout + n) % 2],
             );
         }
+
         let log = member.directory.join(format!("{}.log", member.name));
         member.process = Some(BackgroundProcess::start(command, &log)?);
         Ok(())

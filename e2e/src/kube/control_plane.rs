@@ -16,6 +16,7 @@ use nix::sys::signal::Signal;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use test_support::{MemberFlags, Urls};
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// API servers must not remove revisions whose events are checked.
@@ -79,15 +80,14 @@ impl Machines<'_> {
         let mut processes = Vec::new();
         for (n, name) in names.iter().enumerate() {
             let (client, peer) = (self.url(n, 2379), self.url(n, 2380));
-            let mut flags = vec![
-                format!("--name={name}"),
-                "--data-dir=data".to_owned(),
-                format!("--initial-cluster={}", initial.join(",")),
-                format!("--listen-client-urls={client}"),
-                format!("--advertise-client-urls={client}"),
-                format!("--listen-peer-urls={peer}"),
-                format!("--initial-advertise-peer-urls={peer}"),
-            ];
+            let member = MemberFlags {
+                name,
+                data_dir: Path::new("data"),
+                client: Urls::same(&client),
+                peer: Urls::same(&peer),
+                initial_cluster: &initial.join(","),
+            };
+            let mut flags = member.to_vec();
             flags.extend(tls.server_flags());
             processes.push(self.start(n, "etcd-3.6", name, &flags)?);
         }

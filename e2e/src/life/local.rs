@@ -45,7 +45,7 @@ impl Site for Directory {
     }
 
     async fn quorate(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
-        let directory = self.cluster.directory();
+        let directory = self.cluster.root();
         let directory = directory.to_str().context("the directory is not UTF-8")?;
         self.cluster
             .quorate_within(&[arguments, &["--dir", directory]].concat(), Machine::TIMEOUT)
