@@ -30,7 +30,7 @@ use crate::operator::reconciler::preview::{ClusterPlan, preview};
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::runtime::kubernetes::KubernetesObserver;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
-use crate::operator::runtime::kubernetes::manifests::names::TRUST;
+use crate::operator::runtime::kubernetes::names::TRUST;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::Context;
 use async_trait::async_trait;

@@ -5,7 +5,7 @@ use super::workers::Workers;
 use super::{Context, backups, clusters};
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::watched::{OWNED, Owner, trim, trim_node, trim_pod};
-use crate::operator::runtime::kubernetes::manifests::names::CLUSTER;
+use crate::operator::runtime::kubernetes::names::CLUSTER;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Pod, Secret, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;

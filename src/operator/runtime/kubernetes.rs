@@ -17,19 +17,24 @@ mod access;
 pub mod api_client;
 pub mod backups;
 pub mod coordination;
+mod failure;
 pub mod jobs;
 pub mod manifests;
 mod members;
+pub mod names;
+pub(crate) mod objects;
 mod observation;
-pub(crate) mod preflight;
+mod preflight;
 pub mod publish;
+pub mod record;
 mod settings;
 
 // The paths of earlier releases.
 pub use api_client::{cache, watched};
 pub use coordination::fleet;
 pub use jobs::{surveys, volume_command as data_command};
-pub use manifests::{containers, names, network_policy, render};
+pub use manifests::{network_policy, render};
+pub use objects::containers;
 pub use publish::events;
 
 use crate::api::decode::Decoded;
@@ -52,68 +57,22 @@ use crate::system::environment::Environment;
 use api_client::apply::Creation;
 use api_client::watched::Watched;
 pub use coordination::releases::ManagedElsewhere;
+pub use failure::{Failure, Veto};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{Api, Patch};
 use kube::{Client, Resource, ResourceExt};
-use manifests::names::DATA_FINALIZER;
 use manifests::pod_settings::PodFields;
+use names::DATA_FINALIZER;
+pub use objects::pods::creation_time;
 pub use observation::observer::KubernetesObserver;
-pub use observation::pods::creation_time;
-pub use preflight::veto::Veto;
 use publish::events::Recorder;
 use serde_json::json;
 pub use settings::Settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-
-#[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    /// The API server returned an error, or cannot be reached.
-    #[error("{}", describe(.0))]
-    Api(#[from] kube::Error),
-    #[error("{kind} {name} exists and does not belong to this cluster: delete or rename it, or rename the cluster")]
-    Taken { kind: String, name: String },
-    #[error(transparent)]
-    Certificate(#[from] crate::certificates::Error),
-    #[error(transparent)]
-    Password(#[from] crate::operator::reconciler::passwords::Error),
-    /// The prefix is short, so that the cause fits into the column `PROBLEM`.
-    #[error("not restarted: {0}")]
-    Veto(Box<Veto>),
-    #[error("{0}")]
-    Other(String),
-}
-
-impl Failure {
-    fn taken(kind: &str, name: &str) -> Failure {
-        Failure::Taken {
-            kind: kind.to_owned(),
-            name: name.to_owned(),
-        }
-    }
-}
-
-impl From<Failure> for Error {
-    fn from(failure: Failure) -> Error {
-        Error::runtime(failure)
-    }
-}
-
-impl From<kube::Error> for Error {
-    fn from(error: kube::Error) -> Error {
-        Failure::Api(error).into()
-    }
-}
-
-fn describe(error: &kube::Error) -> String {
-    match error {
-        kube::Error::Api(status) => format!("the API server refused: {} ({})", status.message, status.reason),
-        other => other.to_string(),
-    }
-}
 
 /// What the runtimes of all clusters share.
 #[derive(Debug, Clone)]
@@ -446,7 +405,7 @@ impl Runtime for KubernetesRuntime {
                 &self.client,
                 &self.observer.render,
                 &self.observer.external_addresses(),
-                &self.clients,
+                self.clients.status(&self.observer.render),
                 plan,
             )
             .await?)

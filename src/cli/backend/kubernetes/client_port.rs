@@ -3,7 +3,7 @@
 use super::connect::names;
 use crate::api::etcd_cluster::ClientSelector;
 use crate::cli::backend::{ClientPort, KnownCluster};
-use crate::operator::runtime::kubernetes::manifests::names::CLIENT_PORT;
+use crate::operator::runtime::kubernetes::names::CLIENT_PORT;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;

@@ -6,7 +6,7 @@ use crate::cli::backend::{KnownCluster, MemberConnections, MemberEndpoint};
 use crate::etcd_client::Access;
 use crate::etcd_client::login::Login;
 use crate::operator::reconciler::passwords::{self, Entries};
-use crate::operator::runtime::kubernetes::manifests::names::{CLIENT_PORT, CLUSTER, MEMBER, Names, ROLE};
+use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, CLUSTER, MEMBER, Names, ROLE};
 use crate::planner::ClusterSpec;
 use crate::planner::access::ROOT;
 use crate::system::address;

@@ -1,7 +1,7 @@
 //! Finds the operators of a namespace, and reads their Leases.
 
 use crate::cli::backend::Operator;
-use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER, RELEASE};
+use crate::operator::runtime::kubernetes::names::{CLUSTER, RELEASE};
 use crate::planner::Timestamp;
 use anyhow::Context;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};

@@ -10,7 +10,7 @@ use crate::api::status::EtcdClusterStatus;
 use crate::api::{EtcdBackup, EtcdCluster, manifest};
 use crate::cli::backend::{BackupPlan, ManifestPlan};
 use crate::operator::reconciler::preview::{ClusterPlan, preview};
-use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER, FIELD_MANAGER, ROLE};
+use crate::operator::runtime::kubernetes::names::{CLUSTER, FIELD_MANAGER, ROLE};
 use crate::operator::runtime::kubernetes::{KubernetesObserver, Settings};
 use crate::operator::runtime::local::manifests::Manifests;
 use crate::system::environment::{Environment, SystemEnvironment};

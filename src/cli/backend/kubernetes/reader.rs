@@ -12,7 +12,7 @@ use crate::operator::controller::backups::pod::{self, Origin, READER_START_TIMEO
 use crate::operator::reconciler::backups::Purpose;
 use crate::operator::runtime::kubernetes::api_client::cache::Cache;
 use crate::operator::runtime::kubernetes::jobs::{self, Progress};
-use crate::operator::runtime::kubernetes::manifests::containers;
+use crate::operator::runtime::kubernetes::objects::containers;
 use crate::operator::runtime::kubernetes::{Settings, creation_time};
 use crate::planner::resources::short_hash;
 use crate::system::proxy::Proxies;

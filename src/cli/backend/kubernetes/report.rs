@@ -4,7 +4,7 @@ use super::{events, operator};
 use crate::cli::backend::KnownCluster;
 use crate::cli::backend::report::{Archive, LOG_BYTES_MAX};
 use crate::cli::describe;
-use crate::operator::runtime::kubernetes::manifests::names::CLUSTER;
+use crate::operator::runtime::kubernetes::names::CLUSTER;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;

@@ -2,7 +2,7 @@
 
 use crate::api::{EtcdCluster, convert};
 use crate::operator::reconciler::client_secret::identity_keys;
-use crate::operator::runtime::kubernetes::manifests::names::Names;
+use crate::operator::runtime::kubernetes::names::Names;
 use crate::planner::access::PasswordSource;
 
 pub fn published(object: &EtcdCluster) -> Vec<String> {

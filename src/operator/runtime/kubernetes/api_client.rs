@@ -1,5 +1,6 @@
 //! Reads, caches and writes Kubernetes objects.
 
+pub(super) mod admission;
 pub(crate) mod apply;
 pub mod cache;
 pub(super) mod digest;

@@ -27,16 +27,17 @@ use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::jobs::mounts;
 use crate::backup::storage::location::KEY_FIELD;
-use crate::operator::reconciler::backups::JobInputs;
 use crate::operator::reconciler::backups::lifecycle::STORED_OBJECT_FINALIZER;
 use crate::operator::reconciler::backups::{
-    self, Admission, Attempt, BackupRuntime, Job, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
+    self, Admission, Attempt, BackupRuntime, Job, JobInputs, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
 };
 use crate::operator::reconciler::runtime::{Error, Event};
+use crate::operator::runtime::kubernetes;
 use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
 use crate::operator::runtime::kubernetes::api_client::reader::{ReadApi, Reader, is_object_name};
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs::{self, Progress};
-use crate::operator::runtime::kubernetes::{self, Failure};
+use crate::operator::runtime::kubernetes::objects::pods::creation_time;
 use crate::planner::Timestamp;
 use crate::planner::backup::Request;
 use crate::system::clock::{self, Instant};
@@ -47,8 +48,7 @@ use parking_lot::Mutex;
 use pod::Origin;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Users' Secrets are not watched, so the version of an encryption Secret is read this often.
@@ -232,7 +232,7 @@ impl<'a> KubernetesBackups<'a> {
             let is_abandoned = match self.progress(&pod) {
                 Progress::Starting | Progress::Running => false,
                 Progress::Blocked(_) | Progress::Unreachable(_) => {
-                    self.now().since(kubernetes::creation_time(&*pod)) > pod::READER_START_TIMEOUT * 2
+                    self.now().since(creation_time(&*pod)) > pod::READER_START_TIMEOUT * 2
                 }
                 Progress::Succeeded(_) | Progress::Failed(_) => true,
             };

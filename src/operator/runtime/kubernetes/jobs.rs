@@ -1,31 +1,27 @@
 //! Every pod other than a member: backup, check, removal, recorder, history, search, restore, salvage and quorum
 //! recovery.
 //!
-//! ```text
-//! manifest   builds the pod of a job (pure)        progress   the state of that pod, and its deadline (pure)
-//! ```
+//! `manifests::job` builds the pod of a job, and `observation::progress` derives its state and its deadline.
+//!
 //! Invariants:
 //! 1. A pod is deleted without its kubelet's confirmation only if its job has ended, or may overlap with the next one.
 //! 2. A running pod on a member's volume is never deleted that way.
 
 pub(super) mod account;
 pub mod backups;
-pub(super) mod cluster_pods;
-mod manifest;
+mod gate;
 pub(super) mod on_volume;
-mod progress;
 pub mod surveys;
 pub mod volume_command;
 
-pub use manifest::{JobPod, Mount, StoreAccess, scratch_bytes};
-pub use progress::{JobFailure, Progress, is_outdated, progress};
+pub use super::manifests::job::{JobPod, Mount, StoreAccess, scratch_bytes};
+pub use super::observation::progress::{JobFailure, Progress, is_outdated, progress};
 
-use super::Failure;
-use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::manifests::containers;
-use crate::operator::runtime::kubernetes::manifests::names::MEMBER;
-use crate::operator::runtime::kubernetes::members::pod_security;
-use crate::operator::runtime::kubernetes::observation::pods;
+use crate::operator::runtime::kubernetes::api_client::{admission, apply};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::MEMBER;
+use crate::operator::runtime::kubernetes::objects::{containers, pods};
+use crate::operator::runtime::kubernetes::observation::progress::deadline;
 use crate::planner::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
@@ -52,7 +48,7 @@ async fn submit(client: &Client, params: &PostParams, pod: &Pod) -> kube::Result
         Err(kube::Error::Api(status)) if status.code == 403 => {}
         result => result?,
     }
-    pod_security::create(client, params, pod).await
+    admission::create_pod(client, params, pod).await
 }
 
 /// Deletes this version of a job's pod. Call it until the pod is gone, because the kubelet of a failed node never
@@ -67,13 +63,13 @@ pub async fn delete(api: &Api<Pod>, pod: &Pod, now: Timestamp) -> Result<(), Fai
 
 fn needs_no_confirmation(pod: &Pod, now: Timestamp) -> bool {
     // Injected containers need no grace period once the job has exited.
-    if containers::termination(pod, progress::container(pod)).is_some() {
+    if containers::termination(pod, pods::job_container(pod)).is_some() {
         return true;
     }
     let grace_end = pod.metadata.deletion_timestamp.as_ref().map(pods::timestamp);
     // A node that is only disconnected stops the job at its deadline. Recorders have no deadline, and may overlap.
     grace_end.is_some_and(|end| end < now)
-        && progress::deadline(pod).is_none_or(|deadline| deadline < now)
+        && deadline(pod).is_none_or(|deadline| deadline < now)
         && !pod.labels().contains_key(MEMBER)
 }
 

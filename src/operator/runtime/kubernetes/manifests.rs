@@ -1,10 +1,15 @@
 //! Builds the objects of a cluster from its spec, without calling the API server.
 
+pub(super) mod adopted_services;
 pub(super) mod autoscaler;
-pub mod containers;
-pub mod names;
+pub(super) mod cluster_jobs;
+pub(super) mod job;
 pub mod network_policy;
 pub(super) mod placement;
+pub(super) mod pod_security;
 pub(super) mod pod_settings;
 pub mod render;
-pub(super) mod resources;
+
+// The paths of earlier releases.
+pub use super::names;
+pub use super::objects::containers;

@@ -6,23 +6,18 @@
 //! 3. A member on a silent node is not waited for: its name and its volume are never used again.
 
 pub(super) mod chores;
-pub(super) mod pod_security;
-pub(super) mod stale_pods;
 pub(super) mod unbound_claims;
 pub(super) mod volumes;
 
-use super::{Failure, KubernetesRuntime, Veto};
 use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
 use crate::operator::reconciler::volume::VolumeState;
-use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::manifests::names::{
-    CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE,
-};
-use crate::operator::runtime::kubernetes::manifests::resources;
-use crate::operator::runtime::kubernetes::manifests::{containers, placement};
-use crate::operator::runtime::kubernetes::observation::pods;
-use crate::operator::runtime::kubernetes::preflight::{quota, scheduling};
-use crate::operator::runtime::kubernetes::publish::record::VolumeRecord;
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::api_client::{admission, apply};
+use crate::operator::runtime::kubernetes::failure::{Failure, Veto};
+use crate::operator::runtime::kubernetes::manifests::placement;
+use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE};
+use crate::operator::runtime::kubernetes::objects::{containers, pods, quota, resources, scheduling};
+use crate::operator::runtime::kubernetes::record::{VolumeRecord, state_of};
 use crate::planner::resources::template;
 use crate::planner::state::HealthStatus;
 use crate::planner::step::{CreateMode, Placement, StartMode};
@@ -57,8 +52,7 @@ impl KubernetesRuntime {
                 // A restore that was interrupted continues on its own claim.
                 let live = api.get(member).await?;
                 let ours = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.desired.uid)
-                    && crate::operator::runtime::kubernetes::publish::record::state_of(&live)
-                        .is_some_and(|state| !state.started);
+                    && state_of(&live).is_some_and(|state| !state.started);
                 if !ours || !matches!(create, CreateMode::Restored { .. }) {
                     return Err(Error::refused(format!("PersistentVolumeClaim {member} exists")));
                 }
@@ -119,7 +113,7 @@ impl KubernetesRuntime {
             placement::avoid_drained_nodes(spec, nodes.iter().map(AsRef::as_ref));
         }
 
-        match pod_security::create(&self.client, &apply::post(), &pod).await {
+        match admission::create_pod(&self.client, &apply::post(), &pod).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 let live = pods.get(member).await?;

@@ -2,8 +2,8 @@
 
 use crate::api::EtcdCluster;
 use crate::api::etcd_cluster::Engine;
-use crate::operator::runtime::kubernetes::manifests::containers;
-use crate::operator::runtime::kubernetes::observation::pods::creation_time;
+use crate::operator::runtime::kubernetes::objects::containers;
+use crate::operator::runtime::kubernetes::objects::pods::creation_time;
 use crate::planner::ClusterSpec;
 use crate::planner::resources::{short_hash, template};
 use k8s_openapi::api::core::v1::Pod;

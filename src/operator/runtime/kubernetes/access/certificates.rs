@@ -10,21 +10,19 @@
 
 mod ca;
 mod cert_manager;
-mod read;
 mod revocation;
 
 use crate::certificates::{Identity, Signer, Usage, pem_blocks};
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::{CLIENT, PEER, PEER_CLIENT, Rotations, Side, first_expiry, summary};
 use crate::operator::reconciler::client_secret::{self, Credentials};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply::Creation;
-use crate::operator::runtime::kubernetes::api_client::watched::trim;
-use crate::operator::runtime::kubernetes::manifests::names::Names;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::Names;
+use crate::operator::runtime::kubernetes::observation::secrets::{identity, text};
 use crate::planner::access::SecretFormat;
 use crate::planner::spec::{Issuer, Tls, TlsSide};
-use crate::planner::state::Certificate;
-use crate::system::clock::{self, Instant};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -59,27 +57,6 @@ impl User {
             User::Client => "client",
             User::ApiServer => "kube-apiserver-etcd-client",
         }
-    }
-}
-
-/// The Secrets that were read or written, and when.
-#[derive(Debug, Default)]
-pub struct Secrets {
-    known: BTreeMap<String, (Option<Box<Secret>>, Instant)>,
-    /// Certificates of members, for the status.
-    certificates: BTreeMap<String, Certificate>,
-    /// Members that have certificates.
-    pub members: Vec<String>,
-    /// The certificates that cert-manager or the user provides for clients, by Secret.
-    pub provided: BTreeMap<String, Certificate>,
-    pub rotations: Rotations,
-    /// The stages of revoked CAs of which the pods were last notified.
-    announced: String,
-}
-
-impl Secrets {
-    fn remember(&mut self, name: String, secret: Option<Secret>) {
-        self.known.insert(name, (secret.map(trim).map(Box::new), clock::now()));
     }
 }
 
@@ -307,18 +284,6 @@ impl CertificateOrigin {
                 .ok_or_else(|| Failure::Other(format!("there is no certificate for {what}"))),
         }
     }
-}
-
-fn text(data: &BTreeMap<String, ByteString>, key: &str) -> Option<String> {
-    let bytes = data.get(key)?;
-    Some(String::from_utf8_lossy(&bytes.0).into_owned())
-}
-
-pub(crate) fn identity(data: &BTreeMap<String, ByteString>, certificate: &str, key: &str) -> Option<Identity> {
-    Some(Identity {
-        certificate: text(data, certificate)?,
-        key: text(data, key)?,
-    })
 }
 
 /// Trusts the CAs of all certificates everywhere: an issuer may have several, or change them between two certificates.

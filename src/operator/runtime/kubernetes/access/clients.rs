@@ -6,23 +6,24 @@
 //!    client, and before the cluster is released.
 //! 3. Nothing is published in another namespace unless the operator's settings allow it.
 
-use super::certificates::{self, CertificateOrigin};
+use super::certificates::CertificateOrigin;
 use super::copies::{self, Copies, Previous};
 use crate::api::events::EventReason;
 use crate::api::keys::{CLIENT_NAME, CLIENT_OF};
 use crate::api::schedule::rfc3339;
 use crate::api::status::ClientStatus;
-use crate::certificates::Identity;
-use crate::certificates::Signer;
+use crate::certificates::{Identity, Signer};
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::CLIENT;
 use crate::operator::reconciler::client_secret::{self, Credentials, SecretContent};
 use crate::operator::reconciler::runtime::Event;
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
-use crate::operator::runtime::kubernetes::manifests::names::FIELD_MANAGER;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::render::Render;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
+use crate::operator::runtime::kubernetes::observation::secrets;
 use crate::planner::access::Client;
 use crate::planner::state::Certificate;
 use crate::planner::{ClusterSpec, Timestamp};
@@ -193,7 +194,7 @@ impl KubernetesRuntime {
         let old_identity = old
             .data
             .as_ref()
-            .and_then(|data| certificates::identity(data, certificate, key));
+            .and_then(|data| secrets::identity(data, certificate, key));
 
         let source = if self.observer.render.desired.issues_client_certificates() {
             source

@@ -5,7 +5,8 @@
 //! 1. An invalid selector does not leave a new cluster open: it gets the default policy.
 //! 2. An invalid selector cuts off no client of a cluster that has served, and no backup: what exists stays.
 
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use std::sync::Arc;
 

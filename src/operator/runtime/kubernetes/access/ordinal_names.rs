@@ -3,10 +3,11 @@
 //! Invariant: every name resolves to the address of the client Service, not to a pod. So the names stay valid while
 //! members are replaced or the operator is down, and lead to ready members only.
 
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
-use crate::operator::runtime::kubernetes::manifests::names::CLIENT_PORT;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::render::Render;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::names::CLIENT_PORT;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};

@@ -3,27 +3,15 @@
 use crate::etcd_client::login::Login;
 use crate::operator::reconciler::access::Users;
 use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::observation::secrets::entries;
 use crate::planner::ClusterId;
 use crate::planner::access::{Client, Passwords};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
 use std::sync::Arc;
 
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
-
-impl SecretReader for KubernetesObserver {
-    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
-        let secret = match place {
-            Place::User(name) => self.secret(name).await,
-            Place::Login => self.own_secret(&self.render.names.login_secret()).await,
-            Place::Root => self.own_secret(&self.render.names.root_secret()).await,
-            // Only the runtime publishes them.
-            Place::Client(_) => Ok(None),
-        };
-        entries(secret)
-    }
-}
 
 impl SecretReader for KubernetesRuntime {
     async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
@@ -31,25 +19,6 @@ impl SecretReader for KubernetesRuntime {
             Place::Client(client) => entries(self.published_for(client).await),
             Place::User(_) | Place::Login | Place::Root => self.observer.entries(place).await,
         }
-    }
-}
-
-fn entries(secret: Result<Option<Secret>, Failure>) -> Result<Option<Entries>, passwords::Error> {
-    let secret = secret.map_err(|error| passwords::Error::Read(error.into()))?;
-    Ok(secret
-        .map(|secret| passwords::text_entries(secret.data.into_iter().flatten().map(|(key, bytes)| (key, bytes.0)))))
-}
-
-impl KubernetesObserver {
-    /// Uses the current login for connections to members. Returns why a part of it could not be read.
-    pub(crate) async fn load_login(&mut self) -> Option<String> {
-        let desired = Arc::clone(&self.render.desired);
-        let (login, problem) = passwords::observe(self, &desired).await;
-        // A failed read of a Secret must not end working sessions.
-        if login.is_some() || problem.is_none() {
-            self.connections.log_in(login);
-        }
-        problem
     }
 }
 

@@ -8,8 +8,8 @@
 
 use super::cache::Key;
 use super::watched::{Watched, is_watched};
-use crate::operator::runtime::kubernetes::Failure;
-use crate::operator::runtime::kubernetes::manifests::names::FIELD_MANAGER;
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
 use crate::planner::resources::short_hash;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::NamespaceResourceScope;

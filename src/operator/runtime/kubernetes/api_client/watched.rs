@@ -10,8 +10,8 @@
 use super::cache::{Cache, Key};
 use crate::api::EtcdCluster;
 use crate::api::status::ClusterPhase;
-use crate::operator::runtime::kubernetes::manifests::names::CLUSTER;
-use crate::operator::runtime::kubernetes::observation::pods;
+use crate::operator::runtime::kubernetes::names::CLUSTER;
+use crate::operator::runtime::kubernetes::objects::pods;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, Node, NodeCondition, NodeSpec, NodeStatus, PersistentVolumeClaim, Pod, PodSpec, Secret,

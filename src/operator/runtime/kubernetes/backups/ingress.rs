@@ -6,10 +6,10 @@
 
 use super::{KubernetesBackups, cluster_of};
 use crate::api::EtcdBackup;
-use crate::operator::runtime::kubernetes::Failure;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::watched::OWNED;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::network_policy;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::networking::v1::NetworkPolicy;

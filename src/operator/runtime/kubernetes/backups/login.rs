@@ -4,7 +4,7 @@ use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::parts::SecretKeyRef;
 use crate::backup::jobs::pod::LOGIN;
 use crate::etcd_client::login::PASSWORD;
-use crate::operator::runtime::kubernetes::manifests::names::Names;
+use crate::operator::runtime::kubernetes::names::Names;
 use k8s_openapi::api::core::v1::{KeyToPath, SecretVolumeSource, Volume, VolumeMount};
 
 const VOLUME: &str = "login";

@@ -7,7 +7,7 @@ use crate::api::parts::NameRef;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::reconciler::backups::{JobInputs, Obstacle};
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
-use crate::operator::runtime::kubernetes::manifests::names::Names;
+use crate::operator::runtime::kubernetes::names::Names;
 use crate::planner::ClusterSpec;
 use crate::system::address;
 use kube::ResourceExt;

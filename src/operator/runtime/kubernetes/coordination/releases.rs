@@ -10,8 +10,9 @@
 
 use crate::api::EtcdCluster;
 use crate::api::keys::OPERATOR_LEASE;
-use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER, RELEASE};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::{CLUSTER, RELEASE};
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;

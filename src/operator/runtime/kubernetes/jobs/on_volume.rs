@@ -3,20 +3,18 @@
 //! Invariant: one pod per volume at a time. Its name is a function of the member and the work, so a restarted operator
 //! waits for the pod that exists.
 
-use super::cluster_pods::{self, location_argument};
 use super::volume_command::Restored;
-use super::{JobPod, Progress};
+use super::{JobPod, Progress, gate};
 use crate::backup::jobs::mounts;
 use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::runtime::{Error, Observer};
-use crate::operator::reconciler::volume::LogRecord;
-use crate::operator::reconciler::volume::SalvageRecord;
+use crate::operator::reconciler::volume::{LogRecord, SalvageRecord};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
-use crate::operator::runtime::kubernetes::manifests::names::{MEMBER, Names};
-use crate::operator::runtime::kubernetes::members::stale_pods;
-use crate::operator::runtime::kubernetes::observation::pods;
-use crate::operator::runtime::kubernetes::preflight::trial_pod;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::manifests::cluster_jobs::{self, location_argument};
+use crate::operator::runtime::kubernetes::names::Names;
+use crate::operator::runtime::kubernetes::objects::pods;
 use crate::planner::backup::Provenance;
 use crate::planner::step::{CreateMode, RestoreData};
 use crate::system::clock;
@@ -33,34 +31,6 @@ const INSPECT_LIFETIME: Duration = Duration::from_secs(900);
 const POLL_TIME: Duration = Duration::from_secs(5);
 /// The step of a blocked pod fails after this long. Observations report the pod earlier.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-
-impl KubernetesObserver {
-    pub(crate) fn job_progress(&self, pod: &Pod) -> Progress {
-        jobs::progress(pod, &self.watched.nodes, self.now())
-    }
-
-    /// Notes the pods of surveys, and returns what keeps the cluster's jobs from running.
-    pub(crate) fn observe_jobs(&mut self, pods: &[Pod]) -> Vec<String> {
-        let mut problems = Vec::new();
-        self.trial_pod = None;
-        self.surveys.pods.clear();
-        for pod in pods {
-            if !self.is_ours(pod) || !pods::is_data_job(pod) {
-                continue;
-            }
-            if trial_pod::image_of(pod).is_some() {
-                self.trial_pod = Some(Box::new(pod.clone()));
-                continue;
-            }
-            if !pod.labels().contains_key(MEMBER) {
-                self.surveys.pods.push(pod.clone());
-            } else if let Progress::Blocked(why) | Progress::Unreachable(why) = self.job_progress(pod) {
-                problems.push(why);
-            }
-        }
-        problems
-    }
-}
 
 impl KubernetesRuntime {
     pub(crate) async fn inspect(&self, member: &str) -> Result<LogRecord, Error> {
@@ -81,7 +51,7 @@ impl KubernetesRuntime {
         };
         let mut job = self.observer.render.volume_job(member, "remove-copies", Vec::new());
         job.resources = None;
-        cluster_pods::run_on_node(&mut job, &node);
+        cluster_jobs::run_on_node(&mut job, &node);
         self.run_job(&job, Duration::ZERO).await.map(drop)
     }
 
@@ -149,7 +119,7 @@ impl KubernetesRuntime {
                     .access_for(plan)
                     .map_err(Error::runtime)?;
                 job.arguments.push(location_argument(&access));
-                cluster_pods::read_for_restore(&mut job, &access);
+                cluster_jobs::read_for_restore(&mut job, &access);
             }
             RestoreData::Empty => {}
         }
@@ -192,7 +162,7 @@ impl KubernetesRuntime {
 
     async fn mount_damaged(&self, job: &mut JobPod, member: &str) -> Result<(), Failure> {
         let node = self.node_of(member).await?;
-        cluster_pods::mount_damaged(job, member, node.as_deref());
+        cluster_jobs::mount_damaged(job, member, node.as_deref());
         Ok(())
     }
 
@@ -200,7 +170,7 @@ impl KubernetesRuntime {
     /// deleted first.
     async fn ensure_job(&self, job: &JobPod) -> Result<Pod, Error> {
         let mut desired = job.render(&self.observer.render.settings);
-        stale_pods::add_gate(&mut desired);
+        gate::add(&mut desired);
         let (pods, name): (Api<Pod>, _) = (self.api(), desired.name_any());
         let live = match pods.get_opt(&name).await? {
             Some(live) => live,
@@ -220,7 +190,7 @@ impl KubernetesRuntime {
                 "pod {name} is out of date and is being replaced"
             )));
         }
-        stale_pods::remove_gate(&pods, &live).await?;
+        gate::remove(&pods, &live).await?;
         Ok(live)
     }
 

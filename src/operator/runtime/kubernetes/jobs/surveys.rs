@@ -5,57 +5,14 @@
 
 use super::Progress;
 pub use crate::api::keys::SURVEY;
-use crate::backup::recovery::stores::ClusterStores;
-use crate::backup::recovery::survey::message;
 use crate::operator::reconciler::runtime::Observer;
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
-use crate::operator::runtime::kubernetes::{KubernetesObserver, KubernetesRuntime};
-use crate::planner::survey::{self, Outcome, Stores, SurveyJob};
+use crate::planner::survey::SurveyJob;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-
-#[derive(Debug, Default)]
-pub(crate) struct Surveys {
-    /// As of the last observation. They include the searches of earlier releases, which are deleted.
-    pub pods: Vec<Pod>,
-    /// Why the pods of these surveys could not be created.
-    rejected: BTreeMap<String, String>,
-}
-
-impl KubernetesObserver {
-    pub(crate) fn cluster_stores(&self) -> ClusterStores {
-        let objects: Vec<_> = self.backups.iter().map(Arc::as_ref).collect();
-        ClusterStores::new(&self.render.desired.name, Some(&self.render.object.spec), &objects)
-    }
-
-    pub(crate) fn observe_stores(&self) -> Stores {
-        let rejected = self.surveys.rejected.iter();
-        let rejected = rejected.map(|(id, why)| (id.clone(), survey::Progress::Blocked(why.clone())));
-        let pods = self.surveys.pods.iter();
-        let progress = pods.filter_map(|pod| Some((pod.labels().get(SURVEY)?.clone(), self.survey_progress(pod)?)));
-        Stores {
-            progress: progress.chain(rejected).collect(),
-            ..self.cluster_stores().stores
-        }
-    }
-
-    fn survey_progress(&self, pod: &Pod) -> Option<survey::Progress> {
-        let outcome = match self.job_progress(pod) {
-            // A pod that someone has deleted says nothing about the store.
-            _ if pod.metadata.deletion_timestamp.is_some() => return None,
-            Progress::Starting | Progress::Running => return None,
-            Progress::Blocked(why) | Progress::Unreachable(why) => return Some(survey::Progress::Blocked(why)),
-            // The message has no pod name, so that it stays the same with each attempt.
-            Progress::Failed(failure) => Outcome::Failed(format!("the pod that reads it {failure}")),
-            Progress::Succeeded(text) => {
-                message::decode(&text).map_or_else(|error| Outcome::Failed(error.to_string()), Outcome::Read)
-            }
-        };
-        Some(survey::Progress::Ended(outcome))
-    }
-}
 
 impl KubernetesRuntime {
     pub(crate) async fn keep_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {
@@ -105,10 +62,7 @@ impl KubernetesRuntime {
                 Err(kube::Error::Api(status)) if status.code == 409 => {}
                 Err(error) => drop(rejected.insert(
                     job.id.clone(),
-                    format!(
-                        "the pod that reads it cannot be created: {}",
-                        crate::operator::runtime::kubernetes::Failure::Api(error)
-                    ),
+                    format!("the pod that reads it cannot be created: {}", Failure::Api(error)),
                 )),
             }
         }

@@ -6,6 +6,7 @@ use crate::backup::recovery::restore;
 use crate::backup::recovery::survey::{self, message};
 use crate::backup::storage::location::{StoreContext, StoreLocation};
 use crate::operator::reconciler::data_dir::{self, Copies, DataDir, NewMember, PrivatePorts, RevisionFloor};
+use crate::operator::runtime::kubernetes::manifests::cluster_jobs::DAMAGED;
 use crate::planner::backup::Provenance;
 use crate::planner::cause::abridge;
 use crate::planner::resolver::Defect;
@@ -20,9 +21,6 @@ const PORTS: PrivatePorts = PrivatePorts {
     client: 12379,
     peer: 12380,
 };
-
-/// Mount path of a volume with damaged data.
-pub const DAMAGED: &str = "/run/quorate/damaged";
 
 /// The result of [`DataCommand::Restore`].
 #[derive(Debug, Serialize, Deserialize)]

@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn running_members_are_marked_in_place() {
         let (single, three) = (member("replicas: 1"), member("replicas: 3"));
-        let shape = |pod: &Pod| pod.annotations()[super::super::names::SHAPE].clone();
+        let shape = |pod: &Pod| pod.annotations()[crate::api::keys::SHAPE].clone();
         assert_eq!(shape(&single), shape(&three));
         let patch = |spec: &str, pod: &Pod| render(spec).eviction_patch(pod);
         assert_eq!(patch("replicas: 3", &single).unwrap()[SAFE_TO_EVICT], "true");

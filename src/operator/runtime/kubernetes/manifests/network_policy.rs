@@ -4,11 +4,11 @@
 //! 1. Every connection between the operator, members and job pods is admitted at its destination.
 //! 2. Egress is restricted only on request, because the connections of sidecars are unknown.
 
-use super::names::{CLIENT_PORT, JOB_OF, METRICS_PORT, PEER_PORT};
 use super::render::Render;
 use crate::api::etcd_cluster::{ClientSelector, Egress, EgressTarget};
 use crate::api::keys::BACKUP_LABEL;
 use crate::backup::jobs::pod::REPORT_PORT;
+use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, JOB_OF, METRICS_PORT, PEER_PORT};
 use crate::planner::access::SecretFormat;
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort,

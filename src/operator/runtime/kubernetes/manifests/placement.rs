@@ -4,9 +4,8 @@
 //! 1. They only narrow the choice that the template leaves, and do not constrain other pods.
 //! 2. They name no node. Karpenter provisions nothing for a node affinity with `matchFields` or a host name.
 
-use super::names::MEMBER;
-use crate::operator::runtime::kubernetes::observation::nodes::{HOSTNAME, ZONE};
-use crate::operator::runtime::kubernetes::preflight::scheduling;
+use crate::operator::runtime::kubernetes::names::{HOSTNAME, MEMBER, ZONE};
+use crate::operator::runtime::kubernetes::objects::scheduling;
 use crate::planner::step::Placement;
 use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeSelectorRequirement, PodAffinityTerm, PodAntiAffinity, PodSpec, Toleration,

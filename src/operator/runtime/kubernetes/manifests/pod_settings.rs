@@ -1,10 +1,10 @@
 //! The fields of the spec that shape a member's pod, except for its image and flags. Pure.
 
-use super::containers;
 use super::placement;
 use crate::api::etcd_cluster::ImagePullPolicy;
 use crate::api::parts::{NameRef, PodSpec, PodTemplate};
 use crate::api::{EtcdClusterSpec, convert};
+use crate::operator::runtime::kubernetes::objects::containers;
 use crate::planner::spec::PodSettings;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 

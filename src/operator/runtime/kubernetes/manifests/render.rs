@@ -6,22 +6,21 @@
 //!    data, so that a restarted container never bootstraps or joins a second time.
 //! 3. Volumes have no owner reference, so no deletion cascades to data.
 
-use super::containers;
-use super::names::{
-    CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, REQUESTED_CLASS,
-    ROLE, SHAPE, TEMPLATE,
-};
+use super::pod_security;
 use super::pod_settings::PodFields;
 use crate::api::parts::PodTemplate;
 use crate::api::{EtcdCluster, EtcdClusterSpec};
 use crate::operator::reconciler::certificates::PEER_CLIENT;
 use crate::operator::reconciler::volume::VolumeState;
-use crate::operator::runtime::kubernetes::Settings;
-use crate::operator::runtime::kubernetes::members::pod_security;
+use crate::operator::runtime::kubernetes::names::{
+    CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, REQUESTED_CLASS,
+    ROLE, SHAPE, TEMPLATE, VOLUME,
+};
+use crate::operator::runtime::kubernetes::objects::containers;
+use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::ClusterSpec;
 use crate::planner::resources::{member_flags, short_hash, template};
-use crate::planner::spec::{ClientService, Engine, Issuer};
-use crate::planner::spec::{Mode, Program};
+use crate::planner::spec::{ClientService, Engine, Issuer, Mode, Program};
 use crate::planner::step::{Placement, StartMode};
 use k8s_openapi::api::core::v1::{
     Container, ContainerPort, EnvVar, EnvVarSource, HTTPGetAction, KeyToPath, Lifecycle, LifecycleHandler,
@@ -147,10 +146,7 @@ impl Render {
         metadata.owner_references = None;
         metadata.annotations = Some(BTreeMap::from([
             (CLUSTER_UID.to_owned(), self.desired.uid.clone()),
-            (
-                super::names::VOLUME.to_owned(),
-                serde_json::to_string(state).unwrap_or_default(),
-            ),
+            (VOLUME.to_owned(), serde_json::to_string(state).unwrap_or_default()),
         ]));
         let requested = self
             .desired
@@ -711,7 +707,7 @@ mod tests {
         }
         let mut job = render.volume_job(&member, "inspect", Vec::new());
         let store = serde_yaml::from_str("s3: {bucket: abc, credentialsSecretRef: {name: s3}}").expect("a store");
-        crate::operator::runtime::kubernetes::jobs::cluster_pods::read_for_restore(
+        crate::operator::runtime::kubernetes::manifests::cluster_jobs::read_for_restore(
             &mut job,
             &crate::backup::recovery::stores::Access { store, object: None },
         );

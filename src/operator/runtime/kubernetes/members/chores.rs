@@ -1,38 +1,14 @@
 //! The writes that follow from an observation. They come before the plan is made, and disrupt no member.
 
-use crate::api::stored::Unreadable;
-use crate::operator::reconciler::volume::VolumeState;
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::observation::chores::Chore;
 use crate::planner::step::StartMode;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{Patch, PostParams};
 use serde_json::json;
-use std::collections::BTreeMap;
-
-pub(crate) enum Chore {
-    DeletePod(Box<Pod>),
-    /// Deletes a pod without waiting for its kubelet.
-    ForceDeletePod(Box<Pod>),
-    DeleteClaim(Box<PersistentVolumeClaim>),
-    /// Applies a merge patch to the annotations of a pod.
-    Annotate(Box<Pod>, serde_json::Value),
-    Label(Box<Pod>, BTreeMap<String, String>),
-    /// From its next start on, the container of this pod resumes from its data or exits.
-    ResumeOnly(Box<Pod>),
-    /// Precedes [`Chore::SaveVolume`], which replaces the state.
-    KeepUnreadableState(Box<PersistentVolumeClaim>, Unreadable),
-    SaveVolume {
-        member: String,
-        uid: String,
-        state: Box<VolumeState>,
-    },
-    RemoveInstanceLabel(Box<PersistentVolumeClaim>),
-
-    /// Find out whether the namespace is being deleted.
-    ProbeNamespace,
-}
 
 impl KubernetesRuntime {
     /// Fails if a fact about a member's data cannot be stored. Returns the other failures, which do not affect the

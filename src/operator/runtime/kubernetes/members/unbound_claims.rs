@@ -6,31 +6,14 @@
 //! 2. It is removed from the record before it is deleted, so that a crash in between leaves a claim that is found
 //!    again.
 
-use super::volumes::{classes, is_unbound};
 use crate::operator::reconciler::runtime::Runtime;
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::publish::record::Record;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
-use crate::planner::ClusterSpec;
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::objects::claims::{classes, is_unbound};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use kube::api::Api;
-use std::collections::BTreeMap;
-
-/// Whether the observed claims include one that may have to be created again.
-pub(crate) fn has_unusable(
-    record: &Record,
-    desired: &ClusterSpec,
-    claims: &BTreeMap<String, PersistentVolumeClaim>,
-) -> bool {
-    let mut untouched = record.volumes.iter().filter(|(_, volume)| !volume.state.wrote);
-    untouched.any(|(name, volume)| {
-        let claim = claims
-            .get(name)
-            .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
-        claim.is_none_or(|claim| is_unbound(claim) && !desired.storage.accepts(&classes(claim)))
-    })
-}
 
 impl KubernetesRuntime {
     /// Deletes unusable claims. The planner creates their members again, under the same names.

@@ -2,57 +2,21 @@
 //!
 //! Invariant: a claim is the member's only if it has the recorded uid.
 
-use crate::api::keys::{CLUSTER_ID, MEMBER_ID};
-use crate::api::quantity::Quantity;
+use crate::api::events::EventReason;
+use crate::api::keys::{CLUSTER_ID, MEMBER_ID, UNREADABLE_VOLUME};
+use crate::api::stored::Unreadable;
+use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::operator::reconciler::volume::VolumeState;
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::access::clients::InUse;
 use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::manifests::names::{INSTANCE, MEMBER, RETIRED, VOLUME};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::{INSTANCE, MEMBER, RETIRED, VOLUME};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kube::ResourceExt;
 use kube::api::{Api, Patch};
 use serde_json::json;
 use std::collections::BTreeMap;
-
-/// Whether a claim was never bound, so that it holds no data.
-pub fn is_unbound(claim: &PersistentVolumeClaim) -> bool {
-    let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
-    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
-    volume.is_none_or(str::is_empty) && phase.is_none_or(|phase| phase == "Pending")
-}
-
-fn storage(amounts: Option<&BTreeMap<String, ApiQuantity>>) -> Option<u64> {
-    Quantity::from(amounts?.get("storage")?.0.as_str()).bytes().ok()
-}
-
-/// The size that was asked for.
-pub fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
-    storage(claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref())
-}
-
-/// What the volume can hold. Growing may take long, or fail for good.
-pub fn usable_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
-    let status = claim.status.as_ref()?;
-    let mut conditions = status.conditions.iter().flatten();
-    // Only the file system is missing, which grows when the member restarts.
-    if conditions.any(|condition| condition.type_ == "FileSystemResizePending" && condition.status == "True") {
-        requested_bytes(claim)
-    } else {
-        storage(status.capacity.as_ref())
-    }
-}
-
-/// See [`Volume::classes`](crate::planner::state::Volume::classes).
-pub fn classes(claim: &PersistentVolumeClaim) -> Vec<String> {
-    let actual = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone());
-    let requested = claim
-        .annotations()
-        .get(crate::operator::runtime::kubernetes::manifests::names::REQUESTED_CLASS)
-        .cloned();
-    requested.into_iter().chain([actual.unwrap_or_default()]).collect()
-}
 
 impl KubernetesRuntime {
     /// The member's claim, if it still is the one with this uid.
@@ -80,6 +44,25 @@ impl KubernetesRuntime {
             .patch(member, &apply::merge(), &Patch::Merge(&body))
             .await?;
         self.observer.record_state(member, state);
+        Ok(())
+    }
+
+    pub(crate) async fn keep_unreadable_state(
+        &mut self,
+        claim: &PersistentVolumeClaim,
+        cause: &Unreadable,
+    ) -> Result<(), Failure> {
+        let (name, state) = (claim.name_any(), claim.annotations().get(VOLUME));
+        let body = json!({ "metadata": { "uid": claim.uid(), "annotations": { UNREADABLE_VOLUME: state } } });
+        self.api::<PersistentVolumeClaim>()
+            .patch(&name, &apply::merge(), &Patch::Merge(&body))
+            .await?;
+
+        let message = format!(
+            "the annotation {VOLUME} of PersistentVolumeClaim {name} {cause}: the operator continues with what it \
+             can read; inspect the original in the annotation {UNREADABLE_VOLUME}"
+        );
+        self.emit(&Event::warning(EventReason::StateUnreadable, message)).await;
         Ok(())
     }
 
@@ -173,27 +156,5 @@ impl KubernetesRuntime {
             );
         }
         self.set_finalizer(false).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_volume_has_grown_when_its_status_says_so() {
-        let size = |status: &str| {
-            let text = format!("{{spec: {{resources: {{requests: {{storage: 4Gi}}}}}}, status: {status}}}");
-            let claim: PersistentVolumeClaim = serde_yaml::from_str(&text).unwrap();
-            (
-                requested_bytes(&claim).unwrap() >> 30,
-                usable_bytes(&claim).unwrap_or(0) >> 30,
-            )
-        };
-        assert_eq!(size("{phase: Pending}"), (4, 0));
-        assert_eq!(size("{capacity: {storage: 1Gi}}"), (4, 1));
-        assert_eq!(size("{capacity: {storage: 4Gi}}"), (4, 4));
-        let pending = "{capacity: {storage: 1Gi}, conditions: [{type: FileSystemResizePending, status: 'True'}]}";
-        assert_eq!(size(pending), (4, 4), "it grows with the restart");
     }
 }

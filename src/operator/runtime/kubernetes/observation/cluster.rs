@@ -6,21 +6,18 @@
 //! 2. All members are queried concurrently: an observation takes as long as the slowest, not as their sum.
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
-use super::pods;
+use super::chores::Chore;
+use super::observer::KubernetesObserver;
 use crate::api::convert;
 use crate::api::schedule::parse_rfc3339;
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::reconciler::{etcd, exit_log, running_settings};
-use crate::operator::runtime::kubernetes::manifests::names::{
-    CLUSTER_UID, INSTANCE, METRICS_PORT, RESIZED, SHAPE, TEMPLATE,
-};
-use crate::operator::runtime::kubernetes::manifests::{containers, pod_settings};
-use crate::operator::runtime::kubernetes::members::chores::Chore;
-use crate::operator::runtime::kubernetes::members::unbound_claims;
-use crate::operator::runtime::kubernetes::members::volumes::{self, is_unbound};
-use crate::operator::runtime::kubernetes::publish::record::{Record, VolumeRecord, state_of};
-use crate::operator::runtime::kubernetes::publish::unreadable;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::manifests::pod_settings;
+use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, INSTANCE, METRICS_PORT, RESIZED, SHAPE, TEMPLATE};
+use crate::operator::runtime::kubernetes::objects::claims::{self, is_unbound};
+use crate::operator::runtime::kubernetes::objects::{containers, pods};
+use crate::operator::runtime::kubernetes::record::{Record, VolumeRecord, state_of, unreadable};
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::spec::{DeletionPolicy, Engine};
@@ -83,7 +80,7 @@ impl KubernetesObserver {
         self.adopt_volumes(&claims);
         self.find_claim_chores(&claims);
         let record = self.record.clone().unwrap_or_default();
-        self.has_unusable_claims = unbound_claims::has_unusable(&record, &render.desired, &claims);
+        self.has_unusable_claims = has_unusable_claim(&record, &render.desired, &claims);
 
         let mut members = self.observe_members(&record, &claims, &pods, at, &mut problems).await;
         let services = self.observe_adopted_services(record.journal.adopted).await?;
@@ -361,9 +358,9 @@ impl KubernetesObserver {
             volume: Volume {
                 topology: binding.topology,
                 is_terminating: claim.is_some_and(|claim| self.watched.is_volume_terminating(claim)),
-                size_bytes: claim.and_then(volumes::usable_bytes).unwrap_or(0),
-                requested_bytes: claim.and_then(volumes::requested_bytes).unwrap_or(0),
-                classes: claim.map(volumes::classes).unwrap_or_default(),
+                size_bytes: claim.and_then(claims::usable_bytes).unwrap_or(0),
+                requested_bytes: claim.and_then(claims::requested_bytes).unwrap_or(0),
+                classes: claim.map(claims::classes).unwrap_or_default(),
                 deleted: claim.is_none_or(|claim| claim.metadata.deletion_timestamp.is_some()),
                 ..state.observed(&volume.uid, Timestamp(volume.created))
             },
@@ -518,5 +515,16 @@ fn version_mismatch(desired: &ClusterSpec, members: &[Member]) -> Option<String>
                 member.name
             )
         })
+    })
+}
+
+/// Whether the observed claims include one that may have to be created again.
+fn has_unusable_claim(record: &Record, desired: &ClusterSpec, claims: &Claims) -> bool {
+    let mut untouched = record.volumes.iter().filter(|(_, volume)| !volume.state.wrote);
+    untouched.any(|(name, volume)| {
+        let claim = claims
+            .get(name)
+            .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
+        claim.is_none_or(|claim| is_unbound(claim) && !desired.storage.accepts(&claims::classes(claim)))
     })
 }

@@ -2,19 +2,17 @@
 //!
 //! Invariant: addresses of the operator's node are never called, whoever wrote them.
 
-use super::pods;
+use super::observer::KubernetesObserver;
 use crate::certificates::Usage;
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::{PEER, policy};
-use crate::operator::reconciler::external::PeerProbe;
-use crate::operator::reconciler::external::{Credentials, ExternalCluster};
+use crate::operator::reconciler::external::{Credentials, ExternalCluster, PeerProbe};
 use crate::operator::reconciler::passwords::{Place, SecretReader};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::objects::pods;
 use crate::planner::Timestamp;
-use crate::planner::spec::External;
-use crate::planner::spec::{Issuer, TlsSide};
-use crate::planner::state::Member;
-use crate::planner::state::PeerProblem;
+use crate::planner::spec::{External, Issuer, TlsSide};
+use crate::planner::state::{Member, PeerProblem};
 use crate::system::address;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

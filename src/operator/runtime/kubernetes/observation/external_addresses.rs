@@ -1,9 +1,10 @@
 //! How clients outside of the Kubernetes cluster reach the members: at the addresses in the spec, and at that of the
 //! load balancer.
 
+use super::observer::KubernetesObserver;
 use crate::operator::runtime::kubernetes::api_client::watched::trim;
-use crate::operator::runtime::kubernetes::manifests::names::CLIENT_PORT;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::CLIENT_PORT;
 use crate::planner::spec::ClientService;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::Service;

@@ -2,9 +2,10 @@
 //!
 //! Invariant: a pod is that of a member if it has the member's name and the cluster owns it, whatever its labels say.
 
+use super::chores::Chore;
+use super::observer::KubernetesObserver;
 use crate::operator::runtime::kubernetes::api_client::watched::trim_pod;
-use crate::operator::runtime::kubernetes::members::chores::Chore;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::operator::runtime::kubernetes::failure::Failure;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;

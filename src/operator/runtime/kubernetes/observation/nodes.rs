@@ -3,13 +3,15 @@
 //!
 //! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
 
-use super::pods::{creation_time, timestamp};
+use super::observer::KubernetesObserver;
 use crate::api::parts::PodSpec;
 use crate::operator::reconciler::runtime::Observer;
-use crate::operator::runtime::kubernetes::KubernetesObserver;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::watched::trim_node;
-use crate::operator::runtime::kubernetes::preflight::scheduling;
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::{HOSTNAME, ZONE};
+use crate::operator::runtime::kubernetes::objects::pods::{creation_time, timestamp};
+use crate::operator::runtime::kubernetes::objects::scheduling;
 use crate::planner::Timestamp;
 use crate::planner::state::{self, Member, NodeState, Scheduling, Topology};
 use crate::system::clock::{self, Instant};
@@ -28,8 +30,6 @@ use std::time::Duration;
 const NODE_INTERVAL: Duration = Duration::from_secs(3);
 /// Without a watch, the nodes are listed again after this long, unless a member has to leave its node.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
-pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
-pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 /// An administrator's statement that all pods of a node are stopped.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -59,15 +59,9 @@ pub(crate) struct Binding {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("cannot read Node {name}, so lost nodes cannot be detected: {source}")]
-    Node {
-        name: String,
-        source: crate::operator::runtime::kubernetes::Failure,
-    },
+    Node { name: String, source: Failure },
     #[error("cannot read PersistentVolume {name} and its nodes, so volumes on lost nodes cannot be detected: {source}")]
-    Volume {
-        name: String,
-        source: crate::operator::runtime::kubernetes::Failure,
-    },
+    Volume { name: String, source: Failure },
 }
 
 impl KubernetesObserver {

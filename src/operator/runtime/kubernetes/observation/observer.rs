@@ -1,8 +1,12 @@
 //! The part of the runtime that reads. It has no client that can write: changes that an observation calls for are left
 //! as [`Chore`]s, which a preview drops.
 
+use super::adopted_services::AdoptedServices;
+use super::chores::Chore;
 use super::external_addresses::ObservedService;
+use super::jobs::Surveys;
 use super::nodes::NodeCache;
+use super::secrets::Secrets;
 use super::source::ObjectSource;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::etcd_client::Connections;
@@ -11,17 +15,14 @@ use crate::operator::reconciler::member_names::FreshNames;
 use crate::operator::reconciler::opening::OpeningProgress;
 use crate::operator::reconciler::runtime::{Error, MemberVolume, Observer};
 use crate::operator::reconciler::volume::VolumeState;
-use crate::operator::runtime::kubernetes::access::adopted_services::AdoptedServices;
-use crate::operator::runtime::kubernetes::access::certificates::Secrets;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::reader::{ReadApi, Reader};
 use crate::operator::runtime::kubernetes::api_client::watched::Watched;
-use crate::operator::runtime::kubernetes::jobs::surveys::Surveys;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::render::Render;
-use crate::operator::runtime::kubernetes::members::chores::Chore;
-use crate::operator::runtime::kubernetes::publish::record::{Record, VolumeRecord};
-use crate::operator::runtime::kubernetes::{Failure, Settings};
+use crate::operator::runtime::kubernetes::record::{Record, VolumeRecord};
+use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::spec::DeletionPolicy;
 use crate::planner::state::Health;
 use crate::planner::{ClusterSpec, ClusterState, Timestamp};

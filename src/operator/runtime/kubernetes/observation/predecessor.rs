@@ -4,10 +4,11 @@
 //! Invariant: an object without an owner was restored. Those of a cluster that was deleted still name it, until they
 //! are gone.
 
-use super::pods;
-use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER_UID, MEMBER};
-use crate::operator::runtime::kubernetes::publish::record::state_of;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use super::observer::KubernetesObserver;
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, MEMBER};
+use crate::operator::runtime::kubernetes::objects::pods;
+use crate::operator::runtime::kubernetes::record::state_of;
 use crate::planner::state::{LeftVolumes, Predecessor};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::{Resource, ResourceExt};

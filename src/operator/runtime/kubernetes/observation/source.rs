@@ -7,9 +7,10 @@
 //! 2. After a confirmation, observations read from the API server until the caches have caught up with it. So a cluster
 //!    always sees its own writes, and a lost event costs requests but no progress.
 
+use super::observer::KubernetesObserver;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::watched::{trim, trim_pod};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::planner::ClusterState;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;

@@ -2,15 +2,15 @@
 //!
 //! Invariant: an error is never such evidence. The member keeps running, and the failure says why.
 
-use super::{quota, references, scheduling};
+use super::references;
 use crate::api::parts;
 use crate::operator::reconciler::runtime::Observer;
-use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::manifests::containers;
-use crate::operator::runtime::kubernetes::manifests::resources::{self, with_defaults};
-use crate::operator::runtime::kubernetes::members::pod_security;
-use crate::operator::runtime::kubernetes::observation::{nodes, pods};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime, Veto};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::api_client::{admission, apply};
+use crate::operator::runtime::kubernetes::failure::{Failure, Veto};
+use crate::operator::runtime::kubernetes::objects::resources::{self, with_defaults};
+use crate::operator::runtime::kubernetes::objects::{containers, pods, quota, scheduling};
+use crate::operator::runtime::kubernetes::observation::nodes;
 use k8s_openapi::api::core::v1::{
     LimitRange, Node, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, ResourceRequirements,
 };
@@ -42,7 +42,7 @@ impl KubernetesRuntime {
 
         let rendered = with_defaults(resources::of_pod(next).unwrap_or_default());
         let mut unknown_class = None;
-        let (resources, pod) = match pod_security::create(&self.client, &dry, &probe).await {
+        let (resources, pod) = match admission::create_pod(&self.client, &dry, &probe).await {
             Ok(admitted) => (resources::of_pod(&admitted).map_or(rendered, with_defaults), admitted),
             Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => (rendered, probe),
             // It may only lack room for both pods at once.

@@ -4,15 +4,14 @@
 //!
 //! Invariant: the pod has the members' placement, user and pull settings, but none of their volumes or Secrets.
 
-use super::quota;
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::Observer;
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs::{self, JobPod, Progress};
-use crate::operator::runtime::kubernetes::manifests::containers;
-use crate::operator::runtime::kubernetes::manifests::names::{TEMPLATE, TRIAL_IMAGE};
 use crate::operator::runtime::kubernetes::manifests::render::Render;
-use crate::operator::runtime::kubernetes::observation::pods;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::names::{TEMPLATE, TRIAL_IMAGE};
+use crate::operator::runtime::kubernetes::objects::{containers, pods, quota};
 use crate::planner::spec::Engine;
 use crate::planner::update::Trial;
 use crate::planner::{MemberSettings, Timestamp};
@@ -36,10 +35,6 @@ const UNSTARTABLE: [&str; 6] = [
 
 /// The kubelet's reasons for rejecting the sandbox of a pod.
 const SANDBOX_REJECTIONS: [&str; 2] = ["SysctlForbidden", "AppArmor"];
-
-pub(crate) fn image_of(pod: &Pod) -> Option<&String> {
-    pod.annotations().get(TRIAL_IMAGE)
-}
 
 fn template_of(pod: &Pod) -> Option<&String> {
     pod.annotations().get(TEMPLATE)

@@ -11,14 +11,14 @@
 use crate::api::EtcdCluster;
 use crate::api::decode::Decoded;
 use crate::api::schedule::rfc3339;
-use crate::api::status::ConditionReason;
-use crate::api::status::ConditionType;
-use crate::api::status::{ClusterPhase, Condition, ConditionStatus, EtcdClusterStatus, PlanStatus};
-use crate::operator::runtime::kubernetes::Failure;
-use crate::operator::runtime::kubernetes::access::clients::PublishedClients;
+use crate::api::status::{
+    ClientStatus, ClusterPhase, Condition, ConditionReason, ConditionStatus, ConditionType, EtcdClusterStatus,
+    PlanStatus,
+};
 use crate::operator::runtime::kubernetes::api_client::digest::Digest;
-use crate::operator::runtime::kubernetes::manifests::names::FIELD_MANAGER;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::render::Render;
+use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
 use crate::operator::runtime::kubernetes::observation::external_addresses::ExternalAddresses;
 use crate::planner::{Plan, Timestamp, cause};
 use crate::system::clock::{self, Instant};
@@ -225,7 +225,7 @@ impl Published {
         client: &Client,
         render: &Render,
         external_addresses: &ExternalAddresses,
-        clients: &PublishedClients,
+        clients: Vec<ClientStatus>,
         plan: &Plan,
     ) -> Result<(), Failure> {
         self.failing_since = None;
@@ -233,7 +233,7 @@ impl Published {
         status.selector = Some(render.names.selector_text());
         status.endpoints = vec![render.client_url(&render.names.client_host())];
         status.external_endpoints.clone_from(&external_addresses.endpoints);
-        status.clients = clients.status(render);
+        status.clients = clients;
         // The journal is kept in the cluster's record.
         status.journal = None;
 

@@ -1,15 +1,17 @@
 //! The cluster's own CAs, and their rotation.
 
-use super::{bytes, pem_blocks, text};
+use super::{bytes, pem_blocks};
 use crate::api::events::EventReason;
 use crate::api::keys::BUNDLE_CHANGED;
 use crate::certificates::{CertificateAuthority, RotationStage, Signer, Usage, has_issued};
 use crate::etcd_client::handshake;
 use crate::operator::reconciler::certificates::{CLIENT, Side, policy};
 use crate::operator::reconciler::runtime::{Event, Runtime};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::manifests::names::{CLIENT_PORT, Names, PEER_PORT, TRUST};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, Names, PEER_PORT, TRUST};
+use crate::operator::runtime::kubernetes::observation::secrets::text;
 use crate::planner::Timestamp;
 use crate::planner::spec::TlsSide;
 use crate::system::environment::timestamp_of;

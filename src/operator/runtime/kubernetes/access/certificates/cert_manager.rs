@@ -3,14 +3,16 @@
 //! Invariant: their Secrets are deleted with the cluster. cert-manager leaves them, so they get the cluster as an
 //! owner.
 
-use super::{CertificateOrigin, User, identity, pem_blocks, text, trust_all};
+use super::{CertificateOrigin, User, pem_blocks, trust_all};
 use crate::certificates::has_issued;
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::{CLIENT, PEER, Side};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
-use crate::operator::runtime::kubernetes::manifests::names::FIELD_MANAGER;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
+use crate::operator::runtime::kubernetes::observation::secrets::{identity, text};
 use crate::planner::resources::short_hash;
 use crate::planner::spec::{Issuer, TlsSide};
 use crate::system::clock;

@@ -2,7 +2,8 @@
 
 use crate::api::keys::{JOB_OF, SECRETS_CHANGED};
 use crate::operator::reconciler::certificates::{CLIENT, PEER};
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
+use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::planner::resources::short_hash;
 use crate::planner::spec::Issuer;
 use k8s_openapi::api::core::v1::Pod;

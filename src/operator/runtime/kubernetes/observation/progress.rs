@@ -4,10 +4,10 @@
 //! 1. A job with a deadline fails after it, even if no kubelet reports anything.
 //! 2. It uses only fields that the watch cache keeps.
 
-use super::manifest::JOB_SETTINGS;
+use crate::api::keys::JOB_SETTINGS;
 use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
-use crate::operator::runtime::kubernetes::manifests::containers;
-use crate::operator::runtime::kubernetes::observation::pods;
+use crate::operator::runtime::kubernetes::objects::containers;
+use crate::operator::runtime::kubernetes::objects::pods::{self, job_container};
 use crate::planner::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
@@ -60,15 +60,6 @@ impl Progress {
     }
 }
 
-/// The name of the container that runs the job.
-pub(super) fn container(pod: &Pod) -> &'static str {
-    if pods::is_data_job(pod) {
-        containers::JOB
-    } else {
-        containers::BACKUP
-    }
-}
-
 /// A node that is not in `nodes` is assumed to be ready.
 pub fn progress(pod: &Pod, nodes: &Cache<Node>, now: Timestamp) -> Progress {
     if let Some(result) = reported_result(pod) {
@@ -85,14 +76,14 @@ pub fn progress(pod: &Pod, nodes: &Cache<Node>, now: Timestamp) -> Progress {
             ))
         };
     }
-    match (containers::is_running(pod, container(pod)), is_overdue) {
+    match (containers::is_running(pod, job_container(pod)), is_overdue) {
         (true, true) => Progress::Failed(JobFailure::TimedOut),
         (true, false) => Progress::Running,
-        (false, true) => Progress::Failed(JobFailure::NotStarted(pods::pending_reason(pod, container(pod)))),
+        (false, true) => Progress::Failed(JobFailure::NotStarted(pods::pending_reason(pod, job_container(pod)))),
         (false, false) if now.since(pods::creation_time(pod)) < START_TIME => Progress::Starting,
         (false, false) => Progress::Blocked(format!(
             "pod {name} does not start (see its events): {}",
-            pods::pending_reason(pod, container(pod))
+            pods::pending_reason(pod, job_container(pod))
         )),
     }
 }
@@ -104,7 +95,7 @@ pub fn is_outdated(live: &Pod, desired: &Pod) -> bool {
 
 /// When the job must have ended. Like the kubelet, this does not count the time that a scheduled pod has waited for its
 /// node.
-pub(super) fn deadline(pod: &Pod) -> Option<Timestamp> {
+pub(crate) fn deadline(pod: &Pod) -> Option<Timestamp> {
     let spec = pod.spec.as_ref()?;
     let lifetime = Duration::from_secs(spec.active_deadline_seconds?.unsigned_abs());
     let created = pods::creation_time(pod);
@@ -130,7 +121,7 @@ fn is_down(node: &Node) -> bool {
 
 /// The result that the kubelet has reported. Injected containers may still be running.
 fn reported_result(pod: &Pod) -> Option<Result<String, JobFailure>> {
-    let ended = containers::termination(pod, container(pod));
+    let ended = containers::termination(pod, job_container(pod));
     if ended.is_none() && !containers::have_all_ended(pod) {
         return None;
     }

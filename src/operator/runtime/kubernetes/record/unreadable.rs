@@ -2,20 +2,14 @@
 //!
 //! Invariant: a copy is stored in the same object as its original, no later than the write that replaces the original.
 
-use super::record::VolumeRecord;
+use super::VolumeRecord;
 use crate::api::convert::Accepted;
-use crate::api::events::EventReason;
 use crate::api::journal::JournalRecord;
 use crate::api::keys::{CLUSTER_UID, UNREADABLE_VOLUME, VOLUME};
 use crate::api::stored::{self, Unreadable};
-use crate::operator::reconciler::runtime::{Event, Runtime};
 use crate::operator::reconciler::volume::VolumeState;
-use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesRuntime};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
 use kube::ResourceExt;
-use kube::api::Patch;
-use serde_json::json;
 use std::collections::BTreeMap;
 
 const COPY_SUFFIX: &str = ".unreadable";
@@ -74,25 +68,4 @@ pub fn uncopied_state(claim: &PersistentVolumeClaim, cluster_uid: &str) -> Optio
         return None;
     }
     stored::check::<VolumeState>(state.as_bytes()).err()
-}
-
-impl KubernetesRuntime {
-    pub(crate) async fn keep_unreadable_state(
-        &mut self,
-        claim: &PersistentVolumeClaim,
-        cause: &Unreadable,
-    ) -> Result<(), Failure> {
-        let (name, state) = (claim.name_any(), claim.annotations().get(VOLUME));
-        let body = json!({ "metadata": { "uid": claim.uid(), "annotations": { UNREADABLE_VOLUME: state } } });
-        self.api::<PersistentVolumeClaim>()
-            .patch(&name, &apply::merge(), &Patch::Merge(&body))
-            .await?;
-
-        let message = format!(
-            "the annotation {VOLUME} of PersistentVolumeClaim {name} {cause}: the operator continues with what it \
-             can read; inspect the original in the annotation {UNREADABLE_VOLUME}"
-        );
-        self.emit(&Event::warning(EventReason::StateUnreadable, message)).await;
-        Ok(())
-    }
 }

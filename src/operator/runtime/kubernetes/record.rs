@@ -9,14 +9,15 @@
 //! 3. A volume belongs to the cluster if the record contains its uid. An unrecorded volume is adopted if it carries the
 //!    cluster's uid and the journal says that it was being created, or if there is no record at all.
 
-use super::unreadable::UnreadableEntries;
+pub mod unreadable;
+
 use crate::api::journal::JournalRecord;
 use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
-use crate::operator::runtime::kubernetes::Failure;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::digest::Digest;
 use crate::operator::runtime::kubernetes::api_client::reader::ReadApi;
-use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER_UID, RELEASE, VOLUME};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, RELEASE, VOLUME};
 use crate::planner::Journal;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
@@ -27,6 +28,7 @@ use mutant::Bug;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use unreadable::UnreadableEntries;
 
 /// A higher revision alone is written at most this often...
 const REVISION_WRITE_INTERVAL: Duration = Duration::from_secs(300);

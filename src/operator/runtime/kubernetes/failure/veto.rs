@@ -1,6 +1,6 @@
 //! Why a running member must not be stopped for a restart: its next pod could not start, or that cannot be checked.
 
-use crate::operator::runtime::kubernetes::{Failure, describe};
+use super::{Failure, describe};
 
 const BOUND_VOLUME: &str = "its volume is bound there: correct that, or run kubectl quorate replace";
 

@@ -20,6 +20,12 @@ use std::collections::BTreeMap;
 
 /// The field manager of everything that the operator writes.
 pub const FIELD_MANAGER: &str = "quorate";
+/// The default ServiceAccount of pods that access backup stores.
+pub(crate) const BACKUP_ACCOUNT: &str = "quorate-backup";
+
+// The well-known labels of nodes.
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
+pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Label: instance of an application. Argo CD takes every object without an owner that has it for its own, and prunes
 /// it.

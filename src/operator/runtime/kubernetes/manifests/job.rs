@@ -6,15 +6,15 @@
 //! 2. A pod that opens a store has the ServiceAccount, labels, annotations and variables of the pods that write to that
 //!    store.
 
-use super::account;
+use super::autoscaler::SAFE_TO_EVICT;
+use super::pod_security;
 use crate::api::convert;
-pub(super) use crate::api::keys::JOB_SETTINGS;
+use crate::api::keys::JOB_SETTINGS;
 use crate::api::parts::{NameRef, PodTemplate, Store};
 use crate::backup::jobs::mounts;
-use crate::operator::runtime::kubernetes::Settings;
-use crate::operator::runtime::kubernetes::manifests::autoscaler::SAFE_TO_EVICT;
-use crate::operator::runtime::kubernetes::manifests::containers;
-use crate::operator::runtime::kubernetes::members::pod_security;
+use crate::operator::runtime::kubernetes::names::BACKUP_ACCOUNT;
+use crate::operator::runtime::kubernetes::objects::{containers, pods};
+use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::resources::short_hash;
 use k8s_openapi::api::core::v1::{
     Container, EnvVar, LocalObjectReference, Pod, PodSpec, ResourceRequirements, Toleration, Volume, VolumeMount,
@@ -67,7 +67,7 @@ impl JobPod {
             metadata: self.metadata.clone(),
             ..Pod::default()
         };
-        let container = super::progress::container(&pod);
+        let container = pods::job_container(&pod);
 
         let (mut volumes, mut volume_mounts): (Vec<_>, Vec<_>) = self.mounts.iter().cloned().unzip();
         if let Some(access) = &self.store {
@@ -177,7 +177,7 @@ impl JobPod {
             Some(identity) if access.store.uses_cloud_identity() => named(identity),
             _ => self.templates().filter_map(named).last(),
         };
-        Some(name.unwrap_or_else(|| account::NAME.to_owned()))
+        Some(name.unwrap_or_else(|| BACKUP_ACCOUNT.to_owned()))
     }
 
     /// The variables of the templates. A pod that opens a store also inherits the proxy variables that they do not set.

@@ -1,9 +1,9 @@
 //! Which nodes could run a new pod of a member, as far as nodes and resource requests decide that. Pure.
 
+use super::containers;
 use super::quota::usage;
+use super::resources::amount;
 use crate::api::parts::PodSpec;
-use crate::operator::runtime::kubernetes::manifests::containers;
-use crate::operator::runtime::kubernetes::manifests::resources::amount;
 use crate::planner::state::Scheduling;
 use k8s_openapi::api::core::v1::{
     self as core, Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, ResourceRequirements, Taint, Toleration,

@@ -1,13 +1,14 @@
 //! What a pod shows about the member or job that runs in it. Pure.
 
+use super::{containers, resources};
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::volume::Refusal;
-use crate::operator::runtime::kubernetes::manifests::names::{MEMBER, ROLE, WORK};
-use crate::operator::runtime::kubernetes::manifests::{containers, resources};
+use crate::operator::runtime::kubernetes::names::{MEMBER, ROLE, WORK, WORK_GATE};
 use crate::planner::Timestamp;
-use crate::planner::state::Crash;
-use crate::planner::state::{NodeState, Process};
-use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod, ResourceRequirements};
+use crate::planner::state::{Crash, NodeState, Process};
+use k8s_openapi::api::core::v1::{
+    ContainerStateTerminated, ContainerStatus, Pod, PodSchedulingGate, ResourceRequirements,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use kube::api::ListParams;
@@ -320,6 +321,23 @@ pub fn job_arguments(pod: &Pod) -> &[String] {
 pub(crate) fn outlives_its_deletion(pod: &Pod, now: Timestamp) -> bool {
     let deadline = pod.metadata.deletion_timestamp.as_ref();
     deadline.is_some_and(|deadline| now.since(timestamp(deadline)).as_secs() >= 15)
+}
+
+/// The name of the container that runs the job.
+pub(crate) fn job_container(pod: &Pod) -> &'static str {
+    if is_data_job(pod) {
+        containers::JOB
+    } else {
+        containers::BACKUP
+    }
+}
+
+pub(crate) fn gates(pod: &Pod) -> impl Iterator<Item = &PodSchedulingGate> {
+    pod.spec.iter().flat_map(|spec| spec.scheduling_gates.iter().flatten())
+}
+
+pub(crate) fn is_gated(pod: &Pod) -> bool {
+    gates(pod).any(|gate| gate.name == WORK_GATE)
 }
 
 #[cfg(test)]

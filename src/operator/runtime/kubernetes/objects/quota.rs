@@ -1,7 +1,7 @@
 //! Whether ResourceQuotas admit a pod in place of another one, as k8s.io/kubernetes/pkg/quota/v1/evaluator/core/pods.go
 //! computes it. Pure.
 
-use crate::operator::runtime::kubernetes::manifests::resources::amount;
+use super::resources::amount;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceQuota, ScopedResourceSelectorRequirement};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;

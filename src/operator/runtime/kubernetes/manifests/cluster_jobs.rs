@@ -3,14 +3,13 @@
 //! Invariant: a job on a volume is placed like a member, because the first pod that mounts a claim determines where it
 //! is bound.
 
-use super::surveys::SURVEY;
-use super::volume_command::DAMAGED;
-use super::{JobPod, Mount, StoreAccess};
+use super::job::{JobPod, Mount, StoreAccess};
+use super::render::{MOUNT, Render};
+use crate::api::keys::SURVEY;
 use crate::api::parts::PodTemplate;
 use crate::backup::jobs::mounts;
 use crate::backup::recovery::stores::Access;
-use crate::operator::runtime::kubernetes::manifests::names::{JOB_OF, MEMBER, Names, ROLE, WORK};
-use crate::operator::runtime::kubernetes::manifests::render::{MOUNT, Render};
+use crate::operator::runtime::kubernetes::names::{JOB_OF, MEMBER, Names, ROLE, WORK};
 use crate::planner::resources::short_hash;
 use crate::planner::survey::{Purpose, SurveyJob};
 use crate::system::clock;
@@ -21,6 +20,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::core::{Selector, SelectorExt};
 use serde_json::json;
 use std::time::Duration;
+
+/// Mount path of a volume with damaged data.
+pub const DAMAGED: &str = "/run/quorate/damaged";
 
 /// Users cannot raise this deadline, so it allows for a slow disk, a slow store and a long archive.
 const VOLUME_LIFETIME: Duration = Duration::from_secs(6 * 3600);

@@ -1,22 +1,44 @@
-//! Reads the Secrets with certificates, through a cache.
+//! Reads the Secrets with certificates and passwords, through a cache.
 
-use super::{identity, text};
-use crate::certificates::{CertificateAuthority, Policy};
-use crate::certificates::{Identity, is_valid_for};
+use super::observer::KubernetesObserver;
+use crate::certificates::{CertificateAuthority, Identity, Policy, is_valid_for};
 use crate::etcd_client::Access;
-use crate::operator::reconciler::certificates::first_ca_field;
-use crate::operator::reconciler::certificates::{CLIENT, Side, summary};
-use crate::operator::runtime::kubernetes::api_client::watched::is_watched;
-use crate::operator::runtime::kubernetes::manifests::names::Names;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::operator::reconciler::certificates::{CLIENT, Rotations, Side, first_ca_field, summary};
+use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
+use crate::operator::runtime::kubernetes::api_client::watched::{is_watched, trim};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::names::Names;
 use crate::planner::state::Certificate;
-use crate::system::clock;
+use crate::system::clock::{self, Instant};
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use std::time::Duration;
-use std::time::SystemTime;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 /// Users' Secrets are not watched, so they are read again after this long.
 const USER_SECRET_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The Secrets that were read or written, and when.
+#[derive(Debug, Default)]
+pub struct Secrets {
+    pub(crate) known: BTreeMap<String, (Option<Box<Secret>>, Instant)>,
+    /// Certificates of members, for the status.
+    pub(crate) certificates: BTreeMap<String, Certificate>,
+    /// Members that have certificates.
+    pub members: Vec<String>,
+    /// The certificates that cert-manager or the user provides for clients, by Secret.
+    pub provided: BTreeMap<String, Certificate>,
+    pub rotations: Rotations,
+    /// The stages of revoked CAs of which the pods were last notified.
+    pub(crate) announced: String,
+}
+
+impl Secrets {
+    pub(crate) fn remember(&mut self, name: String, secret: Option<Secret>) {
+        self.known.insert(name, (secret.map(trim).map(Box::new), clock::now()));
+    }
+}
 
 impl KubernetesObserver {
     /// The certificate in a user's Secret. With `side`, it must be valid for the members on that side.
@@ -107,6 +129,17 @@ impl KubernetesObserver {
         Ok(())
     }
 
+    /// Uses the current login for connections to members. Returns why a part of it could not be read.
+    pub(crate) async fn load_login(&mut self) -> Option<String> {
+        let desired = Arc::clone(&self.render.desired);
+        let (login, problem) = passwords::observe(self, &desired).await;
+        // A failed read of a Secret must not end working sessions.
+        if login.is_some() || problem.is_none() {
+            self.connections.log_in(login);
+        }
+        problem
+    }
+
     /// A member's certificate, from its Secret if this operator has not issued one yet.
     pub(crate) async fn certificate_of(&mut self, member: &str) -> Option<Certificate> {
         let known = self.secrets.certificates.get(member).cloned();
@@ -150,4 +183,35 @@ impl KubernetesObserver {
         self.secrets.remember(name.to_owned(), secret.clone());
         Ok(secret)
     }
+}
+
+impl SecretReader for KubernetesObserver {
+    async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
+        let secret = match place {
+            Place::User(name) => self.secret(name).await,
+            Place::Login => self.own_secret(&self.render.names.login_secret()).await,
+            Place::Root => self.own_secret(&self.render.names.root_secret()).await,
+            // Only the runtime publishes them.
+            Place::Client(_) => Ok(None),
+        };
+        entries(secret)
+    }
+}
+
+pub(crate) fn entries(secret: Result<Option<Secret>, Failure>) -> Result<Option<Entries>, passwords::Error> {
+    let secret = secret.map_err(|error| passwords::Error::Read(error.into()))?;
+    Ok(secret
+        .map(|secret| passwords::text_entries(secret.data.into_iter().flatten().map(|(key, bytes)| (key, bytes.0)))))
+}
+
+pub(crate) fn text(data: &BTreeMap<String, ByteString>, key: &str) -> Option<String> {
+    let bytes = data.get(key)?;
+    Some(String::from_utf8_lossy(&bytes.0).into_owned())
+}
+
+pub(crate) fn identity(data: &BTreeMap<String, ByteString>, certificate: &str, key: &str) -> Option<Identity> {
+    Some(Identity {
+        certificate: text(data, certificate)?,
+        key: text(data, key)?,
+    })
 }

@@ -1,16 +1,9 @@
-//! The user that pods run as, and the creation of pods on platforms that assign users.
+//! The user that pods run as. Pure.
 //!
 //! OpenShift assigns a range of ids to each namespace, and its restricted security context constraints reject all
 //! others.
-//!
-//! Invariants:
-//! 1. A security context from `podTemplate` is never changed.
-//! 2. The ids of the namespace are used only if the default ones are rejected. They are no part of a member's template,
-//!    so no member is restarted because of them.
 
-use k8s_openapi::api::core::v1::{Capabilities, Namespace, Pod, PodSecurityContext, SeccompProfile, SecurityContext};
-use kube::api::{Api, PostParams};
-use kube::{Client, ResourceExt};
+use k8s_openapi::api::core::v1::{Capabilities, PodSecurityContext, SeccompProfile, SecurityContext};
 use std::collections::BTreeMap;
 
 /// An unprivileged user, as in distroless images.
@@ -52,37 +45,13 @@ fn context(user: i64, group: i64) -> PodSecurityContext {
 }
 
 /// The security context with the first ids that the annotations of a namespace assign.
-fn assigned_context(annotations: &BTreeMap<String, String>) -> Option<PodSecurityContext> {
+pub fn assigned_context(annotations: &BTreeMap<String, String>) -> Option<PodSecurityContext> {
     let first = |key: &str| {
         let id: u32 = annotations.get(key)?.split(['/', '-']).next()?.trim().parse().ok()?;
         (id > 0).then_some(i64::from(id))
     };
     let user = first(USER_RANGE)?;
     Some(context(user, first(GROUP_RANGES).unwrap_or(user)))
-}
-
-/// Creates a pod. If admission rejects it and its namespace assigns ids, creates it with those.
-pub async fn create(client: &Client, params: &PostParams, pod: &Pod) -> kube::Result<Pod> {
-    let namespace = pod.namespace().unwrap_or_default();
-    let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
-    let result = pods.create(params, pod).await;
-    let is_forbidden = matches!(&result, Err(kube::Error::Api(status)) if status.code == 403);
-    let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    if !is_forbidden || context != Some(&default_context()) {
-        return result;
-    }
-    let namespace = match Api::<Namespace>::all(client.clone()).get_metadata(&namespace).await {
-        Ok(namespace) => namespace,
-        // The rejection of the pod explains more than that of this request.
-        Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => return result,
-        Err(error) => return Err(error),
-    };
-    let Some(assigned) = assigned_context(namespace.annotations()) else {
-        return result;
-    };
-    let mut pod = pod.clone();
-    pod.spec.get_or_insert_default().security_context = Some(assigned);
-    pods.create(params, &pod).await
 }
 
 #[cfg(test)]

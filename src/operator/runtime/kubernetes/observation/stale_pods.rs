@@ -4,54 +4,22 @@
 //! A create request has no precondition, so the API server cannot reject it.
 //!
 //! Invariants:
-//! 1. A job on a volume is created with a scheduling gate. The patch that removes the gate requires the pod's resource
-//!    version.
+//! 1. A job on a volume is created with a scheduling gate. Only the current leader removes it (`jobs::gate`).
 //! 2. Each observation deletes gated pods and pods of retired members.
 //! 3. A pod is deleted by force only if its member is retired, its grace period has ended, and a quota refuses another
 //!    member's pod. The quota `count/pods` counts it for as long as its node is down.
 
 use super::chores::Chore;
-use super::volumes::{classes, is_unbound, requested_bytes};
+use super::observer::KubernetesObserver;
 use crate::operator::reconciler::runtime::Observer;
-use crate::operator::runtime::kubernetes::api_client::apply;
-use crate::operator::runtime::kubernetes::manifests::names::WORK_GATE;
-use crate::operator::runtime::kubernetes::manifests::names::{CLUSTER_UID, MEMBER, Names};
-use crate::operator::runtime::kubernetes::observation::pods::{is_member, timestamp};
-use crate::operator::runtime::kubernetes::publish::record::state_of;
-use crate::operator::runtime::kubernetes::{Failure, KubernetesObserver};
+use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, MEMBER, Names};
+use crate::operator::runtime::kubernetes::objects::claims::{classes, is_unbound, requested_bytes};
+use crate::operator::runtime::kubernetes::objects::pods::{is_gated, is_member, timestamp};
+use crate::operator::runtime::kubernetes::record::state_of;
 use crate::planner::journal::Shortage;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use kube::api::{Api, Patch};
-use serde_json::json;
 use std::collections::BTreeMap;
-
-pub(crate) fn add_gate(pod: &mut Pod) {
-    let gate = PodSchedulingGate {
-        name: WORK_GATE.to_owned(),
-    };
-    pod.spec.get_or_insert_default().scheduling_gates = Some(vec![gate]);
-}
-
-/// Lets a pod be scheduled. Gates that admission controllers have added stay.
-pub(crate) async fn remove_gate(api: &Api<Pod>, pod: &Pod) -> Result<(), Failure> {
-    if !is_gated(pod) {
-        return Ok(());
-    }
-    let others: Vec<_> = gates(pod).filter(|gate| gate.name != WORK_GATE).collect();
-    let patch = json!({"metadata": {"resourceVersion": pod.resource_version()}, "spec": {"schedulingGates": others}});
-    api.patch(&pod.name_any(), &apply::merge(), &Patch::Merge(&patch))
-        .await?;
-    Ok(())
-}
-
-fn gates(pod: &Pod) -> impl Iterator<Item = &PodSchedulingGate> {
-    pod.spec.iter().flat_map(|spec| spec.scheduling_gates.iter().flatten())
-}
-
-fn is_gated(pod: &Pod) -> bool {
-    gates(pod).any(|gate| gate.name == WORK_GATE)
-}
 
 impl KubernetesObserver {
     pub(crate) fn find_stale_pods(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
