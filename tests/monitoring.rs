@@ -21,14 +21,45 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).expect("a file of the project")
 }
 
+/// Wraps the chart's rules, without their leading comment, in a PrometheusRule.
+fn prometheus_rule() -> String {
+    const HEADER: &str = "\
+# The rules of charts/quorate/monitoring/rules.yaml; a test compares.
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: quorate
+  namespace: quorate-system
+spec:
+";
+    let rules = read("charts/quorate/monitoring/rules.yaml");
+    let lines = rules.lines().skip_while(|line| line.starts_with('#'));
+    lines.fold(HEADER.to_owned(), |text, line| {
+        text + format!("  {line}").trim_end() + "\n"
+    })
+}
+
+/// With `UPDATE=1` in the environment the files are updated first.
 #[test]
 fn chart_and_kustomize_have_equal_rules_and_dashboards() {
+    let dashboard = read("charts/quorate/monitoring/dashboard.json");
+    for (path, generated) in [
+        ("config/prometheus/prometheusrule.yaml", &prometheus_rule()),
+        ("config/prometheus/dashboard.json", &dashboard),
+    ] {
+        if std::env::var_os("UPDATE").is_some() {
+            std::fs::write(root().join(path), generated).expect("a writable file");
+        }
+        assert!(
+            read(path) == *generated,
+            "{path} is stale: run UPDATE=1 cargo test --test integration monitoring::"
+        );
+    }
+
     let rules: serde_yaml::Value = serde_yaml::from_str(&read("charts/quorate/monitoring/rules.yaml")).expect("rules");
     let object: serde_yaml::Value =
         serde_yaml::from_str(&read("config/prometheus/prometheusrule.yaml")).expect("a PrometheusRule");
     assert_eq!(rules["groups"], object["spec"]["groups"]);
-    let dashboard = read("charts/quorate/monitoring/dashboard.json");
-    assert_eq!(dashboard, read("config/prometheus/dashboard.json"));
     serde_json::from_str::<serde_json::Value>(&dashboard).expect("JSON");
 }
 

@@ -36,7 +36,7 @@ pub use cluster::{
     lineage_start, pod_settings, schedule_problem,
 };
 pub use continuous::{continuous, restore_target, verify_interval};
-pub(super) use options::{EXTRA_ARGS_MESSAGE, EXTRA_ARGS_RULE};
+pub(super) use options::{EXTRA_ARGS_MESSAGE, extra_args_rule};
 pub use update::update_stage;
 
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]

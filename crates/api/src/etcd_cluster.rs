@@ -169,7 +169,7 @@ pub struct EtcdClusterSpec {
     pub options: Options,
     /// Additional server flags without dashes, e.g. `experimental-foo: "true"`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[x_kube(validation = Rule::new(super::convert::EXTRA_ARGS_RULE).message(super::convert::EXTRA_ARGS_MESSAGE))]
+    #[x_kube(validation = Rule::new(super::convert::extra_args_rule()).message(super::convert::EXTRA_ARGS_MESSAGE))]
     #[schemars(schema_with = "super::schema::extra_args")]
     pub extra_args: BTreeMap<String, String>,
     /// Resource requests and limits of each member.

@@ -43,14 +43,15 @@ const OWNED_PREFIXES: [&str; 7] = [
     "experimental-peer-",
 ];
 
-/// The same lists as a CEL rule.
-pub(crate) const EXTRA_ARGS_RULE: &str = "self.all(k, k.matches('^[a-z][a-z0-9-]*$') && !(k in ['name', 'data-dir', \
-    'wal-dir', 'cert-file', 'key-file', 'trusted-ca-file', 'auto-tls', 'config-file', 'force-new-cluster', \
-    'strict-reconfig-check', 'quota-backend-bytes', 'snapshot-count', 'heartbeat-interval', 'election-timeout', \
-    'max-request-bytes', 'max-concurrent-streams', 'metrics', 'log-level', 'client-cert-auth', 'client-crl-file', \
-    'client-cert-file', 'client-key-file', 'self-signed-cert-validity']) && !k.startsWith('initial-') && \
-    !k.startsWith('listen-') && !k.startsWith('advertise-') && !k.startsWith('peer-') && !k.startsWith('discovery') && \
-    !k.startsWith('auto-compaction-') && !k.startsWith('experimental-peer-'))";
+/// The CEL rule by which the API server makes the checks of [`extra_args`].
+pub(crate) fn extra_args_rule() -> String {
+    let flags = OWNED_FLAGS.map(|flag| format!("'{flag}'")).join(", ");
+    let prefixes = OWNED_PREFIXES
+        .map(|prefix| format!("!k.startsWith('{prefix}')"))
+        .join(" && ");
+    format!("self.all(k, k.matches('^[a-z][a-z0-9-]*$') && !(k in [{flags}]) && {prefixes})")
+}
+
 pub(crate) const EXTRA_ARGS_MESSAGE: &str = "extraArgs must contain flag names without dashes, and none that the \
     operator sets (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what \
     spec.options sets): remove it, or use the field of spec.options or spec.tls";
