@@ -15,9 +15,12 @@ pub mod key_space;
 pub mod load;
 pub mod login;
 pub mod range;
+mod server_error;
 pub mod tls;
 pub mod token;
 pub mod usage;
+
+pub use server_error::{ServerError, WriteFault};
 
 use crate::certificates::Identity;
 use crate::planner::ClusterId;
@@ -113,10 +116,14 @@ impl Error {
             return None;
         };
         let cause = root_cause(source);
-        let mut login = [token::WRONG_PASSWORD, token::NO_USER, token::FORBIDDEN]
-            .into_iter()
-            .chain(token::STALE_TOKEN);
-        if login.any(|text| cause.contains(text)) {
+        let login = [
+            ServerError::AuthFailed,
+            ServerError::NoUser,
+            ServerError::PermissionDenied,
+            ServerError::InvalidToken,
+            ServerError::OldAuthRevision,
+        ];
+        if login.iter().any(|error| error.matches(&cause)) {
             return Some(Rejected::Login);
         }
         TLS.iter()
@@ -124,16 +131,25 @@ impl Error {
             .then_some(Rejected::Certificate)
     }
 
+    /// Whether the call has failed with this error.
+    pub fn is(&self, error: ServerError) -> bool {
+        self.server_message().is_some_and(|message| error.matches(message))
+    }
+
+    /// Whether etcd itself has rejected the call, and not gRPC or the transport.
+    pub fn is_from_etcd(&self) -> bool {
+        self.server_message()
+            .is_some_and(|message| message.starts_with("etcdserver:"))
+    }
+
     /// The requested revision was compacted.
     pub fn is_compacted(&self) -> bool {
-        self.server_message()
-            .is_some_and(|text| text.contains("has been compacted"))
+        self.is(ServerError::Compacted)
     }
 
     /// The member has not applied the requested revision yet.
     pub fn is_future_revision(&self) -> bool {
-        self.server_message()
-            .is_some_and(|text| text.contains("future revision"))
+        self.is(ServerError::FutureRevision)
     }
 
     /// The error message of the member itself. etcd's error texts are stable.

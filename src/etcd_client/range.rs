@@ -5,7 +5,7 @@
 //! 2. The page size follows the size of the previous entries. A page that exceeds a message is requested again in
 //!    smaller ones.
 
-use super::{Error, Member};
+use super::{Error, Member, ServerError};
 use crate::planner::access::prefix_range;
 use std::time::Duration;
 
@@ -121,7 +121,5 @@ impl Member {
 }
 
 fn too_large(error: &Error) -> bool {
-    error
-        .server_message()
-        .is_some_and(|message| message.contains("message length too large") || message.contains("larger than max"))
+    error.is(ServerError::ResponseTooLarge) || error.is(ServerError::MessageTooLarge)
 }

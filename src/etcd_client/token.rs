@@ -6,6 +6,7 @@
 //! 3. A stream starts with a token that the member has just accepted. The member checks it again only when a watcher is
 //!    created, so a watcher that is added much later needs a new stream.
 
+use super::ServerError;
 use super::login::{Login, TokenKey};
 use crate::system::environment::{Environment, SystemEnvironment};
 use bytes::Bytes;
@@ -36,16 +37,6 @@ const ANY_REVISION: u64 = 1 << 52;
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 /// Calls whose requests are streams, which cannot be sent again.
 const STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.Lease/LeaseKeepAlive"];
-
-// Parts of etcd's error texts (api/v3rpc/rpctypes/error.go).
-pub const WRONG_PASSWORD: &str = "authentication failed";
-pub const NO_PASSWORD_USER: &str = "no password user";
-pub const AUTH_DISABLED: &str = "authentication is not enabled";
-pub const NO_USER: &str = "user name is empty";
-pub(super) const FORBIDDEN: &str = "permission denied";
-const OLD_REVISION: &str = "revision of auth store is old";
-pub(super) const STALE_TOKEN: [&str; 2] = ["invalid auth token", OLD_REVISION];
-const LEARNER: &str = "not supported for learner";
 
 /// The login for the members of one cluster.
 #[derive(Debug)]
@@ -155,7 +146,7 @@ impl TokenChannel {
         let options = GetOptions::new().with_count_only().with_serializable();
         match client.kv_client().get("health", Some(options)).await.map_err(status_of) {
             // The user may have permissions for other keys only.
-            Err(status) if !status.message().contains(FORBIDDEN) => return Err(status.into()),
+            Err(status) if !ServerError::PermissionDenied.matches(status.message()) => return Err(status.into()),
             Ok(_) | Err(_) => {}
         }
         let accepted = self.accepted.lock().clone();
@@ -204,7 +195,7 @@ impl TokenChannel {
         let Some(any) = credential(&token) else { return Ok(None) };
         match self.attempt(parts, body, any).await? {
             Ok(response) => return Ok(Some(response)),
-            Err(status) if status.message().contains(OLD_REVISION) => {}
+            Err(status) if ServerError::OldAuthRevision.matches(status.message()) => {}
             Err(_) => return Ok(None),
         }
         let current = auth_revision(self.transport.clone(), &token).await;
@@ -224,10 +215,11 @@ impl TokenChannel {
         let request = Request::from_parts(parts.clone(), Body::new(Full::new(body.clone())));
         let (response, status) = peek_status(self.send(request, &credential).await?).await?;
         let is_rejection = |status: &Status| {
-            let has = |text: &str| status.message().contains(text);
-            has(NO_USER)
-                || STALE_TOKEN.into_iter().any(has)
-                || (has(FORBIDDEN) && matches!(credential, Credential::None))
+            let is = |error: ServerError| error.matches(status.message());
+            is(ServerError::NoUser)
+                || is(ServerError::InvalidToken)
+                || is(ServerError::OldAuthRevision)
+                || (is(ServerError::PermissionDenied) && matches!(credential, Credential::None))
         };
         if let Some(status) = status.filter(is_rejection) {
             *self.accepted.lock() = None;
@@ -247,12 +239,15 @@ impl TokenChannel {
     async fn log_in(&self) -> Result<Credential, Status> {
         let session = &self.authenticator.session;
         let mut outcome = log_in_at(self.transport.clone(), &session.login).await;
-        if outcome.as_ref().is_err_and(|status| status.message().contains(LEARNER)) {
+        if outcome
+            .as_ref()
+            .is_err_and(|status| ServerError::NotForLearner.matches(status.message()))
+        {
             for transport in session.transports() {
                 outcome = log_in_at(transport, &session.login).await;
                 if !outcome
                     .as_ref()
-                    .is_err_and(|status| !status.message().contains(WRONG_PASSWORD))
+                    .is_err_and(|status| !ServerError::AuthFailed.matches(status.message()))
                 {
                     break;
                 }
@@ -277,8 +272,8 @@ async fn log_in_at(transport: Channel, login: &Login) -> Result<Credential, Stat
             Ok(response) => {
                 return credential(response.token()).ok_or_else(|| Status::internal("the token is not ASCII"));
             }
-            Err(status) if status.message().contains(AUTH_DISABLED) => return Ok(Credential::None),
-            Err(status) if status.message().contains(WRONG_PASSWORD) => outcome = Err(status),
+            Err(status) if ServerError::AuthDisabled.matches(status.message()) => return Ok(Credential::None),
+            Err(status) if ServerError::AuthFailed.matches(status.message()) => outcome = Err(status),
             Err(status) => return Err(status),
         }
     }

@@ -39,14 +39,13 @@ pub(crate) struct NoSourceMember {
 
 /// Lower is better. A member whose disk is full or stalled comes last: it may give no snapshot, or a stale one.
 fn rank(status: &Status, preference: Source) -> (bool, bool) {
-    let has_disk_fault = status.errors.iter().any(|error| error.starts_with("the disk is "));
     let leads = status.leader == status.member_id;
     let has_other_role = match preference {
         Source::Follower => leads,
         Source::Leader => !leads,
         Source::Any => false,
     };
-    (has_disk_fault, has_other_role)
+    (status.has_disk_fault(), has_other_role)
 }
 
 impl SourceCluster {

@@ -5,8 +5,7 @@ use super::kubernetes::Forward;
 use crate::certificates::Identity;
 use crate::etcd_client::load::Load;
 use crate::etcd_client::login::Login;
-use crate::etcd_client::{Access, Connections, Member, token};
-use crate::operator::reconciler::etcd;
+use crate::etcd_client::{Access, Connections, Member, ServerError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,8 +101,7 @@ impl MemberConnections {
         });
         let anonymous = MemberConnections::new(vec![endpoint.clone()], access, None, Vec::new());
         let read = async { anonymous.connections.member(&endpoint.url).await?.linearizable().await };
-        read.await
-            .is_err_and(|error| etcd::error_contains(&error, token::NO_USER))
+        read.await.is_err_and(|error| error.is(ServerError::NoUser))
     }
 
     /// Sends a GET request, with or without the client certificate.

@@ -9,8 +9,7 @@ use super::etcd;
 use super::runtime::Error;
 use crate::certificates::common_name_of;
 use crate::etcd_client::login::Password;
-use crate::etcd_client::token;
-use crate::etcd_client::{self, Connections, Member};
+use crate::etcd_client::{self, Connections, Member, ServerError};
 use crate::planner::access::PasswordState;
 use crate::planner::access::{self, Access, AccessChange, AccessState, Client, Permission, ROOT};
 use crate::planner::{ClusterId, ClusterSpec};
@@ -126,9 +125,9 @@ async fn check_password(member: &Member, user: &str, password: &Password) -> Res
     );
     match login.await {
         Ok(_) => Ok(PasswordState::Current),
-        Err(error) if etcd::error_contains(&error, token::NO_PASSWORD_USER) => Ok(PasswordState::Impossible),
-        Err(error) if etcd::error_contains(&error, token::WRONG_PASSWORD) => Ok(PasswordState::Outdated),
-        Err(error) if etcd::error_contains(&error, token::AUTH_DISABLED) => Ok(PasswordState::Unknown),
+        Err(error) if error.is(ServerError::NoPasswordUser) => Ok(PasswordState::Impossible),
+        Err(error) if error.is(ServerError::AuthFailed) => Ok(PasswordState::Outdated),
+        Err(error) if error.is(ServerError::AuthDisabled) => Ok(PasswordState::Unknown),
         Err(error) => Err(error),
     }
 }

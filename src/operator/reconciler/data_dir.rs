@@ -20,8 +20,8 @@
 mod copies;
 mod recovery;
 
-use super::REVISION_MARGIN;
 use super::volume::{LogRecord, SalvageRecord};
+use super::{REVISION_MARGIN, exit_log};
 use crate::backup::continuous::replay;
 use crate::backup::recovery::restore::Fetched;
 use crate::planner::backup::{Fingerprint, Provenance};
@@ -51,6 +51,13 @@ pub enum Error {
     Changed(Fingerprint),
     #[error("{name} does not start as a single member: {why}")]
     ServesNotAlone { name: String, why: String },
+}
+
+impl Error {
+    /// Whether [`DataDir::inspect`] has failed because the data is invalid.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Error::Tool { output, .. } if exit_log::inspection_found_damage(output))
+    }
 }
 
 /// The directory that holds a member's `data`, and the programs that work on it.

@@ -5,21 +5,12 @@
 
 use super::runtime::Error;
 use super::{commits, exit_log};
-use crate::etcd_client::{self, Connections, Member, Status};
+use crate::etcd_client::{self, Connections, Member, Status, WriteFault};
 use crate::planner::state::{Alarm, AlarmKind, HealthStatus, ListedMember, MemberReport, Process};
 use crate::planner::{self, MemberId, Timestamp};
 use std::sync::Arc;
 
-// How Quorate's server reports in its status that it responds, but writes nothing.
-const DISK_FULL: &str = "the disk is full";
-const DISK_STALLED: &str = "the disk is stalled";
-const QUORUM_STALLED: &str = "the quorum is stalled";
-
 const DISK_HANGS: &str = "its disk hangs";
-
-fn reports(status: &Status, problem: &str) -> bool {
-    status.errors.iter().any(|error| error.starts_with(problem))
-}
 
 /// Observes a member at `at`: its report, and its health with the reason. Notes in `seen` whether its disk is full, and
 /// whether it denies access.
@@ -44,10 +35,10 @@ async fn observe(
         }
     };
 
-    seen.disk_full = reports(&status, DISK_FULL);
-    let stall = [DISK_STALLED, QUORUM_STALLED]
+    seen.disk_full = status.reports(WriteFault::DiskFull);
+    let stall = [WriteFault::DiskStalled, WriteFault::QuorumStalled]
         .into_iter()
-        .find(|problem| reports(&status, problem));
+        .find(|fault| status.reports(*fault));
     let mut report = MemberReport {
         at,
         member_id: MemberId(status.member_id),
@@ -77,7 +68,7 @@ async fn observe(
         return (Some(report), HealthStatus::Unhealthy, "it has no leader".to_owned());
     }
     // Such a follower refuses all further calls.
-    if stall == Some(DISK_STALLED) && status.leader != status.member_id {
+    if stall == Some(WriteFault::DiskStalled) && status.leader != status.member_id {
         return (Some(report), HealthStatus::Unhealthy, DISK_HANGS.to_owned());
     }
     // A learner serves neither reads nor lists (etcd server/etcdserver/api/v3rpc/interceptor.go).
@@ -98,7 +89,7 @@ async fn observe(
         Err(error) => return (Some(report), HealthStatus::Unhealthy, error.to_string()),
     }
     // Listing alarms writes a log entry, so do it only when the status mentions one.
-    if status.errors.iter().any(|error| error.contains("alarm")) {
+    if status.has_alarm() {
         match member.alarms().await {
             Ok(alarms) => report.alarms = alarms.into_iter().map(alarm).collect(),
             Err(error) => return (Some(report), HealthStatus::Unhealthy, error.to_string()),
@@ -110,7 +101,7 @@ async fn observe(
             report.linearizable = true;
             if seen.disk_full {
                 (Some(report), HealthStatus::Unhealthy, "its disk is full".to_owned())
-            } else if stall == Some(DISK_STALLED) {
+            } else if stall == Some(WriteFault::DiskStalled) {
                 (Some(report), HealthStatus::Unhealthy, DISK_HANGS.to_owned())
             } else {
                 (Some(report), HealthStatus::Healthy, String::new())
@@ -170,7 +161,7 @@ pub async fn count_followers<'a>(
         .await
         .iter()
         .filter(|(_, status)| status.leader != 0 && ids.contains(&status.member_id))
-        .filter(|(_, status)| !reports(status, DISK_FULL) && !reports(status, DISK_STALLED))
+        .filter(|(_, status)| !status.has_disk_fault())
         .count()
 }
 
@@ -189,11 +180,6 @@ async fn statuses<'a>(
         });
     }
     queries.join_all().await.into_iter().flatten().collect()
-}
-
-/// Whether the member itself returned an error with this text. etcd's error texts are part of its interface.
-pub fn error_contains(error: &etcd_client::Error, text: &str) -> bool {
-    error.server_message().is_some_and(|message| message.contains(text))
 }
 
 fn listed(listed: etcd_client::Listed) -> ListedMember {

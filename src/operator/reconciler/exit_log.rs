@@ -31,13 +31,13 @@ pub fn is_corruption_error(line: &str) -> bool {
     !line.contains("peer") && CORRUPT.iter().any(|words| line.contains(words))
 }
 
-/// Whether `etcdutl inspect` has read a database or a log, and has found it invalid.
-pub fn inspection_found_damage(error: &str) -> bool {
+/// Whether the output of `etcdutl inspect` shows that it has read a database or a log, and has found it invalid.
+pub fn inspection_found_damage(output: &str) -> bool {
     let verdicts = [
         "integrity check failed",
         "replace this member, or restore it from a backup",
     ];
-    verdicts.iter().any(|verdict| error.contains(verdict))
+    verdicts.iter().any(|verdict| output.contains(verdict))
 }
 
 /// Whether a member ended because its disk is full. Go prints the system's error text.

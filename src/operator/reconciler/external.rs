@@ -5,8 +5,7 @@
 //!    such as that of a load balancer, each call may reach another one.
 //! 2. Names are unique. etcd's are not: the default name of every member is `default`.
 
-use crate::etcd_client::token::AUTH_DISABLED;
-use crate::etcd_client::{self, Access, Connections, Listed, Status, handshake};
+use crate::etcd_client::{self, Access, Connections, Listed, ServerError, Status, handshake};
 use crate::operator::reconciler::etcd;
 use crate::operator::reconciler::reported_quota::ReportedQuotas;
 use crate::operator::reconciler::runtime::MemberVolume;
@@ -318,7 +317,7 @@ async fn tokens(connections: &Connections, member: &Member) -> Option<Tokens> {
         // A JSON Web Token has three parts, and a simple token two.
         Ok(response) if response.token().split('.').count() == 3 => Some(Tokens::Signed),
         Ok(_) => Some(Tokens::Simple),
-        Err(error) => etcd::error_contains(&error, AUTH_DISABLED).then_some(Tokens::Unused),
+        Err(error) => error.is(ServerError::AuthDisabled).then_some(Tokens::Unused),
     }
 }
 

@@ -40,6 +40,9 @@ pub enum Error {
     /// The data to restore is damaged, missing, another one than planned, or encrypted with a missing key.
     #[error("{}", .0.cause)]
     Unusable(Defect),
+    /// An inspection has read a member's database or log, and has found it invalid.
+    #[error("{0}")]
+    Damaged(String),
     /// A call to a member failed.
     #[error(transparent)]
     Member(#[from] etcd_client::Error),
@@ -216,7 +219,7 @@ pub trait MemberRuntime: Runtime {
 
     fn expand_volume(&mut self, member: &str, bytes: u64) -> impl Future<Output = Result<(), Error>> + Send;
 
-    /// Reads the end of a stopped member's log.
+    /// Reads the end of a stopped member's log. Fails with [`Error::Damaged`] if its data is invalid.
     fn inspect_data(&mut self, member: &str) -> impl Future<Output = Result<LogRecord, Error>> + Send;
 
     /// Finds out what can be salvaged from a member's damaged data, without changing it.

@@ -6,11 +6,10 @@
 //! 2. Membership is changed through the leader, on a member list that was read from it in this step.
 //! 3. A voter is removed only while a majority of the remaining voters responds.
 
-use super::etcd::{self, error_contains};
-use super::exit_log;
+use super::etcd;
 use super::runtime::{Error, MemberRuntime, MemberVolume, Observer, Runtime};
 use super::volume::{OriginRecord, Refusal};
-use crate::etcd_client::{self, Listed, Member, Status};
+use crate::etcd_client::{self, Listed, Member, ServerError, Status};
 use crate::planner::backup::Provenance;
 use crate::planner::resources::template;
 use crate::planner::spec::MinorVersion;
@@ -82,9 +81,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             match runtime.inspect_data(&member.name).await {
                 Ok(log) => volume.state.log = Some(log),
                 // A member can run with damage that it has not read yet.
-                Err(error) if exit_log::inspection_found_damage(&error.to_string()) => {
-                    volume.state.refused = Some(Refusal::Corrupt(error.to_string()));
-                }
+                Err(Error::Damaged(why)) => volume.state.refused = Some(Refusal::Corrupt(why)),
                 Err(error) => return Err(error),
             }
             runtime.save_volume(&member.name, volume.state).await
@@ -290,7 +287,7 @@ async fn add_when_connected(leader: &Member, url: &str) -> Result<Listed, etcd_c
             .add(&[url.to_owned()], !mutant::planted(Bug::AddMembersAsVoters))
             .await;
         match added {
-            Err(error) if attempts < 7 && error_contains(&error, "unhealthy cluster") => {
+            Err(error) if attempts < 7 && error.is(ServerError::UnhealthyCluster) => {
                 clock::sleep(Duration::from_secs(1)).await;
             }
             other => return other,
@@ -335,7 +332,7 @@ async fn remove_member<R: MemberRuntime>(
 
     runtime.drain_clients(name).await;
     match leader.remove(id.0).await {
-        Err(error) if error_contains(&error, "member not found") => Ok(()),
+        Err(error) if error.is(ServerError::MemberNotFound) => Ok(()),
         other => Ok(other?),
     }
 }

@@ -387,7 +387,10 @@ impl MemberRuntime for LocalRuntime {
     }
 
     async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
-        Ok(self.data_dir(member).inspect().await?)
+        match self.data_dir(member).inspect().await {
+            Err(error) if error.is_damage() => Err(Error::Damaged(error.to_string())),
+            inspected => Ok(inspected?),
+        }
     }
 
     async fn inspect_damage(&mut self, member: &str) -> Result<SalvageRecord, Error> {

@@ -1,6 +1,6 @@
 //! Retries calls that a member rejects for now: at a rate limit, or while the cluster has no leader.
 
-use crate::etcd_client::Error;
+use crate::etcd_client::{Error, ServerError};
 use backon::{ExponentialBuilder, Retryable};
 use std::time::{Duration, Instant};
 
@@ -11,19 +11,17 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Whether the error concerns the member and not the request, so that other requests would fail too.
 pub(super) fn is_temporary(error: &Error) -> bool {
-    const TEXTS: [&str; 5] = [
-        "too many requests",
-        "no leader",
-        "leader changed",
-        "timed out",
-        "server stopped",
+    const TEMPORARY: [ServerError; 5] = [
+        ServerError::TooManyRequests,
+        ServerError::NoLeader,
+        ServerError::LeaderChanged,
+        ServerError::TimedOut,
+        ServerError::Stopped,
     ];
-    match error.server_message() {
-        Some(message) if message.starts_with("etcdserver:") => TEXTS.iter().any(|text| message.contains(text)),
-        // gRPC rejects an oversized request before the member sees it.
-        Some(message) if message.contains("message larger than max") => false,
-        _ => !error.is_access_denied(),
+    if error.is_from_etcd() {
+        return TEMPORARY.into_iter().any(|kind| error.is(kind));
     }
+    !error.is(ServerError::MessageTooLarge) && !error.is_access_denied()
 }
 
 /// The call must be safe to send twice.
@@ -33,12 +31,7 @@ pub(super) async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn
 
 /// Retries only at a rate limit, so that a command can turn to the backups at once if the members are down.
 pub(super) async fn throttled<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
-    let is_limit = |error: &Error| {
-        error
-            .server_message()
-            .is_some_and(|text| text.contains("too many requests"))
-    };
-    retry_if(is_limit, call).await
+    retry_if(|error| error.is(ServerError::TooManyRequests), call).await
 }
 
 async fn retry_if<T, F: Future<Output = Result<T, Error>>>(

@@ -9,8 +9,7 @@
 //! 3. However often a recovery is retried, the cluster starts at the recorded revision.
 
 use super::{Copies, DataDir, Error, NEW_DATA, NewMember, RevisionFloor, SNAPSHOT};
-use crate::etcd_client::Connections;
-use crate::operator::reconciler::etcd::error_contains;
+use crate::etcd_client::{Connections, ServerError};
 use crate::system::{files, process};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -208,9 +207,7 @@ async fn serves(process: &process::Process, client: &str, timeout: Duration) -> 
         match response {
             Ok(()) => return Ok(()),
             // With etcd's auth enabled, the permission check comes after the confirmed read.
-            Err(error)
-                if error_contains(&error, "user name is empty") || error_contains(&error, "permission denied") =>
-            {
+            Err(error) if error.is(ServerError::NoUser) || error.is(ServerError::PermissionDenied) => {
                 return Ok(());
             }
             Err(_) if !process.alive() => return Err(NotServing::Exited),

@@ -20,8 +20,6 @@ use std::time::Duration;
 const DISCOVERY: Duration = Duration::from_secs(35);
 /// A controller may update an object while it gets its owner references.
 const ATTACH_ATTEMPTS: usize = 20;
-const CONFLICT: &str = "another client has written it in the meantime (--overwrite replaces it)";
-const LOST: &str = "it was written, but has been deleted again";
 const MALFORMED: &str = "its owner references cannot be edited";
 
 #[derive(Clone, PartialEq)]
@@ -29,7 +27,18 @@ enum Outcome {
     Waiting,
     Written,
     Restored,
-    Failed(String),
+    Failed(Failure),
+}
+
+/// Why a key was not restored.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+enum Failure {
+    #[error("another client has written it in the meantime (--overwrite replaces it)")]
+    Conflict,
+    #[error("it was written, but has been deleted again")]
+    Lost,
+    #[error("{0}")]
+    Other(String),
 }
 
 struct Execution<'a> {
@@ -59,6 +68,7 @@ pub(super) async fn run(
     let result = execution.write_and_check(settle).await;
 
     for (write, outcome) in writes.iter().zip(execution.outcomes) {
+        let is_conflict = outcome == Outcome::Failed(Failure::Conflict);
         let reason = match outcome {
             Outcome::Restored => {
                 plan.restored += 1;
@@ -66,10 +76,10 @@ pub(super) async fn run(
             }
             Outcome::Waiting => "the command stopped before it was written".to_owned(),
             Outcome::Written => "it was written, but could not be checked".to_owned(),
-            Outcome::Failed(reason) => reason,
+            Outcome::Failed(failure) => failure.to_string(),
         };
         let key = display::key(&write.key);
-        plan.conflicts.extend((reason == CONFLICT).then(|| key.clone()));
+        plan.conflicts.extend(is_conflict.then(|| key.clone()));
         plan.failures.push(KeyFailure { key, reason });
     }
     result
@@ -124,18 +134,18 @@ impl Execution<'_> {
     fn record(&mut self, index: usize, result: anyhow::Result<()>) -> anyhow::Result<()> {
         match result {
             Err(error) if error.downcast_ref::<Error>().is_some_and(is_temporary) => return Err(error),
-            Err(error) => self.fail(index, &error.to_string()),
+            Err(error) => self.fail(index, Failure::Other(error.to_string())),
             Ok(()) => {}
         }
         Ok(())
     }
 
-    fn fail(&mut self, index: usize, reason: &str) {
+    fn fail(&mut self, index: usize, failure: Failure) {
         let write = &self.writes[index];
         if self.outcomes[index] == Outcome::Waiting && !write.is_present {
             self.missing.insert(&write.uid);
         }
-        self.outcomes[index] = Outcome::Failed(reason.to_owned());
+        self.outcomes[index] = Outcome::Failed(failure);
     }
 
     /// The garbage collector would delete an object whose owners are all missing.
@@ -180,7 +190,7 @@ impl Execution<'_> {
             if succeeded || self.get(&put.key).await?.is_some_and(is_ours) {
                 self.outcomes[index] = Outcome::Written
             } else {
-                self.fail(index, CONFLICT)
+                self.fail(index, Failure::Conflict)
             }
         }
         Ok(())
@@ -193,7 +203,9 @@ impl Execution<'_> {
 
         for _ in 0..ATTACH_ATTEMPTS {
             let present = self.get(&write.key).await?;
-            let present = present.filter(|present| has_uid(present, &write.uid)).context(LOST)?;
+            let present = present
+                .filter(|present| has_uid(present, &write.uid))
+                .context(Failure::Lost)?;
             // Its controller may have adopted it already.
             let mut is_attached =
                 !kubernetes::metadata(&present.value).is_some_and(|found| found.lacks_owners(&write.owners));
@@ -233,7 +245,7 @@ impl Execution<'_> {
                 if has_stayed {
                     self.outcomes[index] = Outcome::Restored
                 } else {
-                    self.fail(index, LOST)
+                    self.fail(index, Failure::Lost)
                 }
             }
         }

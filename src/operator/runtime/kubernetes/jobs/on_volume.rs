@@ -4,9 +4,10 @@
 //! waits for the pod that exists.
 
 use super::volume_command::Restored;
-use super::{JobPod, Progress, gate};
+use super::{JobFailure, JobPod, Progress, gate};
 use crate::backup::jobs::mounts;
 use crate::operator::reconciler::data_dir::Recovered;
+use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::{Error, Observer};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord};
 use crate::operator::runtime::kubernetes::KubernetesRuntime;
@@ -32,11 +33,25 @@ const POLL_TIME: Duration = Duration::from_secs(5);
 /// The step of a blocked pod fails after this long. Observations report the pod earlier.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
+#[derive(Debug, thiserror::Error)]
+#[error("pod {pod} {cause}")]
+struct FailedJob {
+    pod: String,
+    cause: JobFailure,
+}
+
 impl KubernetesRuntime {
     pub(crate) async fn inspect(&self, member: &str) -> Result<LogRecord, Error> {
         let mut job = self.observer.render.volume_job(member, "inspect", Vec::new());
         job.lifetime = Some(INSPECT_LIFETIME);
-        let result = self.run_job(&job, EXCLUSIVE_TIME).await?;
+        let result = self.wait_for_job(&job, EXCLUSIVE_TIME).await?;
+        let result = result.map_err(|failed| match &failed.cause {
+            JobFailure::Exited { message, .. } if exit_log::inspection_found_damage(message) => {
+                Error::Damaged(failed.to_string())
+            }
+            _ => Error::runtime(failed),
+        })?;
+
         serde_json::from_str(&result).map_err(|error| {
             Error::runtime(format!(
                 "pod {member}-inspect did not return a log position ({error}): {result}"
@@ -197,6 +212,11 @@ impl KubernetesRuntime {
     /// Runs a job and returns its termination message. Returns [`Error::InProgress`] and keeps the pod if it takes
     /// longer than `patience`.
     async fn run_job(&self, job: &JobPod, patience: Duration) -> Result<String, Error> {
+        self.wait_for_job(job, patience).await?.map_err(Error::runtime)
+    }
+
+    /// As [`Self::run_job`], but a failure of the job itself is the inner error.
+    async fn wait_for_job(&self, job: &JobPod, patience: Duration) -> Result<Result<String, FailedJob>, Error> {
         let pod = self.ensure_job(job).await?;
         let (pods, name, start): (Api<Pod>, _, _) = (self.api(), pod.name_any(), clock::now());
         loop {
@@ -218,7 +238,7 @@ impl KubernetesRuntime {
                     Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 && waited <= patience => continue,
                     deleted => deleted?,
                 }
-                return result.map_err(|failure| Error::runtime(format!("pod {name} {failure}")));
+                return Ok(result.map_err(|cause| FailedJob { pod: name, cause }));
             } else if waited > patience {
                 return Err(Error::InProgress(format!("pod {name} is running")));
             }
