@@ -334,6 +334,81 @@ fn operator_modules_use_only_lower_layers() {
     );
 }
 
+/// The modules of the Kubernetes runtime, from the lowest layer up (ARCHITECTURE.md). A module may use only those of
+/// lower layers.
+const KUBERNETES_LAYERS: &[&[&str]] = &[
+    &["failure", "names"],
+    &["objects"],
+    &["settings"],
+    &["manifests"],
+    &["api_client"],
+    &["record"],
+    &["observation"],
+    &["coordination", "publish"],
+    &["access", "jobs"],
+    &["preflight"],
+    &["backups", "members"],
+];
+
+/// The lines that break the order of the layers, in a file whose path is relative to the Kubernetes runtime.
+///
+/// A path through the runtime's root must name a module next. That excludes `KubernetesRuntime`, and also the
+/// re-exports, groups and globs that would hide a layer.
+fn upward_imports<'a>(file: &Path, text: &'a str) -> Vec<&'a str> {
+    let own = file.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+    let level = KUBERNETES_LAYERS.iter().position(|layer| layer.contains(&own));
+    let level = level.unwrap_or_else(|| panic!("add {own} to KUBERNETES_LAYERS"));
+    let lower = KUBERNETES_LAYERS[..level].concat();
+
+    let roots = ["kubernetes::".to_owned(), "super::".repeat(file.iter().count())];
+    let mut lines = production_lines(text);
+    lines.retain(|line| {
+        let paths = roots.iter().flat_map(|root| line.split(root.as_str()).skip(1));
+        let mut modules = paths.filter_map(|path| path.split(|c: char| !c.is_alphanumeric() && c != '_').next());
+        modules.any(|module| module != own && !lower.contains(&module))
+    });
+    lines
+}
+
+#[test]
+fn upward_imports_are_found() {
+    for (file, line, is_upward) in [
+        ("jobs/a.rs", "use crate::runtime::kubernetes::members::A;", true),
+        ("jobs/a.rs", "use crate::runtime::kubernetes::{", true),
+        ("jobs/a.rs", "kubernetes::names::a(kubernetes::members::b())", true),
+        ("jobs/a.rs", "use super::super::preflight;", true),
+        ("jobs.rs", "use super::access;", true),
+        ("jobs.rs", "use super::KubernetesRuntime;", true),
+        ("jobs.rs", "use super::*;", true),
+        ("jobs.rs", "use super::api_client::{a, b};", false),
+        ("jobs/a.rs", "use super::backups;", false),
+        ("jobs/a.rs", "use crate::runtime::kubernetes::jobs;", false),
+    ] {
+        assert_eq!(upward_imports(Path::new(file), line) == [line], is_upward, "{line}");
+    }
+}
+
+#[test]
+fn kubernetes_runtime_uses_only_lower_layers() {
+    let runtime = root().join("src/operator/runtime/kubernetes");
+    let mut found = Vec::new();
+    collect_sources(&runtime, &mut found);
+    assert!(!found.is_empty(), "the runtime has moved: update this test");
+
+    let mut wrong = Vec::new();
+    for path in found {
+        let text = std::fs::read_to_string(&path).unwrap();
+        for line in upward_imports(path.strip_prefix(&runtime).unwrap(), &text) {
+            wrong.push(format!("{}: {}", path.display(), line.trim()));
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "each path must name one module of a lower layer (ARCHITECTURE.md):\n{}",
+        wrong.join("\n")
+    );
+}
+
 #[test]
 fn modules_have_headers() {
     let wrong: Vec<_> = all_sources()

@@ -161,7 +161,10 @@ impl<'a> Pass<'a> {
     fn new(context: &'a Context, key: &'a Key, count_attempt: &'a (dyn Fn(&str) + Sync)) -> Pass<'a> {
         let for_runtime = kubernetes::backups::Context {
             client: &context.clients.backups,
-            runtime: &context.runtime,
+            settings: &context.runtime.settings,
+            environment: context.runtime.environment.as_ref(),
+            events: &context.runtime.events,
+            watched: &context.runtime.watched,
             clusters: &context.clusters,
             backups: &context.backups,
             memory: &context.backup_workers.memory,

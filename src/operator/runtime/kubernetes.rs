@@ -1,9 +1,11 @@
 //! One `EtcdCluster` on Kubernetes: members are bare Pods, each with a PersistentVolumeClaim of its own.
 //!
-//! A reconciliation uses the modules in this order: `observation` reads, `coordination` grants turns, `publish` stores
-//! the plan's results, `access` applies Secrets, and `members` or `jobs` execute a step after the checks of
-//! `preflight`. All of them build objects with `manifests`, and reach the API server through `api_client`. `backups` is
-//! the runtime of an `EtcdBackup`.
+//! The modules are layers, which ARCHITECTURE.md lists and `tests/tidy.rs` checks: `manifests` and `api_client` are
+//! below `observation`, which is below the code that acts. No layer knows [`KubernetesRuntime`].
+//!
+//! In a reconciliation, `observation` reads, `coordination` grants turns, `publish` stores the plan's results, `access`
+//! applies Secrets, and `members` or `jobs` execute a step after the checks of `preflight`. `backups` is the runtime of
+//! an `EtcdBackup`.
 //!
 //! Invariants:
 //! 1. An object belongs to a cluster if its owner reference has the cluster's uid. Volumes have no owner reference (no
@@ -37,38 +39,40 @@ pub use manifests::{network_policy, render};
 pub use objects::containers;
 pub use publish::events;
 
-use crate::api::decode::Decoded;
-use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
-use crate::operator::reconciler::access::AccessSync;
 use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
-use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
 use crate::planner::backup::Request;
 use crate::planner::fleet::{MoveStatus, Turn};
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::survey::SurveyJob;
-use crate::planner::update::{Operator, Trial};
+use crate::planner::update::Operator;
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan};
-use crate::system::clock::Instant;
 use crate::system::environment::Environment;
+use access::ordinal_names::OrdinalNames;
+use access::{CredentialManager, CredentialState, adopted_services, network_policies};
 use api_client::apply::Creation;
 use api_client::watched::Watched;
+use api_client::writer::Writer;
 pub use coordination::releases::ManagedElsewhere;
+use coordination::releases::Ownership;
 pub use failure::{Failure, Veto};
-use k8s_openapi::NamespaceResourceScope;
+use jobs::on_volume::VolumeJobs;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::api::{Api, Patch};
-use kube::{Client, Resource, ResourceExt};
+use kube::{Client, ResourceExt};
 use manifests::pod_settings::PodFields;
-use names::DATA_FINALIZER;
+use members::Members;
 pub use objects::pods::creation_time;
 pub use observation::observer::KubernetesObserver;
+use preflight::successor::Preflight;
+use preflight::trial_pod::ImageTrial;
 use publish::events::Recorder;
-use serde_json::json;
+use publish::finalizer;
+use publish::record_store::RecordStore;
+use publish::status::Published;
 pub use settings::Settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,60 +94,53 @@ pub struct Shared {
     pub managed_elsewhere: ManagedElsewhere,
 }
 
-/// One cluster on Kubernetes.
+/// One cluster on Kubernetes. It owns the state of all layers, and lends each the parts that it needs.
 pub struct KubernetesRuntime {
     observer: KubernetesObserver,
-    client: Client,
+    writer: Writer,
     shared: Shared,
+
+    ownership: Ownership,
     turn: Turn,
     /// See [`Operator::may_move`].
     may_move: bool,
-    /// The hash of the settings whose trial pod the API server has rejected.
-    trial_rejection: Option<(String, Trial)>,
-    other_release: coordination::releases::OtherRelease,
-    /// The finalizer was added, although the cached object may not show it yet.
-    has_finalizer: bool,
+
+    record_store: RecordStore,
+    published: Published,
+    credentials: CredentialState,
+    ordinal_names: OrdinalNames,
+    trial: ImageTrial,
+    /// See [`Members::abandoned_resize`].
+    abandoned_resize: Option<(String, ResourceRequirements)>,
+
     /// The last attempt to apply the client Service has succeeded.
     has_client_service: bool,
-    clients: access::clients::PublishedClients,
-    access: AccessSync,
-    passwords: ClientPasswords,
-    applied: api_client::apply::Applied,
-    ordinal_names: access::ordinal_names::Published,
-    /// Hashes of the cert-manager Certificates that were applied, and when.
-    requested_certificates: BTreeMap<String, (String, Instant)>,
-    published: publish::status::Published,
     /// Objects that could not be applied.
     ensure_errors: BTreeMap<&'static str, String>,
-    /// The member whose pod has not taken these resources in place.
-    abandoned_resize: Option<(String, ResourceRequirements)>,
 }
 
 impl KubernetesRuntime {
     pub fn new(client: Client, object: Arc<EtcdCluster>, shared: Shared) -> KubernetesRuntime {
         let (settings, environment) = (Arc::clone(&shared.settings), Arc::clone(&shared.environment));
-        let applied = api_client::apply::Applied::new(shared.watched.clone(), object.namespace().unwrap_or_default());
-        let mut observer = KubernetesObserver::new(client.clone(), object, settings, environment);
+        let writer = Writer::new(client.clone(), &object, shared.watched.clone());
+        let mut observer = KubernetesObserver::new(client, object, settings, environment);
         observer.watched = shared.watched.clone();
+
         KubernetesRuntime {
             observer,
-            client,
-            shared,
+            writer,
+            ownership: Ownership::new(shared.release.clone(), shared.managed_elsewhere.clone()),
             turn: Turn::default(),
             may_move: false,
-            trial_rejection: None,
-            other_release: coordination::releases::OtherRelease::default(),
-            has_finalizer: false,
-            has_client_service: false,
-            clients: access::clients::PublishedClients::default(),
-            access: AccessSync::default(),
-            passwords: ClientPasswords::default(),
-            applied,
-            ordinal_names: access::ordinal_names::Published::Unknown,
-            requested_certificates: BTreeMap::new(),
-            published: publish::status::Published::default(),
-            ensure_errors: BTreeMap::new(),
+            record_store: RecordStore::new(shared.events.clone(), shared.release.clone()),
+            published: Published::default(),
+            credentials: CredentialState::default(),
+            ordinal_names: OrdinalNames::Unknown,
+            trial: ImageTrial::default(),
             abandoned_resize: None,
+            has_client_service: false,
+            ensure_errors: BTreeMap::new(),
+            shared,
         }
     }
 
@@ -152,7 +149,9 @@ impl KubernetesRuntime {
         if let Some(status) = &object.status {
             self.published.seen(status);
         }
-        self.has_finalizer &= object.resource_version() == self.observer.render.object.resource_version();
+        if object.resource_version() != self.observer.render.object.resource_version() {
+            self.record_store.note_new_version();
+        }
         self.observer.update(object, backups)
     }
 
@@ -170,63 +169,48 @@ impl KubernetesRuntime {
     /// Sends all further requests through this client.
     pub fn use_client(&mut self, client: Client) {
         self.observer.reader = api_client::reader::Reader::new(client.clone());
-        self.client = client;
+        self.writer.client = client;
     }
 
     /// Publishes that the cluster has no valid spec.
     pub async fn refuse_spec(&mut self, object: &EtcdCluster, why: &str) -> Result<(), kube::Error> {
         let now = self.shared.environment.timestamp();
-        self.published.refuse(&self.client, object, why, now).await
+        self.published.refuse(&self.writer.client, object, why, now).await
     }
 
     /// Call it after a failed reconciliation, so that a status which is no longer updated does not stay healthy.
     pub async fn expire_status(&mut self, object: &EtcdCluster, error: &str) -> Result<(), kube::Error> {
         let now = self.shared.environment.timestamp();
-        self.published.expire(&self.client, object, error, now).await
+        self.published.expire(&self.writer.client, object, error, now).await
     }
 
-    fn api<K>(&self) -> Api<K>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
-    {
-        Api::namespaced(self.client.clone(), &self.observer.render.desired.namespace)
+    /// Whether the cluster is reserved for another release of the operator.
+    pub async fn is_reserved_elsewhere(&self, cluster: &EtcdCluster) -> Result<bool, Failure> {
+        self.ownership.is_reserved_elsewhere(&self.writer.client, cluster).await
     }
 
-    /// Creates or updates an object that this cluster owns.
-    async fn apply<K: api_client::apply::Object>(&mut self, object: &K) -> Result<(), Failure> {
-        let (api, owner) = (self.api(), &self.observer.render.desired.uid);
-        self.applied.apply(&api, object, owner, Creation::Apply).await.map(drop)
-    }
-
-    /// Deletes the object with this name if this cluster owns it.
-    async fn remove<K: api_client::apply::Object>(&mut self, name: &str) -> Result<(), Failure> {
-        let api: Api<K> = self.api();
-        self.applied.absent(&api, name, &self.observer.render.desired.uid).await
-    }
-
-    /// Adds or removes the finalizer, which keeps the object until its deletion policy was carried out. Not by
-    /// server-side apply, which would keep a finalizer that came with an exported manifest.
-    async fn set_finalizer(&self, keep: bool) -> Result<(), Failure> {
-        let (api, desired) = (self.api::<Decoded<EtcdCluster>>(), &self.observer.render.desired);
-        let live = api.get_metadata_opt(&desired.name).await?;
-        let Some(live) = live.filter(|live| live.uid().as_ref() == Some(&desired.uid)) else {
-            return Ok(());
-        };
-        let mut finalizers = live.finalizers().to_vec();
-        finalizers.retain(|finalizer| finalizer != DATA_FINALIZER);
-        if keep {
-            finalizers.push(DATA_FINALIZER.to_owned());
+    fn members(&mut self) -> Members<'_> {
+        Members {
+            observer: &mut self.observer,
+            writer: &self.writer,
+            events: &self.shared.events,
+            abandoned_resize: &mut self.abandoned_resize,
         }
-        // With the resource version, so that no other finalizer that was changed meanwhile is overwritten.
-        let version = live.resource_version();
-        let body = json!({ "metadata": { "resourceVersion": version, "finalizers": finalizers } });
-        match api
-            .patch(&desired.name, &api_client::apply::merge(), &Patch::Merge(&body))
-            .await
-        {
-            Ok(_) => Ok(()),
-            Err(kube::Error::Api(status)) if status.code == 404 && !keep => Ok(()),
-            Err(error) => Err(error.into()),
+    }
+
+    fn credentials(&mut self) -> CredentialManager<'_> {
+        CredentialManager {
+            observer: &mut self.observer,
+            writer: &mut self.writer,
+            events: &self.shared.events,
+            state: &mut self.credentials,
+        }
+    }
+
+    fn volume_jobs(&self) -> VolumeJobs<'_> {
+        VolumeJobs {
+            observer: &self.observer,
+            writer: &self.writer,
         }
     }
 
@@ -243,7 +227,7 @@ impl KubernetesRuntime {
         let Some(member) = member.filter(|_| !self.has_client_service && !is_adopted) else {
             return false;
         };
-        let Ok(service) = self.api::<Service>().get_opt(name).await else {
+        let Ok(service) = self.writer.api::<Service>().get_opt(name).await else {
             return false;
         };
         let selector = service.and_then(|service| service.spec?.selector).unwrap_or_default();
@@ -254,23 +238,39 @@ impl KubernetesRuntime {
     async fn ensure_object(&mut self, what: &Ensure) -> Result<(), Failure> {
         let render = Arc::clone(&self.observer.render);
         match what {
-            Ensure::Certificates { tls, members } => self.ensure_certificates(tls, members).await,
-            Ensure::Login(settings) => self.ensure_login(settings).await,
+            Ensure::Certificates { tls, members } => self.credentials().ensure_certificates(tls, members).await,
+            Ensure::Login(settings) => self.credentials().ensure_login(settings).await,
             Ensure::Access {
                 enabled,
                 clients,
                 cluster,
                 is_revoking,
-            } => self.ensure_access(*enabled, clients, *cluster, *is_revoking).await,
-            Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
-            Ensure::OrdinalNames => self.publish_ordinal_names().await,
-            Ensure::NoOrdinalNames => self.remove_ordinal_names().await,
-            Ensure::UnboundVolumes => self.recreate_unusable_claims().await,
-            Ensure::ImageTrial(settings) => self.ensure_trial(settings.as_deref()).await,
-            Ensure::InitialCluster { member, members } => self.update_initial_cluster(member, members).await,
-            Ensure::PeerService => self.apply(&render.peer_service()).await,
+            } => {
+                self.credentials()
+                    .ensure_access(*enabled, clients, *cluster, *is_revoking)
+                    .await
+            }
+            Ensure::ClientSecrets(clients) => self.credentials().publish_clients(clients).await,
+            Ensure::OrdinalNames => self.ordinal_names.publish(&self.observer, &mut self.writer).await,
+            Ensure::NoOrdinalNames => self.ordinal_names.remove(&self.observer, &mut self.writer).await,
+            Ensure::UnboundVolumes => {
+                let mut members = Members {
+                    observer: &mut self.observer,
+                    writer: &self.writer,
+                    events: &self.shared.events,
+                    abandoned_resize: &mut self.abandoned_resize,
+                };
+                members.recreate_unusable_claims(&mut self.record_store).await
+            }
+            Ensure::ImageTrial(settings) => {
+                self.trial
+                    .ensure(&self.observer, &self.writer, settings.as_deref())
+                    .await
+            }
+            Ensure::InitialCluster { member, members } => self.members().update_initial_cluster(member, members).await,
+            Ensure::PeerService => self.writer.apply(&render.peer_service()).await,
             Ensure::ClientService(settings) => {
-                let result = self.apply(&render.client_service(settings)).await;
+                let result = self.writer.apply(&render.client_service(settings)).await;
                 self.has_client_service = result.is_ok();
                 result
             }
@@ -279,15 +279,14 @@ impl KubernetesRuntime {
                 evicts_unready,
             } => {
                 // A budget that is too low even for a moment lets a drain evict the quorum.
-                let (api, budget) = (self.api(), render.disruption_budget(*min_available, *evicts_unready));
-                self.applied
-                    .apply(&api, &budget, &render.desired.uid, Creation::Exclusive)
-                    .await
-                    .map(drop)
+                let budget = render.disruption_budget(*min_available, *evicts_unready);
+                self.writer.apply_with(&budget, Creation::Exclusive).await.map(drop)
             }
-            Ensure::NoDisruptionBudget => self.remove::<PodDisruptionBudget>(render.names.own()).await,
-            Ensure::NetworkPolicy { external_peers } => self.ensure_network_policies(*external_peers).await,
-            Ensure::NoNetworkPolicy => self.remove_network_policies().await,
+            Ensure::NoDisruptionBudget => self.writer.remove::<PodDisruptionBudget>(render.names.own()).await,
+            Ensure::NetworkPolicy { external_peers } => {
+                network_policies::ensure(&self.observer, &mut self.writer, *external_peers).await
+            }
+            Ensure::NoNetworkPolicy => network_policies::remove(&render, &mut self.writer).await,
         }
     }
 }
@@ -304,8 +303,10 @@ impl Runtime for KubernetesRuntime {
     }
 
     async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
-        self.must_be_managed_here().await?;
-        state.problems.extend(self.do_chores().await?);
+        self.ownership
+            .must_be_managed_here(&mut self.observer, &self.writer.client)
+            .await?;
+        state.problems.extend(self.members().do_chores().await?);
         state.problems.extend(self.ensure_errors.values().cloned());
 
         // Without this, a cluster whose client Service is missing would stay available, and nobody would be paged.
@@ -317,9 +318,10 @@ impl Runtime for KubernetesRuntime {
 
         let render = &self.observer.render;
         let overdue = self
+            .credentials
             .clients
             .overdue(&render.desired, self.shared.environment.timestamp());
-        for certificate in self.observer.secrets.provided.values().chain(&overdue) {
+        for certificate in self.credentials.provided.values().chain(&overdue) {
             state.note_client_certificate(certificate);
         }
 
@@ -333,7 +335,7 @@ impl Runtime for KubernetesRuntime {
             may_move: self.may_move,
             needs_trial: working.is_some_and(|pod| PodFields::decode(pod).needs_trial_for(&render.pod)),
             changes_placement: working.is_some_and(|pod| !PodFields::decode(pod).is_placed_like(&render.pod)),
-            trial: self.trial_result(),
+            trial: self.trial.result(&self.observer),
         });
         Ok(())
     }
@@ -357,62 +359,26 @@ impl Runtime for KubernetesRuntime {
     }
 
     async fn persist(&mut self, journal: &Journal) -> Result<(), Error> {
-        let render = Arc::clone(&self.observer.render);
-        // The finalizer comes before anything is created, so that the deletion policy is always carried out.
-        let has_finalizer = render
-            .object
-            .finalizers()
-            .iter()
-            .any(|finalizer| finalizer == DATA_FINALIZER);
-        let deleting = render.object.metadata.deletion_timestamp.is_some();
-        if !has_finalizer && !self.has_finalizer && !deleting {
-            self.set_finalizer(true).await?;
-        }
-        self.has_finalizer = true;
-        let api = self.api();
-        let Some(record) = &mut self.observer.record else {
-            return Err(Error::runtime(format!(
-                "the cluster record (ConfigMap {}) must be read again first; the operator retries automatically",
-                render.names.record()
-            )));
-        };
-        record.accepted = serde_json::to_string(&convert::Accepted::of(&render.object)).ok();
-        if let Err(failure) = record
-            .write(
-                &api,
-                render.meta(&render.names.record()),
-                journal,
-                self.shared.release.as_ref(),
-            )
+        self.record_store
+            .persist(&mut self.observer, &self.writer, journal)
             .await
-        {
-            // The stored record may differ from this one: read it again.
-            self.observer.record = None;
-            // Nothing can be created in a namespace that is being deleted, and a deletion needs no journal.
-            return if deleting { Ok(()) } else { Err(failure.into()) };
-        }
-
-        for warning in std::mem::take(&mut record.unreadable.warnings) {
-            self.emit(&Event::warning(EventReason::StateUnreadable, warning)).await;
-        }
-        Ok(())
     }
 
     async fn publish(&mut self, plan: &Plan) -> Result<(), Error> {
         Ok(self
             .published
             .publish(
-                &self.client,
+                &self.writer.client,
                 &self.observer.render,
                 &self.observer.external_addresses(),
-                self.clients.status(&self.observer.render),
+                self.credentials.clients.status(&self.observer.render),
                 plan,
             )
             .await?)
     }
 
     async fn emit(&mut self, event: &Event) {
-        let object = self.observer.render.object.object_ref(&());
+        let object = self.observer.reference();
         self.shared.events.emit(&object, event).await;
     }
 
@@ -430,15 +396,17 @@ impl Runtime for KubernetesRuntime {
             return Ok(());
         };
         let is_last = self.observer.render.desired.deleting.is_some();
-        Ok(jobs::backups::create(&self.api(), &self.shared.events, policy, request, is_last).await?)
+        Ok(jobs::backups::create(&self.writer.api(), &self.shared.events, policy, request, is_last).await?)
     }
 
     async fn run_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {
-        self.keep_surveys(jobs).await
+        surveys::run(&mut self.observer, &self.writer, jobs).await
     }
 
     async fn release(&mut self, delete_data: bool) -> Result<(), Error> {
-        Ok(self.release_cluster(delete_data).await?)
+        self.members().delete_all(delete_data).await?;
+        self.credentials().delete_for_cluster().await?;
+        Ok(finalizer::set(&self.writer, &self.observer.render.desired, false).await?)
     }
 }
 
@@ -448,7 +416,7 @@ impl MemberRuntime for KubernetesRuntime {
     }
 
     async fn route_clients(&mut self, service: &str, to_new_members: bool) -> Result<(), Error> {
-        Ok(self.point_service(service, to_new_members).await?)
+        Ok(adopted_services::route_clients(&mut self.observer, &self.writer, service, to_new_members).await?)
     }
 
     /// The kubelet pulls the image when it starts the pod.
@@ -477,81 +445,77 @@ impl MemberRuntime for KubernetesRuntime {
     }
 
     fn rotations(&self) -> Rotations {
-        self.observer.secrets.rotations
+        self.credentials.rotations
     }
 
     async fn revoke_credentials(&mut self, token: &str) -> Result<(), Error> {
-        Ok(self.revoke(token).await?)
+        Ok(self.credentials().revoke(token).await?)
     }
 
     async fn check_restart(&mut self, member: &str) -> Result<(), Error> {
-        self.check_successor(member).await
+        let mut preflight = Preflight {
+            observer: &mut self.observer,
+            writer: &self.writer,
+        };
+        Ok(preflight.check_successor(member).await?)
     }
 
     async fn check_volume(&mut self, member: &str) -> Result<(), Error> {
-        let uid = self.observer.recorded_volume(member).map(|volume| volume.uid.clone());
-        match self.live_claim(member, &uid.unwrap_or_default()).await? {
-            None => Err(Error::refused("its PersistentVolumeClaim is gone")),
-            Some(claim) if claim.metadata.deletion_timestamp.is_some() => {
-                Err(Error::refused("its PersistentVolumeClaim is being deleted"))
-            }
-            Some(_) => Ok(()),
-        }
+        self.members().check_volume(member).await
     }
 
     async fn save_volume(&mut self, member: &str, state: VolumeState) -> Result<(), Error> {
-        if let Some(volume) = self.observer.recorded_volume(member)
-            && volume.state != state
-        {
-            let uid = volume.uid.clone();
-            self.write_state(member, &uid, state).await?;
-        }
-        Ok(())
+        self.members().save_volume(member, state).await
     }
 
     async fn is_running(&mut self, member: &str) -> Result<bool, Error> {
-        let pod = self.api::<Pod>().get_opt(member).await;
+        let pod = self.writer.api::<Pod>().get_opt(member).await;
         Ok(pod.map_err(Failure::from)?.is_some())
     }
 
     async fn create_member(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
-        self.create(member, create).await
+        self.members().create(member, create).await
     }
 
     async fn start_member(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
-        self.start(member, start, state).await
+        self.members().start(member, start, state).await
     }
 
     async fn stop_member(&mut self, member: &str) -> Result<(), Error> {
-        Ok(self.stop(member).await?)
+        Ok(self.members().stop(member).await?)
     }
 
     async fn resize_in_place(&mut self, member: &str) -> Result<bool, Error> {
-        self.resize(member).await
+        self.members().resize(member).await
     }
 
     async fn retire_member(&mut self, member: &str) -> Result<(), Error> {
-        Ok(self.retire(member).await?)
+        let Some(volume) = self.observer.recorded_volume(member).cloned() else {
+            return Ok(());
+        };
+        self.members().retire_pods(member).await?;
+        self.credentials().delete_for_member(member).await?;
+        Ok(self.members().retire_volume(member, volume).await?)
     }
 
     async fn purge_volume(&mut self, member: &str, volume: &str) -> Result<(), Error> {
-        Ok(self.purge(member, volume).await?)
+        Ok(self.members().purge(member, volume).await?)
     }
 
     async fn expand_volume(&mut self, member: &str, bytes: u64) -> Result<(), Error> {
-        Ok(self.expand(member, bytes).await?)
+        Ok(self.members().expand(member, bytes).await?)
     }
 
     async fn inspect_data(&mut self, member: &str) -> Result<LogRecord, Error> {
-        self.inspect(member).await
+        self.volume_jobs().inspect(member).await
     }
 
     async fn inspect_damage(&mut self, member: &str) -> Result<SalvageRecord, Error> {
-        self.salvage(member).await
+        self.volume_jobs().salvage(member).await
     }
 
     async fn remove_copies(&mut self, member: &str) -> Result<(), Error> {
-        self.run_copy_removal(member).await
+        self.volume_jobs().run_copy_removal(member).await
     }
 
     async fn recover_data(
@@ -560,6 +524,6 @@ impl MemberRuntime for KubernetesRuntime {
         above_revision: i64,
         hash: &str,
     ) -> Result<Option<Recovered>, Error> {
-        self.recover(member, above_revision, hash).await
+        self.volume_jobs().recover(member, above_revision, hash).await
     }
 }

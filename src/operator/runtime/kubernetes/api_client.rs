@@ -6,3 +6,4 @@ pub mod cache;
 pub(super) mod digest;
 pub(crate) mod reader;
 pub mod watched;
+pub(super) mod writer;

@@ -32,15 +32,18 @@ use crate::operator::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobInputs, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
 };
 use crate::operator::reconciler::runtime::{Error, Event};
-use crate::operator::runtime::kubernetes;
 use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
 use crate::operator::runtime::kubernetes::api_client::reader::{ReadApi, Reader, is_object_name};
+use crate::operator::runtime::kubernetes::api_client::watched::Watched;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs::{self, Progress};
 use crate::operator::runtime::kubernetes::objects::pods::creation_time;
+use crate::operator::runtime::kubernetes::publish::events::Recorder;
+use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::Timestamp;
 use crate::planner::backup::Request;
 use crate::system::clock::{self, Instant};
+use crate::system::environment::Environment;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource, ResourceExt};
@@ -83,7 +86,10 @@ pub(crate) struct Memory {
 /// The parts of the operator that a backup uses.
 pub(crate) struct Context<'a> {
     pub client: &'a Client,
-    pub runtime: &'a kubernetes::Shared,
+    pub settings: &'a Settings,
+    pub environment: &'a dyn Environment,
+    pub events: &'a Recorder,
+    pub watched: &'a Watched,
     pub clusters: &'a Cache<EtcdCluster>,
     pub backups: &'a Cache<EtcdBackup>,
     pub memory: &'a Memory,
@@ -159,7 +165,7 @@ impl<'a> KubernetesBackups<'a> {
     /// Whether the cache has this object's pod for a purpose.
     pub fn has_pod(&self, purpose: Purpose) -> bool {
         let key = Key::new(self.namespace, &pod::name(self.name, purpose));
-        self.context.runtime.watched.pods.get(&key).is_some()
+        self.context.watched.pods.get(&key).is_some()
     }
 
     pub async fn reconcile_backup(&self) -> Result<Option<Duration>, Error> {
@@ -204,11 +210,11 @@ impl<'a> KubernetesBackups<'a> {
             };
             pod::for_attempt(&object, attempt, &origin)
         };
-        Ok(job.render(&self.context.runtime.settings))
+        Ok(job.render(self.context.settings))
     }
 
     fn progress(&self, pod: &Pod) -> Progress {
-        jobs::progress(pod, &self.context.runtime.watched.nodes, self.now())
+        jobs::progress(pod, &self.context.watched.nodes, self.now())
     }
 
     fn job_of(&self, object: &EtcdBackup, pod: &Pod, purpose: Purpose) -> Job {
@@ -222,13 +228,7 @@ impl<'a> KubernetesBackups<'a> {
     /// queries.
     pub async fn delete_abandoned_readers(&self, object: &EtcdBackup) {
         let is_reader = |pod: &Pod| owns(object, pod) && pod.labels().contains_key(pod::READER_LABEL);
-        for pod in self
-            .context
-            .runtime
-            .watched
-            .pods
-            .filter(Some(self.namespace), is_reader)
-        {
+        for pod in self.context.watched.pods.filter(Some(self.namespace), is_reader) {
             let is_abandoned = match self.progress(&pod) {
                 Progress::Starting | Progress::Running => false,
                 Progress::Blocked(_) | Progress::Unreachable(_) => {
@@ -330,7 +330,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
     const KEEPS_BACKLOG: bool = false;
 
     fn now(&self) -> Timestamp {
-        self.context.runtime.environment.timestamp()
+        self.context.environment.timestamp()
     }
 
     fn children(&self, _: &EtcdBackup) -> Vec<Arc<EtcdBackup>> {
@@ -351,7 +351,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
 
     fn volume_claimant(&self, policy: &EtcdBackup) -> Option<String> {
         let claim = &policy.spec.destination.pvc.as_ref()?.claim_name;
-        let pods = &self.context.runtime.watched.pods;
+        let pods = &self.context.watched.pods;
         let recorder = pods.get(&Key::new(self.namespace, &pod::name(self.name, Purpose::Record)));
         let claimants = pods.filter(Some(self.namespace), |other| {
             mounts::must_yield(recorder.as_deref(), other, claim, self.now())
@@ -382,7 +382,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     async fn create(&self, policy: &EtcdBackup, request: &Request) -> Result<(), Error> {
-        Ok(create(&self.api, &self.context.runtime.events, policy, request, false).await?)
+        Ok(create(&self.api, self.context.events, policy, request, false).await?)
     }
 
     async fn replace(&self, outdated: &EtcdBackup, successor: EtcdBackup) -> Result<(), Error> {
@@ -444,7 +444,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     async fn emit(&self, object: &EtcdBackup, event: &Event) {
-        self.context.runtime.events.emit(&object.object_ref(&()), event).await;
+        self.context.events.emit(&object.object_ref(&()), event).await;
     }
 
     fn count(&self, result: &'static str) {
@@ -540,7 +540,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
             db_bytes: None,
             ..origin
         });
-        let settings = &self.context.runtime.settings;
+        let settings = self.context.settings;
         format!(
             "{} {:?} {:?}",
             settings.operator_image,
@@ -554,7 +554,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
             .pod(policy, Purpose::Record)
             .await
             .map_err(|error| NoReport::Lookup(error.into()))?;
-        let dialer = self.context.runtime.environment.dialer();
+        let dialer = self.context.environment.dialer();
         let pod = pod.ok_or(NoReport::NoPod)?;
         let mut report = report::query(dialer.as_ref(), &pod, &policy.uid().unwrap_or_default(), &known).await;
         // Most namespaces work without the NetworkPolicy, so its rejection must not stop the recorder.

@@ -5,34 +5,34 @@
 //! 2. A member is started only when no other pod uses its volume.
 //! 3. A member on a silent node is not waited for: its name and its volume are never used again.
 
-pub(super) mod chores;
-pub(super) mod unbound_claims;
-pub(super) mod volumes;
+mod chores;
+mod resize;
+mod unbound_claims;
+mod volumes;
 
-use crate::operator::reconciler::runtime::{Error, MemberRuntime, Observer};
+use crate::operator::reconciler::runtime::{Error, Observer};
 use crate::operator::reconciler::volume::VolumeState;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::api_client::{admission, apply};
-use crate::operator::runtime::kubernetes::failure::{Failure, Veto};
+use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::jobs::on_volume::VolumeJobs;
 use crate::operator::runtime::kubernetes::manifests::placement;
-use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, INITIAL_CLUSTER, Names, RESIZED, SHAPE, TEMPLATE};
-use crate::operator::runtime::kubernetes::objects::{containers, pods, quota, resources, scheduling};
+use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, INITIAL_CLUSTER};
+use crate::operator::runtime::kubernetes::objects::{containers, pods, quota, scheduling};
+use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
+use crate::operator::runtime::kubernetes::publish::events::Recorder;
 use crate::operator::runtime::kubernetes::record::{VolumeRecord, state_of};
-use crate::planner::resources::template;
-use crate::planner::state::HealthStatus;
 use crate::planner::step::{CreateMode, Placement, StartMode};
 use crate::system::clock;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceRequirements, Secret};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceRequirements};
 use kube::ResourceExt;
-use kube::api::{Api, Patch};
+use kube::api::Api;
 use mutant::Bug;
 use serde_json::json;
 use std::time::Duration;
 
 /// Time beyond the grace period in which a kubelet reports that a pod is gone.
 const REPORT_DELAY: Duration = Duration::from_secs(30);
-/// A pod that is not resized within this time is restarted.
-const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn creation_error(error: kube::Error) -> Error {
     if quota::is_exceeded(&error) {
@@ -41,11 +41,20 @@ pub(super) fn creation_error(error: kube::Error) -> Error {
     error.into()
 }
 
-impl KubernetesRuntime {
+/// Works on the pods and volumes of one cluster's members.
+pub(crate) struct Members<'a> {
+    pub observer: &'a mut KubernetesObserver,
+    pub writer: &'a Writer,
+    pub events: &'a Recorder,
+    /// The member whose pod has not taken these resources in place.
+    pub abandoned_resize: &'a mut Option<(String, ResourceRequirements)>,
+}
+
+impl Members<'_> {
     pub(super) async fn create(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
         let state = VolumeState::created(create);
         let claim = self.observer.render.claim(member, &state);
-        let api: Api<PersistentVolumeClaim> = self.api();
+        let api: Api<PersistentVolumeClaim> = self.writer.api();
         let created = match api.create(&apply::post(), &claim).await {
             Ok(created) => created,
             Err(kube::Error::Api(status)) if status.code == 409 => {
@@ -72,7 +81,11 @@ impl KubernetesRuntime {
             state,
         };
         if let CreateMode::Restored { .. } = create {
-            volume.state.provenance = self.restore_data(member, create).await?;
+            let jobs = VolumeJobs {
+                observer: self.observer,
+                writer: self.writer,
+            };
+            volume.state.provenance = jobs.restore_data(member, create).await?;
             (volume.state.started, volume.state.wrote) = (true, true);
             self.write_state(member, &volume.uid, volume.state.clone()).await?;
         }
@@ -84,7 +97,7 @@ impl KubernetesRuntime {
     }
 
     pub(super) async fn start(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
-        let pods: Api<Pod> = self.api();
+        let pods: Api<Pod> = self.writer.api();
         let present = pods.list(&pods::of_member(member)).await?;
         for pod in present.items.into_iter().filter(|pod| self.observer.is_ours(pod)) {
             let ended = containers::have_all_ended(&pod) || containers::termination(&pod, containers::JOB).is_some();
@@ -113,7 +126,7 @@ impl KubernetesRuntime {
             placement::avoid_drained_nodes(spec, nodes.iter().map(AsRef::as_ref));
         }
 
-        match admission::create_pod(&self.client, &apply::post(), &pod).await {
+        match admission::create_pod(&self.writer.client, &apply::post(), &pod).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 let live = pods.get(member).await?;
@@ -141,7 +154,11 @@ impl KubernetesRuntime {
             return Ok(());
         }
         match self.observer.find::<Pod>(member).await?.filter(is_outdated) {
-            Some(pod) => self.patch_metadata(&pod, "annotations", json!(annotations)).await,
+            Some(pod) => {
+                self.writer
+                    .patch_metadata(&pod, "annotations", json!(annotations))
+                    .await
+            }
             None => Ok(()),
         }
     }
@@ -162,7 +179,7 @@ impl KubernetesRuntime {
 
     /// Requests the deletion of a member's pod. Returns the pod, if it existed.
     async fn delete_pod(&self, member: &str) -> Result<Option<Pod>, Failure> {
-        let pods: Api<Pod> = self.api();
+        let pods: Api<Pod> = self.writer.api();
         let mut first: Option<Pod> = None;
         loop {
             if mutant::planted(Bug::DeletePodByCachedName) {
@@ -203,7 +220,7 @@ impl KubernetesRuntime {
 
     /// A planted bug: deletes by name what a cache shows.
     async fn delete_cached_pod(&self, member: &str) -> Result<Option<Pod>, Failure> {
-        let pods: Api<Pod> = self.api();
+        let pods: Api<Pod> = self.writer.api();
         let cached = pods.get_with(member, &kube::api::GetParams::any()).await.ok();
         if cached.is_some() {
             pods.delete(member, &kube::api::DeleteParams::default()).await?;
@@ -215,7 +232,7 @@ impl KubernetesRuntime {
         let end = clock::now() + timeout;
         let name = pod.name_any();
         loop {
-            match self.api::<Pod>().get_metadata_opt(&name).await? {
+            match self.writer.api::<Pod>().get_metadata_opt(&name).await? {
                 Some(live) if live.uid() == pod.uid() => {}
                 Some(_) | None => return Ok(()),
             }
@@ -230,114 +247,9 @@ impl KubernetesRuntime {
         }
     }
 
-    /// Checks that a running pod can be replaced.
-    pub(super) async fn check_successor(&mut self, member: &str) -> Result<(), Error> {
-        let Some(live) = self.observer.find::<Pod>(member).await? else {
-            return Ok(());
-        };
-        let next = self.observer.render.pod(member, &StartMode::Resume);
-        let admitted = self.admit_successor(&live, &next).await?;
-        self.check_variables(&live, &next).await?;
-        self.check_nodes(member, &live, &admitted).await?;
-        Ok(())
-    }
-
-    /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports
-    /// that. Otherwise checks that it can be replaced, and fails with a [`Veto`] if it cannot.
-    pub(super) async fn resize(&mut self, member: &str) -> Result<bool, Error> {
-        let Some(live) = self.observer.find::<Pod>(member).await? else {
-            return Ok(false);
-        };
-        let next = self.observer.render.pod(member, &StartMode::Resume);
-        let admitted = self.admit_successor(&live, &next).await?;
-
-        let desired = &admitted.resources;
-        if pods::address(&live).is_none() || live.metadata.deletion_timestamp.is_some() {
-            return Ok(false);
-        }
-        let current = resources::of_pod(&live).unwrap_or_default();
-        let health = self.observer.health.get(member);
-        let is_unhealthy = health.is_some_and(|health| health.status != HealthStatus::Healthy);
-        if !pods::in_service(&live) && is_unhealthy {
-            // It serves nobody, so it has nothing to lose.
-            return Ok(false);
-        }
-
-        let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
-        // An earlier attempt may have changed the spec of the pod, and not its container.
-        let is_unchanged = resources::equal(&current, desired) && !pods::is_resizing(&live);
-        if !same_shape || !(is_unchanged || self.resize_pod(member, &current, desired).await?) {
-            self.check_variables(&live, &next).await?;
-            self.check_nodes(member, &live, &admitted).await?;
-            return Ok(false);
-        }
-
-        let mut annotations = json!({ TEMPLATE: template(&self.observer.render.desired) });
-        if !is_unchanged {
-            annotations[RESIZED] = json!(self.observer.now().0.to_string());
-        }
-        self.patch_metadata(&live, "annotations", annotations).await?;
-        Ok(true)
-    }
-
-    /// False if the API server or the kubelet does not change the resources of a running pod. It then has its `current`
-    /// ones. Fails if the only node that the member can use has no room. After a wait, the restart is planned again,
-    /// because it may no longer be safe.
-    async fn resize_pod(
-        &mut self,
-        member: &str,
-        current: &ResourceRequirements,
-        desired: &ResourceRequirements,
-    ) -> Result<bool, Error> {
-        let attempt = (member.to_owned(), desired.clone());
-        if self.abandoned_resize.as_ref() == Some(&attempt) {
-            return Ok(false);
-        }
-
-        let pods: Api<Pod> = self.api();
-        let request = async |resources: &ResourceRequirements| {
-            let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
-            pods.patch_resize(member, &apply::merge(), &Patch::Strategic(&body))
-                .await
-        };
-        // Older API servers lack this subresource, and all refuse some changes (of the QoS class).
-        if let Err(error) = request(desired).await {
-            tracing::info!(pod = member, %error, "cannot resize in place, restarting");
-            return Ok(false);
-        }
-
-        let end = clock::now() + RESIZE_TIMEOUT;
-        let rejection = loop {
-            let pod = pods.get(member).await?;
-            if pods::is_resized(&pod, desired) {
-                return Ok(true);
-            }
-            if clock::now() > end {
-                break pods::resize_rejection(&pod);
-            }
-            clock::sleep(Duration::from_millis(500)).await;
-        };
-
-        if let Err(error) = request(current).await {
-            tracing::info!(pod = member, %error, "cannot withdraw a resize");
-        }
-        match (rejection, self.only_node(member).await?) {
-            (Some(why), Some(node)) => Err(Failure::from(Veto::ResizeRejected { node, why }).into()),
-            _ => {
-                self.abandoned_resize = Some(attempt);
-                Err(Error::InProgress(
-                    "the pod was not resized, so it is restarted".to_owned(),
-                ))
-            }
-        }
-    }
-
-    pub(super) async fn retire(&mut self, member: &str) -> Result<(), Failure> {
-        let Some(volume) = self.observer.recorded_volume(member).cloned() else {
-            return Ok(());
-        };
-
-        let pods: Api<Pod> = self.api();
+    /// Deletes the pod of a removed member, and the jobs on its volume.
+    pub(super) async fn retire_pods(&mut self, member: &str) -> Result<(), Failure> {
+        let pods: Api<Pod> = self.writer.api();
         for pod in pods.list(&pods::of_member(member)).await? {
             if self.observer.is_ours(&pod) && pods::is_data_job(&pod) {
                 apply::delete(&pods, &pod, None).await?;
@@ -355,14 +267,11 @@ impl KubernetesRuntime {
             }
         }
 
-        if let Some(secret) = self.observer.find::<Secret>(&Names::member_secret(member)).await? {
-            apply::delete(&self.api::<Secret>(), &secret, None).await?;
-        }
-        // A leftover Certificate costs a renewal now and then, which is no reason to keep the member.
-        if let Err(error) = self.delete_certificates(member).await {
-            tracing::warn!(member, %error, "cannot delete its cert-manager Certificates");
-        }
+        Ok(())
+    }
 
+    /// Marks the volume of a removed member as retired, or forgets it if its claim is gone.
+    pub(super) async fn retire_volume(&mut self, member: &str, volume: VolumeRecord) -> Result<(), Failure> {
         if self.live_claim(member, &volume.uid).await?.is_some() {
             let mut state = volume.state;
             state.retired = Some(self.observer.now());

@@ -12,11 +12,11 @@ mod ca;
 mod cert_manager;
 mod revocation;
 
+use super::CredentialManager;
 use crate::certificates::{Identity, Signer, Usage, pem_blocks};
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::{CLIENT, PEER, PEER_CLIENT, Rotations, Side, first_expiry, summary};
 use crate::operator::reconciler::client_secret::{self, Credentials};
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply::Creation;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::Names;
@@ -67,14 +67,13 @@ pub(crate) enum CertificateOrigin {
     Provided(BTreeMap<String, Access>),
 }
 
-impl KubernetesRuntime {
+impl CredentialManager<'_> {
     /// Issues and renews all certificates.
     pub(crate) async fn ensure_certificates(&mut self, tls: &Tls, members: &[String]) -> Result<(), Failure> {
-        let secrets = &mut self.observer.secrets;
-        for gone in secrets.members.iter().filter(|member| !members.contains(member)) {
-            secrets.known.remove(&Names::member_secret(gone));
+        for gone in self.state.members.iter().filter(|member| !members.contains(member)) {
+            self.observer.secrets.known.remove(&Names::member_secret(gone));
         }
-        secrets.members = members.to_vec();
+        self.state.members = members.to_vec();
 
         let external = self.observer.external_addresses().names;
         let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
@@ -131,14 +130,14 @@ impl KubernetesRuntime {
 
         self.observer.load_client_certificate().await?;
         result?;
-        self.observer.secrets.rotations = rotations;
+        self.state.rotations = rotations;
         self.refresh_mounted_secrets(&revoked_bundles).await;
         Ok(())
     }
 
     /// The Secrets of the operator and of users.
     async fn client_secrets(&mut self, source: &CertificateOrigin) -> Result<(), Failure> {
-        self.observer.secrets.provided.clear();
+        self.state.provided.clear();
         for user in User::ALL {
             let secret = match user {
                 User::Operator => self.observer.render.names.operator_secret(),
@@ -149,7 +148,7 @@ impl KubernetesRuntime {
             if user != User::Operator
                 && matches!(source, CertificateOrigin::Provided(provided) if !provided.contains_key(user.key()))
             {
-                self.remove::<Secret>(&secret).await?;
+                self.writer.remove::<Secret>(&secret).await?;
                 continue;
             }
 
@@ -158,10 +157,7 @@ impl KubernetesRuntime {
             if user != User::Operator && matches!(source, CertificateOrigin::Provided(_)) {
                 let description = format!("the certificate in Secret {secret}");
                 let first = first_expiry(&description, &material.identity.certificate, &material.ca_bundle);
-                self.observer
-                    .secrets
-                    .provided
-                    .extend(first.map(|first| (secret.clone(), first)));
+                self.state.provided.extend(first.map(|first| (secret.clone(), first)));
             }
 
             let credentials = Credentials {
@@ -187,7 +183,7 @@ impl KubernetesRuntime {
         Ok(())
     }
 
-    pub(crate) async fn source(
+    pub(super) async fn source(
         &mut self,
         side: Side,
         settings: &TlsSide,
@@ -215,7 +211,7 @@ impl KubernetesRuntime {
         }
     }
 
-    pub(crate) fn remember_secret(&mut self, secret: Secret) {
+    pub(super) fn remember_secret(&mut self, secret: Secret) {
         self.observer.secrets.remember(secret.name_any(), Some(secret));
     }
 
@@ -224,7 +220,7 @@ impl KubernetesRuntime {
         Ok(data.and_then(|data| identity(&data, certificate, key)))
     }
 
-    pub(crate) async fn put_secret(
+    pub(super) async fn put_secret(
         &mut self,
         name: &str,
         kind: &str,
@@ -242,8 +238,7 @@ impl KubernetesRuntime {
             data: Some(data),
             ..Secret::default()
         };
-        let (api, owner) = (self.api(), &self.observer.render.desired.uid);
-        secret.metadata.resource_version = self.applied.apply(&api, &secret, owner, Creation::Apply).await?;
+        secret.metadata.resource_version = self.writer.apply_with(&secret, Creation::Apply).await?;
         self.remember_secret(secret);
         Ok(())
     }

@@ -6,6 +6,7 @@
 //!    client, and before the cluster is released.
 //! 3. Nothing is published in another namespace unless the operator's settings allow it.
 
+use super::CredentialManager;
 use super::certificates::CertificateOrigin;
 use super::copies::{self, Copies, Previous};
 use crate::api::events::EventReason;
@@ -17,7 +18,6 @@ use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::CLIENT;
 use crate::operator::reconciler::client_secret::{self, Credentials, SecretContent};
 use crate::operator::reconciler::runtime::Event;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -31,8 +31,8 @@ use crate::system::clock::{self, Instant};
 use crate::system::environment::timestamp_of;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
 use kube::api::{Api, ListParams};
-use kube::{Resource, ResourceExt};
 use mutant::Bug;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -108,21 +108,21 @@ impl PublishedClients {
     }
 }
 
-impl KubernetesRuntime {
+impl CredentialManager<'_> {
     /// Publishes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(crate) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
         let mut problems = Vec::new();
         let mut in_use = InUse::default();
         let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
-        self.clients.certificates.retain(|name, _| is_in_spec(name));
-        self.clients.warned.retain(|name, _| is_in_spec(name));
+        self.state.clients.certificates.retain(|name, _| is_in_spec(name));
+        self.state.clients.warned.retain(|name, _| is_in_spec(name));
 
         let tls = self.observer.render.desired.tls.client.clone();
         let mut source = None;
         if let Some(settings) = tls
             && !clients.is_empty()
         {
-            let members = self.observer.secrets.members.clone();
+            let members = self.state.members.clone();
             source = Some(self.source(CLIENT, &settings, &members).await?);
         }
 
@@ -155,7 +155,7 @@ impl KubernetesRuntime {
     fn namespace_of(&self, client: &Client) -> Result<String, Failure> {
         let own = self.observer.render.desired.namespace.clone();
         let namespace = client.secret.namespace.clone().unwrap_or_else(|| own.clone());
-        let allowed = &self.shared.settings.client_namespaces;
+        let allowed = &self.observer.render.settings.client_namespaces;
         if namespace != own && !allowed.iter().any(|name| name == "*" || *name == namespace) {
             return Err(Failure::Other(format!(
                 "the operator must not publish Secrets in namespace {namespace}: add it to clientNamespaces of the \
@@ -166,17 +166,18 @@ impl KubernetesRuntime {
     }
 
     /// The Secret with a client's own credentials, if it was published.
-    pub(crate) async fn published_for(&mut self, client: &Client) -> Result<Option<Secret>, Failure> {
+    pub(super) async fn published_for(&mut self, client: &Client) -> Result<Option<Secret>, Failure> {
         let (name, ..) = client_secret::identity_keys(client.secret.format, &client.secret.name);
         let key = (self.namespace_of(client)?, name);
         if client.password.is_some()
             && self
+                .state
                 .clients
                 .elsewhere
                 .get(&key)
                 .is_some_and(|(_, at)| clock::since(*at) >= PASSWORD_INTERVAL)
         {
-            self.clients.elsewhere.remove(&key);
+            self.state.clients.elsewhere.remove(&key);
         }
         let found = self.published(&key.0, &key.1).await?;
         Ok(found.filter(|secret| self.is_published(secret)))
@@ -209,7 +210,7 @@ impl KubernetesRuntime {
                     annotations: old.annotations(),
                     is_revoked: matches!(source, CertificateOrigin::Own(signer) if signer.ca.is_revoking),
                 });
-                let certificate = source.describe(client, &issued, previous, self.shared.environment.timestamp())?;
+                let certificate = source.describe(client, &issued, previous, self.observer.environment.timestamp())?;
                 (issued, Some(certificate))
             }
             None => {
@@ -225,9 +226,9 @@ impl KubernetesRuntime {
         };
         let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
 
-        let mut known = std::mem::take(&mut self.passwords);
+        let mut known = std::mem::take(&mut self.state.passwords);
         let password = known.entries(self, client).await;
-        self.passwords = known;
+        self.state.passwords = known;
         let password = password?;
         let credentials = Credentials {
             identity: issued.identity,
@@ -252,11 +253,11 @@ impl KubernetesRuntime {
                 .await?;
         }
 
-        self.passwords.note_published(client);
+        self.state.passwords.note_published(client);
         self.report_copies(client, &namespace, &name, copies).await;
         match certificate {
-            Some(certificate) => self.clients.certificates.insert(client.name.clone(), certificate),
-            None => self.clients.certificates.remove(&client.name),
+            Some(certificate) => self.state.clients.certificates.insert(client.name.clone(), certificate),
+            None => self.state.clients.certificates.remove(&client.name),
         };
         Ok(published)
     }
@@ -264,15 +265,15 @@ impl KubernetesRuntime {
     /// Reports outdated copies once, and at an interval when they are about to expire.
     async fn report_copies(&mut self, client: &Client, namespace: &str, name: &str, copies: Option<&Copies>) {
         let Some(copies) = copies.filter(|copies| copies.outdated) else {
-            self.clients.warned.remove(&client.name);
+            self.state.clients.warned.remove(&client.name);
             return;
         };
-        let is_urgent = copies.expiry.since(self.shared.environment.timestamp()) < WARNING_PERIOD;
-        let warned = self.clients.warned.get(&client.name);
+        let is_urgent = copies.expiry.since(self.observer.environment.timestamp()) < WARNING_PERIOD;
+        let warned = self.state.clients.warned.get(&client.name);
         if warned.is_some_and(|at| !is_urgent || clock::since(*at) < WARNING_INTERVAL) {
             return;
         }
-        self.clients.warned.insert(client.name.clone(), clock::now());
+        self.state.clients.warned.insert(client.name.clone(), clock::now());
         let message = format!(
             "the credentials of client {} have changed, and older copies stop working at {}: replace the copies, then \
              run kubectl -n {namespace} annotate secret {name} {}-",
@@ -280,25 +281,28 @@ impl KubernetesRuntime {
             copies.expiry,
             copies::OUTDATED_UNTIL
         );
-        let object = self.observer.render.object.object_ref(&());
-        self.shared
-            .events
+        let object = self.observer.reference();
+        self.events
             .emit(&object, &Event::warning(EventReason::CopiesOutdated, message))
             .await;
     }
 
     /// Whether the rotation of the client CA must stay in its stage, because a client may use a copy from an earlier
     /// one.
-    pub(crate) fn waits_for_copies(&self, signer: &Signer) -> bool {
+    pub(super) fn waits_for_copies(&self, signer: &Signer) -> bool {
         let ca = &signer.ca;
         // A gradual rotation waits for all clients, and a revocation for none.
         if ca.is_gradual(&signer.policy) || ca.is_revoking {
             return false;
         }
         let is_current = |client: &Client| {
-            self.clients.certificates.get(&client.name).is_some_and(|published| {
-                published.bundle == ca.bundle() && published.copies.as_ref().is_some_and(|copies| !copies.outdated)
-            })
+            self.state
+                .clients
+                .certificates
+                .get(&client.name)
+                .is_some_and(|published| {
+                    published.bundle == ca.bundle() && published.copies.as_ref().is_some_and(|copies| !copies.outdated)
+                })
         };
         let mut clients = self.observer.render.desired.clients.iter();
         if !clients.any(|client| client.secret.copied && !is_current(client)) {
@@ -318,21 +322,21 @@ impl KubernetesRuntime {
             return self.observer.secret(name).await;
         }
         let key = (namespace.to_owned(), name.to_owned());
-        if let Some((secret, at)) = self.clients.elsewhere.get(&key)
+        if let Some((secret, at)) = self.state.clients.elsewhere.get(&key)
             && clock::since(*at) < RESYNC_INTERVAL
         {
             return Ok(Some(secret.clone()));
         }
         let found = self.secrets_in(namespace).get_opt(name).await?;
         match &found {
-            Some(secret) => self.clients.elsewhere.insert(key, (secret.clone(), clock::now())),
-            None => self.clients.elsewhere.remove(&key),
+            Some(secret) => self.state.clients.elsewhere.insert(key, (secret.clone(), clock::now())),
+            None => self.state.clients.elsewhere.remove(&key),
         };
         Ok(found)
     }
 
     fn secrets_in(&self, namespace: &str) -> Api<Secret> {
-        Api::namespaced(self.client.clone(), namespace)
+        Api::namespaced(self.writer.client.clone(), namespace)
     }
 
     async fn put_client_secret(
@@ -383,7 +387,7 @@ impl KubernetesRuntime {
             self.remember_secret(written);
         } else {
             let key = (namespace.to_owned(), name);
-            self.clients.elsewhere.insert(key, (written, clock::now()));
+            self.state.clients.elsewhere.insert(key, (written, clock::now()));
         }
         Ok(())
     }
@@ -411,7 +415,7 @@ impl KubernetesRuntime {
 
     /// Deletes published Secrets that are not in use any more, when something has changed and now and then.
     async fn delete_other_clients(&mut self, clients: &[Client], in_use: InUse) -> Result<(), Failure> {
-        if let Some((known, at)) = &self.clients.cleaned
+        if let Some((known, at)) = &self.state.clients.cleaned
             && *known == in_use
             && (clients.is_empty() || clock::since(*at) < RESYNC_INTERVAL)
         {
@@ -425,17 +429,17 @@ impl KubernetesRuntime {
             self.delete_certificate(&self.observer.render.names.client_certificate(client))
                 .await?;
         }
-        self.clients.cleaned = Some((in_use, clock::now()));
+        self.state.clients.cleaned = Some((in_use, clock::now()));
         Ok(())
     }
 
     /// Deletes all published Secrets but those in `kept`. Returns the names of their clients.
-    pub(crate) async fn delete_published(&mut self, kept: &InUse) -> Result<BTreeSet<String>, Failure> {
+    pub(super) async fn delete_published(&mut self, kept: &InUse) -> Result<BTreeSet<String>, Failure> {
         let own = self.observer.render.desired.namespace.clone();
         let mut places: Vec<Api<Secret>> = vec![self.secrets_in(&own)];
-        let allowed = &self.shared.settings.client_namespaces;
+        let allowed = &self.observer.render.settings.client_namespaces;
         if allowed.iter().any(|name| name == "*") {
-            places = vec![Api::all(self.client.clone())]
+            places = vec![Api::all(self.writer.client.clone())]
         } else {
             places.extend(
                 allowed
@@ -470,7 +474,7 @@ impl KubernetesRuntime {
                 }
                 apply::delete(&self.secrets_in(&key.0), &secret, None).await?;
                 clients.extend(client.cloned());
-                self.clients.elsewhere.remove(&key);
+                self.state.clients.elsewhere.remove(&key);
             }
         }
         Ok(clients)

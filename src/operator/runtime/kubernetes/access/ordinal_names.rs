@@ -3,11 +3,12 @@
 //! Invariant: every name resolves to the address of the client Service, not to a pod. So the names stay valid while
 //! members are replaced or the operator is down, and lead to ready members only.
 
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
+use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::render::Render;
 use crate::operator::runtime::kubernetes::names::CLIENT_PORT;
+use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
@@ -18,7 +19,7 @@ const NAMES: usize = 9;
 
 /// What is known about the EndpointSlices, which are not watched.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Published {
+pub(crate) enum OrdinalNames {
     Unknown,
     Absent,
     Present {
@@ -27,34 +28,35 @@ pub(crate) enum Published {
     },
 }
 
-impl KubernetesRuntime {
-    pub(crate) async fn remove_ordinal_names(&mut self) -> Result<(), Failure> {
+impl OrdinalNames {
+    pub(crate) async fn remove(&mut self, observer: &KubernetesObserver, writer: &mut Writer) -> Result<(), Failure> {
         // A spec that was never edited has never requested the names.
-        let is_original = self.observer.render.object.metadata.generation == Some(1);
-        if is_original || self.ordinal_names == Published::Absent {
+        let is_original = observer.render.object.metadata.generation == Some(1);
+        if is_original || *self == OrdinalNames::Absent {
             return Ok(());
         }
-        self.ordinal_names = Published::Unknown;
+        *self = OrdinalNames::Unknown;
         for family in ["IPv4", "IPv6"] {
-            self.remove::<EndpointSlice>(&self.observer.render.slice_name(family))
+            writer
+                .remove::<EndpointSlice>(&observer.render.slice_name(family))
                 .await?;
         }
-        self.ordinal_names = Published::Absent;
+        *self = OrdinalNames::Absent;
         Ok(())
     }
 
-    pub(crate) async fn publish_ordinal_names(&mut self) -> Result<(), Failure> {
-        let name = self.observer.render.names.client_service();
-        let watched = self.observer.watched.versions::<Service>();
-        let version = watched.version(&self.observer.key(name));
-        if let Published::Present { service_version, at } = &self.ordinal_names
+    pub(crate) async fn publish(&mut self, observer: &KubernetesObserver, writer: &mut Writer) -> Result<(), Failure> {
+        let name = observer.render.names.client_service();
+        let watched = observer.watched.versions::<Service>();
+        let version = watched.version(&observer.key(name));
+        if let OrdinalNames::Present { service_version, at } = &*self
             && *service_version == version
             && clock::since(*at) < RESYNC_INTERVAL
         {
             return Ok(());
         }
-        self.ordinal_names = Published::Unknown;
-        let service = self.api::<Service>().get_opt(name).await?;
+        *self = OrdinalNames::Unknown;
+        let service = writer.api::<Service>().get_opt(name).await?;
         let addresses = service
             .and_then(|service| service.spec?.cluster_ips)
             .unwrap_or_default();
@@ -63,9 +65,9 @@ impl KubernetesRuntime {
             return Err(Failure::Other(format!("Service {name} has no cluster IP yet")));
         }
         for address in addresses {
-            self.apply(&self.observer.render.ordinal_names(address)).await?;
+            writer.apply(&observer.render.ordinal_names(address)).await?;
         }
-        self.ordinal_names = Published::Present {
+        *self = OrdinalNames::Present {
             service_version: version,
             at: clock::now(),
         };

@@ -1,9 +1,9 @@
 //! The Secrets with the root password and the token key.
 
+use super::CredentialManager;
 use crate::etcd_client::login::Login;
 use crate::operator::reconciler::access::Users;
 use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::observation::secrets::entries;
 use crate::planner::ClusterId;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
 
-impl SecretReader for KubernetesRuntime {
+impl SecretReader for CredentialManager<'_> {
     async fn entries(&mut self, place: Place<'_>) -> Result<Option<Entries>, passwords::Error> {
         match place {
             Place::Client(client) => entries(self.published_for(client).await),
@@ -22,7 +22,7 @@ impl SecretReader for KubernetesRuntime {
     }
 }
 
-impl KubernetesRuntime {
+impl CredentialManager<'_> {
     pub(crate) async fn ensure_login(&mut self, settings: &Passwords) -> Result<(), Failure> {
         let login = passwords::desired_login(self, settings).await?;
         let name = self.observer.render.names.root_secret();
@@ -36,7 +36,7 @@ impl KubernetesRuntime {
         self.store_login(login).await
     }
 
-    pub(crate) async fn revoke_login(&mut self, settings: &Passwords, token: &str) -> Result<(), Failure> {
+    pub(super) async fn revoke_login(&mut self, settings: &Passwords, token: &str) -> Result<(), Failure> {
         let login = passwords::revoked_login(self, settings, token).await?;
         if let Some(entries) = passwords::root_entries(settings, &login) {
             let name = self.observer.render.names.root_secret();
@@ -53,11 +53,12 @@ impl KubernetesRuntime {
         is_revoking: bool,
     ) -> Result<(), Failure> {
         let desired = Arc::clone(&self.observer.render.desired);
-        let mut known = std::mem::take(&mut self.passwords);
+        let mut known = std::mem::take(&mut self.state.passwords);
         let passwords = known.all(self, &desired, is_revoking).await;
-        self.passwords = known;
+        self.state.passwords = known;
         let users = Users::new(&desired, enabled, clients, passwords?, cluster);
         let synced = self
+            .state
             .access
             .ensure(&self.observer.connections, self.observer.endpoints.values(), users);
         synced.await.map_err(|error| Failure::Other(error.to_string()))?;

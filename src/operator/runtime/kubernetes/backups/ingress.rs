@@ -24,10 +24,10 @@ impl KubernetesBackups<'_> {
         recorder: &Pod,
         responds: bool,
     ) -> Result<(), Failure> {
-        let runtime = &self.context.runtime;
         let cluster = cluster_of(policy).and_then(|key| self.context.clusters.get(&key));
         let is_desired = cluster.is_none_or(|cluster| cluster.spec.network_policy.enabled);
-        let exists = runtime
+        let exists = self
+            .context
             .watched
             .versions::<NetworkPolicy>()
             .get(&Key::of(recorder))
@@ -46,7 +46,7 @@ impl KubernetesBackups<'_> {
             },
             spec: Some(network_policy::for_recorder(
                 self.name,
-                runtime.settings.operator_namespace.as_deref(),
+                self.context.settings.operator_namespace.as_deref(),
             )),
         };
 

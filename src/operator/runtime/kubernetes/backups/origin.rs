@@ -131,7 +131,7 @@ impl KubernetesBackups<'_> {
                 .spec
                 .cluster_domain
                 .as_deref()
-                .unwrap_or(&self.context.runtime.settings.cluster_domain),
+                .unwrap_or(&self.context.settings.cluster_domain),
         );
         let scheme = if spec.tls.insecure { "http" } else { "https" };
         let hosts: Vec<String> = if is_recorder {

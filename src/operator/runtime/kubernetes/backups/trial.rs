@@ -23,7 +23,7 @@ impl KubernetesBackups<'_> {
             pull_secrets: self.pull_secrets(backup),
             ..Origin::default()
         });
-        let pod = pod::for_attempt(backup, &attempt, &origin).render(&self.context.runtime.settings);
+        let pod = pod::for_attempt(backup, &attempt, &origin).render(self.context.settings);
         match jobs::create_dry_run(self.context.client, &pod).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {}

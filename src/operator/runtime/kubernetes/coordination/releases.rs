@@ -10,14 +10,14 @@
 
 use crate::api::EtcdCluster;
 use crate::api::keys::OPERATOR_LEASE;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::{CLUSTER, RELEASE};
+use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::ResourceExt;
 use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl ManagedElsewhere {
 
 /// The Lease of another release.
 #[derive(Debug, Default)]
-pub struct OtherRelease {
+struct OtherRelease {
     /// Its last known resource version, and since when.
     renewed: Option<(Option<String>, Instant)>,
 }
@@ -59,25 +59,38 @@ impl OtherRelease {
     }
 }
 
-impl KubernetesRuntime {
+/// Decides whether this release manages a cluster.
+pub(crate) struct Ownership {
+    /// Namespace and name of this release's Lease.
+    release: Option<String>,
+    managed_elsewhere: ManagedElsewhere,
+    other_release: OtherRelease,
+}
+
+impl Ownership {
+    pub fn new(release: Option<String>, managed_elsewhere: ManagedElsewhere) -> Ownership {
+        Ownership {
+            release,
+            managed_elsewhere,
+            other_release: OtherRelease::default(),
+        }
+    }
+
     /// Whether the cluster is reserved for another release. Unlike a conflict between releases, that is not an error.
-    pub async fn is_reserved_elsewhere(&self, cluster: &EtcdCluster) -> Result<bool, Failure> {
+    pub async fn is_reserved_elsewhere(&self, client: &Client, cluster: &EtcdCluster) -> Result<bool, Failure> {
         let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
         let reserved_for = cluster
             .annotations()
             .get(OPERATOR_LEASE)
             .map(|lease| format!("{namespace}/{lease}"));
         // The deletion of a namespace also deletes the operator in it, so another one may have to remove the finalizer.
-        if reserved_for.is_none()
-            || reserved_for == self.shared.release
-            || cluster.metadata.deletion_timestamp.is_some()
-        {
+        if reserved_for.is_none() || reserved_for == self.release || cluster.metadata.deletion_timestamp.is_some() {
             return Ok(false);
         }
 
         // A reservation does not take a cluster away from the release that already manages it.
-        if !self.shared.managed_elsewhere.contains(&namespace, &name) {
-            let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), &namespace);
+        if !self.managed_elsewhere.contains(&namespace, &name) {
+            let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &namespace);
             let maps = maps
                 .list_metadata(&ListParams::default().labels(&format!("{CLUSTER}={name}")))
                 .await?;
@@ -86,26 +99,30 @@ impl KubernetesRuntime {
                 .iter()
                 .filter(|map| map.owner_references().iter().any(|owner| owner.uid == uid));
             let mut writers = records.filter_map(|record| record.annotations().get(RELEASE));
-            if writers.any(|writer| Some(writer) == self.shared.release.as_ref()) {
+            if writers.any(|writer| Some(writer) == self.release.as_ref()) {
                 return Ok(false);
             }
-            self.shared.managed_elsewhere.clusters().insert((namespace, name));
+            self.managed_elsewhere.clusters().insert((namespace, name));
         }
         Ok(true)
     }
 
     /// Refuses a cluster that another release manages.
-    pub(crate) async fn must_be_managed_here(&mut self) -> Result<(), Failure> {
-        let refused = self.check_release().await;
+    pub(crate) async fn must_be_managed_here(
+        &mut self,
+        observer: &mut KubernetesObserver,
+        client: &Client,
+    ) -> Result<(), Failure> {
+        let refused = self.check_release(observer, client).await;
         if refused.is_err() {
             // The other release keeps writing it.
-            self.observer.record = None;
+            observer.record = None;
         }
         let key = (
-            self.observer.render.desired.namespace.clone(),
-            self.observer.render.desired.name.clone(),
+            observer.render.desired.namespace.clone(),
+            observer.render.desired.name.clone(),
         );
-        let mut clusters = self.shared.managed_elsewhere.clusters();
+        let mut clusters = self.managed_elsewhere.clusters();
         match &refused {
             Ok(()) => clusters.remove(&key),
             Err(_) => clusters.insert(key),
@@ -113,13 +130,13 @@ impl KubernetesRuntime {
         refused
     }
 
-    async fn check_release(&mut self) -> Result<(), Failure> {
-        let release = self.observer.record.as_ref().and_then(|record| record.release.clone());
-        let Some(other) = release.filter(|other| Some(other) != self.shared.release.as_ref()) else {
+    async fn check_release(&mut self, observer: &KubernetesObserver, client: &Client) -> Result<(), Failure> {
+        let release = observer.record.as_ref().and_then(|record| record.release.clone());
+        let Some(other) = release.filter(|other| Some(other) != self.release.as_ref()) else {
             return Ok(());
         };
         let (namespace, name) = other.split_once('/').unwrap_or_default();
-        let leases: Api<Lease> = Api::namespaced(self.client.clone(), namespace);
+        let leases: Api<Lease> = Api::namespaced(client.clone(), namespace);
         let found = leases.get_metadata_opt(name).await;
         let problem = match found {
             Ok(None) => return Ok(()),

@@ -10,12 +10,13 @@ use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::{Error, Observer};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord};
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
 use crate::operator::runtime::kubernetes::manifests::cluster_jobs::{self, location_argument};
 use crate::operator::runtime::kubernetes::names::Names;
 use crate::operator::runtime::kubernetes::objects::pods;
+use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::backup::Provenance;
 use crate::planner::step::{CreateMode, RestoreData};
 use crate::system::clock;
@@ -40,7 +41,13 @@ struct FailedJob {
     cause: JobFailure,
 }
 
-impl KubernetesRuntime {
+/// Runs the jobs on the volumes of one cluster.
+pub(crate) struct VolumeJobs<'a> {
+    pub observer: &'a KubernetesObserver,
+    pub writer: &'a Writer,
+}
+
+impl VolumeJobs<'_> {
     pub(crate) async fn inspect(&self, member: &str) -> Result<LogRecord, Error> {
         let mut job = self.observer.render.volume_job(member, "inspect", Vec::new());
         job.lifetime = Some(INSPECT_LIFETIME);
@@ -78,7 +85,7 @@ impl KubernetesRuntime {
     ) -> Result<Option<Recovered>, Error> {
         // The copy job of an earlier release would fill the volume while the recovery runs.
         if let Some(pod) = self.observer.find::<Pod>(&Names::work_pod(member, "copy")).await? {
-            jobs::delete(&self.api(), &pod, self.observer.now()).await?;
+            jobs::delete(&self.writer.api(), &pod, self.observer.now()).await?;
             return Err(Error::InProgress(format!("pod {} is being deleted", pod.name_any())));
         }
 
@@ -186,10 +193,10 @@ impl KubernetesRuntime {
     async fn ensure_job(&self, job: &JobPod) -> Result<Pod, Error> {
         let mut desired = job.render(&self.observer.render.settings);
         gate::add(&mut desired);
-        let (pods, name): (Api<Pod>, _) = (self.api(), desired.name_any());
+        let (pods, name): (Api<Pod>, _) = (self.writer.api(), desired.name_any());
         let live = match pods.get_opt(&name).await? {
             Some(live) => live,
-            None => jobs::create(&self.client, &desired).await?,
+            None => jobs::create(&self.writer.client, &desired).await?,
         };
         self.observer.must_be_ours(&live)?;
         // The highest revision rises while a running cluster is restored in place. The margin covers that.
@@ -218,7 +225,7 @@ impl KubernetesRuntime {
     /// As [`Self::run_job`], but a failure of the job itself is the inner error.
     async fn wait_for_job(&self, job: &JobPod, patience: Duration) -> Result<Result<String, FailedJob>, Error> {
         let pod = self.ensure_job(job).await?;
-        let (pods, name, start): (Api<Pod>, _, _) = (self.api(), pod.name_any(), clock::now());
+        let (pods, name, start): (Api<Pod>, _, _) = (self.writer.api(), pod.name_any(), clock::now());
         loop {
             let (live, now, waited) = (pods.get(&name).await?, self.observer.now(), clock::since(start));
             if live.uid() != pod.uid() {

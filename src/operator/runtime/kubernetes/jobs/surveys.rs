@@ -6,67 +6,66 @@
 use super::Progress;
 pub use crate::api::keys::SURVEY;
 use crate::operator::reconciler::runtime::Observer;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
+use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::survey::SurveyJob;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use std::collections::BTreeMap;
 
-impl KubernetesRuntime {
-    pub(crate) async fn keep_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {
-        let observer = &self.observer;
-        let mut missing: Vec<(&SurveyJob, Pod)> = Vec::new();
-        if !jobs.is_empty() {
-            let stores = observer.cluster_stores();
-            let pod = |job: &SurveyJob| {
-                Some(
-                    observer
-                        .render
-                        .survey_job(job, stores.access(&job.store).ok()?)
-                        .render(&observer.render.settings),
-                )
-            };
-            missing.extend(jobs.iter().filter_map(|job| Some((job, pod(job)?))));
-        }
-
-        let mut unneeded = Vec::new();
-        for live in &observer.surveys.pods {
-            let desired = missing
-                .extract_if(.., |(_, pod)| pod.name_any() == live.name_any())
-                .next();
-            let is_blocked = matches!(observer.job_progress(live), Progress::Blocked(_));
-            if desired.is_none_or(|(_, pod)| is_blocked && jobs::is_outdated(live, &pod)) {
-                unneeded.push(live.clone());
-            }
-        }
-
-        // A plan with a step is confirmed already. If the caches are behind, their next event starts another pass.
-        if !unneeded.is_empty() && !matches!(self.observer.confirm().await, Ok(true)) {
-            return Vec::new();
-        }
-
-        let mut problems = Vec::new();
-        for pod in unneeded {
-            if let Err(error) = jobs::delete(&self.api(), &pod, self.observer.now()).await {
-                problems.push(format!("cannot delete the unneeded pod {}: {error}", pod.name_any()));
-            }
-        }
-
-        let mut rejected = BTreeMap::new();
-        for (job, pod) in missing {
-            match jobs::create(&self.client, &pod).await {
-                Ok(_) => {}
-                // The cache does not have it yet.
-                Err(kube::Error::Api(status)) if status.code == 409 => {}
-                Err(error) => drop(rejected.insert(
-                    job.id.clone(),
-                    format!("the pod that reads it cannot be created: {}", Failure::Api(error)),
-                )),
-            }
-        }
-        self.observer.surveys.rejected = rejected;
-        problems
+/// Creates the pods of `jobs`, and deletes those of other surveys. Returns the problems.
+pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs: &[SurveyJob]) -> Vec<String> {
+    let mut missing: Vec<(&SurveyJob, Pod)> = Vec::new();
+    if !jobs.is_empty() {
+        let stores = observer.cluster_stores();
+        let pod = |job: &SurveyJob| {
+            Some(
+                observer
+                    .render
+                    .survey_job(job, stores.access(&job.store).ok()?)
+                    .render(&observer.render.settings),
+            )
+        };
+        missing.extend(jobs.iter().filter_map(|job| Some((job, pod(job)?))));
     }
+
+    let mut unneeded = Vec::new();
+    for live in &observer.surveys.pods {
+        let desired = missing
+            .extract_if(.., |(_, pod)| pod.name_any() == live.name_any())
+            .next();
+        let is_blocked = matches!(observer.job_progress(live), Progress::Blocked(_));
+        if desired.is_none_or(|(_, pod)| is_blocked && jobs::is_outdated(live, &pod)) {
+            unneeded.push(live.clone());
+        }
+    }
+
+    // A plan with a step is confirmed already. If the caches are behind, their next event starts another pass.
+    if !unneeded.is_empty() && !matches!(observer.confirm().await, Ok(true)) {
+        return Vec::new();
+    }
+
+    let mut problems = Vec::new();
+    for pod in unneeded {
+        if let Err(error) = jobs::delete(&writer.api(), &pod, observer.now()).await {
+            problems.push(format!("cannot delete the unneeded pod {}: {error}", pod.name_any()));
+        }
+    }
+
+    let mut rejected = BTreeMap::new();
+    for (job, pod) in missing {
+        match jobs::create(&writer.client, &pod).await {
+            Ok(_) => {}
+            // The cache does not have it yet.
+            Err(kube::Error::Api(status)) if status.code == 409 => {}
+            Err(error) => drop(rejected.insert(
+                job.id.clone(),
+                format!("the pod that reads it cannot be created: {}", Failure::Api(error)),
+            )),
+        }
+    }
+    observer.surveys.rejected = rejected;
+    problems
 }

@@ -1,16 +1,16 @@
 //! The writes that follow from an observation. They come before the plan is made, and disrupt no member.
 
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use super::Members;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::observation::chores::Chore;
 use crate::planner::step::StartMode;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use kube::api::{Patch, PostParams};
+use kube::api::PostParams;
 use serde_json::json;
 
-impl KubernetesRuntime {
+impl Members<'_> {
     /// Fails if a fact about a member's data cannot be stored. Returns the other failures, which do not affect the
     /// plan.
     pub(crate) async fn do_chores(&mut self) -> Result<Vec<String>, Failure> {
@@ -21,23 +21,23 @@ impl KubernetesRuntime {
             };
             match chore {
                 Chore::DeletePod(pod) => {
-                    let deleted = apply::delete(&self.api::<Pod>(), &*pod, None).await;
+                    let deleted = apply::delete(&self.writer.api::<Pod>(), &*pod, None).await;
                     report("delete the unneeded pod", pod.name_any(), deleted);
                 }
                 Chore::ForceDeletePod(pod) => {
-                    let deleted = apply::delete(&self.api::<Pod>(), &*pod, Some(0)).await;
+                    let deleted = apply::delete(&self.writer.api::<Pod>(), &*pod, Some(0)).await;
                     report("delete the terminating pod", pod.name_any(), deleted);
                 }
                 Chore::DeleteClaim(claim) => {
-                    let deleted = apply::delete(&self.api::<PersistentVolumeClaim>(), &*claim, None).await;
+                    let deleted = apply::delete(&self.writer.api::<PersistentVolumeClaim>(), &*claim, None).await;
                     report("delete the unfinished volume", claim.name_any(), deleted);
                 }
                 Chore::Annotate(pod, annotations) => {
-                    let annotated = self.patch_metadata(&pod, "annotations", annotations).await;
+                    let annotated = self.writer.patch_metadata(&pod, "annotations", annotations).await;
                     report("annotate pod", pod.name_any(), annotated);
                 }
                 Chore::Label(pod, labels) => {
-                    let labelled = self.patch_metadata(&pod, "labels", json!(labels)).await;
+                    let labelled = self.writer.patch_metadata(&pod, "labels", json!(labels)).await;
                     report("restore the labels of pod", pod.name_any(), labelled);
                 }
                 Chore::ResumeOnly(pod) => self.resume_only(&pod).await?,
@@ -66,15 +66,7 @@ impl KubernetesRuntime {
 
     async fn resume_only(&self, pod: &Pod) -> Result<(), Failure> {
         let annotations = self.observer.render.initial(&pod.name_any(), &StartMode::Resume);
-        self.patch_metadata(pod, "annotations", json!(annotations)).await
-    }
-
-    pub(crate) async fn patch_metadata(&self, pod: &Pod, field: &str, patch: serde_json::Value) -> Result<(), Failure> {
-        let body = json!({ "metadata": { "uid": pod.uid(), field: patch } });
-        self.api::<Pod>()
-            .patch(&pod.name_any(), &apply::merge(), &Patch::Merge(&body))
-            .await?;
-        Ok(())
+        self.writer.patch_metadata(pod, "annotations", json!(annotations)).await
     }
 
     /// Whether the namespace is being deleted, so that the API server creates nothing in it.
@@ -90,7 +82,7 @@ impl KubernetesRuntime {
             dry_run: true,
             ..apply::post()
         };
-        let refused = self.api::<ConfigMap>().create(&dry, &probe).await;
+        let refused = self.writer.api::<ConfigMap>().create(&dry, &probe).await;
         matches!(refused, Err(kube::Error::Api(said)) if said.code == 403 && said.message.contains("being terminated"))
     }
 }

@@ -6,18 +6,18 @@
 //! 2. It is removed from the record before it is deleted, so that a crash in between leaves a claim that is found
 //!    again.
 
-use crate::operator::reconciler::runtime::Runtime;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use super::Members;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::objects::claims::{classes, is_unbound};
+use crate::operator::runtime::kubernetes::publish::record_store::RecordStore;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use kube::api::Api;
 
-impl KubernetesRuntime {
+impl Members<'_> {
     /// Deletes unusable claims. The planner creates their members again, under the same names.
-    pub(crate) async fn recreate_unusable_claims(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn recreate_unusable_claims(&mut self, store: &mut RecordStore) -> Result<(), Failure> {
         let Some(record) = self.observer.record.clone() else {
             return Ok(());
         };
@@ -27,7 +27,7 @@ impl KubernetesRuntime {
             return Ok(());
         }
 
-        let claims: Api<PersistentVolumeClaim> = self.api();
+        let claims: Api<PersistentVolumeClaim> = self.writer.api();
         let mut untouched = Vec::new();
         for (name, volume) in record.volumes.iter().filter(|(_, volume)| !volume.state.wrote) {
             let live = claims.get_opt(name).await?;
@@ -60,7 +60,8 @@ impl KubernetesRuntime {
         if let Some(record) = &mut self.observer.record {
             record.volumes.retain(|name, _| !recreated.contains(&name));
         }
-        self.persist(&record.journal)
+        store
+            .persist(self.observer, self.writer, &record.journal)
             .await
             .map_err(|error| Failure::Other(error.to_string()))?;
         for claim in &deleted {

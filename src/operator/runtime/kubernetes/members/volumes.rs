@@ -2,13 +2,12 @@
 //!
 //! Invariant: a claim is the member's only if it has the recorded uid.
 
+use super::Members;
 use crate::api::events::EventReason;
 use crate::api::keys::{CLUSTER_ID, MEMBER_ID, UNREADABLE_VOLUME};
 use crate::api::stored::Unreadable;
-use crate::operator::reconciler::runtime::{Event, Runtime};
+use crate::operator::reconciler::runtime::{Error, Event};
 use crate::operator::reconciler::volume::VolumeState;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
-use crate::operator::runtime::kubernetes::access::clients::InUse;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::{INSTANCE, MEMBER, RETIRED, VOLUME};
@@ -18,11 +17,32 @@ use kube::api::{Api, Patch};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-impl KubernetesRuntime {
+impl Members<'_> {
     /// The member's claim, if it still is the one with this uid.
     pub(crate) async fn live_claim(&self, member: &str, uid: &str) -> Result<Option<PersistentVolumeClaim>, Failure> {
-        let live = self.api::<PersistentVolumeClaim>().get_opt(member).await?;
+        let live = self.writer.api::<PersistentVolumeClaim>().get_opt(member).await?;
         Ok(live.filter(|claim| claim.uid().as_deref() == Some(uid)))
+    }
+
+    pub(crate) async fn check_volume(&self, member: &str) -> Result<(), Error> {
+        let uid = self.observer.recorded_volume(member).map(|volume| volume.uid.clone());
+        match self.live_claim(member, &uid.unwrap_or_default()).await? {
+            None => Err(Error::refused("its PersistentVolumeClaim is gone")),
+            Some(claim) if claim.metadata.deletion_timestamp.is_some() => {
+                Err(Error::refused("its PersistentVolumeClaim is being deleted"))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    pub(crate) async fn save_volume(&mut self, member: &str, state: VolumeState) -> Result<(), Error> {
+        if let Some(volume) = self.observer.recorded_volume(member)
+            && volume.state != state
+        {
+            let uid = volume.uid.clone();
+            self.write_state(member, &uid, state).await?;
+        }
+        Ok(())
     }
 
     /// Writes the state of a volume onto its claim, and records it. The uid in the patch makes sure that it is the same
@@ -40,7 +60,8 @@ impl KubernetesRuntime {
             metadata["labels"] = json!({ RETIRED: "true" });
         }
         let body = json!({ "metadata": metadata });
-        self.api::<PersistentVolumeClaim>()
+        self.writer
+            .api::<PersistentVolumeClaim>()
             .patch(member, &apply::merge(), &Patch::Merge(&body))
             .await?;
         self.observer.record_state(member, state);
@@ -54,7 +75,8 @@ impl KubernetesRuntime {
     ) -> Result<(), Failure> {
         let (name, state) = (claim.name_any(), claim.annotations().get(VOLUME));
         let body = json!({ "metadata": { "uid": claim.uid(), "annotations": { UNREADABLE_VOLUME: state } } });
-        self.api::<PersistentVolumeClaim>()
+        self.writer
+            .api::<PersistentVolumeClaim>()
             .patch(&name, &apply::merge(), &Patch::Merge(&body))
             .await?;
 
@@ -62,14 +84,15 @@ impl KubernetesRuntime {
             "the annotation {VOLUME} of PersistentVolumeClaim {name} {cause}: the operator continues with what it \
              can read; inspect the original in the annotation {UNREADABLE_VOLUME}"
         );
-        self.emit(&Event::warning(EventReason::StateUnreadable, message)).await;
+        let event = Event::warning(EventReason::StateUnreadable, message);
+        self.events.emit(&self.observer.reference(), &event).await;
         Ok(())
     }
 
     /// Removes a label of earlier releases, by which Argo CD takes volumes for its own and deletes them.
     pub(crate) async fn remove_instance_label(&self, claim: &PersistentVolumeClaim) -> Result<(), Failure> {
         let body = json!({ "metadata": { "uid": claim.uid(), "labels": { INSTANCE: null } } });
-        let api: Api<PersistentVolumeClaim> = self.api();
+        let api: Api<PersistentVolumeClaim> = self.writer.api();
         api.patch(&claim.name_any(), &apply::merge(), &Patch::Merge(&body))
             .await?;
         Ok(())
@@ -99,7 +122,7 @@ impl KubernetesRuntime {
             .class
             .as_deref()
             .unwrap_or("the default class");
-        let claims: Api<PersistentVolumeClaim> = self.api();
+        let claims: Api<PersistentVolumeClaim> = self.writer.api();
         match claims.patch(member, &apply::merge(), &Patch::Merge(&body)).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 403 || status.code == 422 => Err(Failure::Other(format!(
@@ -122,15 +145,15 @@ impl KubernetesRuntime {
         }
         match self.live_claim(member, uid).await? {
             Some(claim) if claim.labels().contains_key(RETIRED) => {
-                apply::delete(&self.api::<PersistentVolumeClaim>(), &claim, None).await
+                apply::delete(&self.writer.api::<PersistentVolumeClaim>(), &claim, None).await
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Deletes all pods of the cluster, its volumes if asked to, and then removes the finalizer.
-    pub(crate) async fn release_cluster(&mut self, delete_data: bool) -> Result<(), Failure> {
-        let pods: Api<Pod> = self.api();
+    /// Deletes all pods of the cluster, and its volumes if asked to.
+    pub(crate) async fn delete_all(&mut self, delete_data: bool) -> Result<(), Failure> {
+        let pods: Api<Pod> = self.writer.api();
         let of_cluster = self.observer.render.names.list_params();
         for pod in pods.list(&of_cluster).await? {
             if self.observer.is_ours(&pod) && pod.labels().contains_key(MEMBER) {
@@ -138,7 +161,7 @@ impl KubernetesRuntime {
             }
         }
         if delete_data {
-            let claims: Api<PersistentVolumeClaim> = self.api();
+            let claims: Api<PersistentVolumeClaim> = self.writer.api();
             for claim in claims.list(&of_cluster).await? {
                 let recorded = self.observer.recorded_volume(&claim.name_any());
                 if recorded.is_some_and(|volume| claim.uid().as_deref() == Some(&volume.uid)) {
@@ -146,15 +169,6 @@ impl KubernetesRuntime {
                 }
             }
         }
-        self.delete_published(&InUse::default()).await?;
-        // The cluster owns their Secrets, so that little is lost.
-        if let Err(error) = self.delete_all_certificates().await {
-            tracing::warn!(
-                cluster = self.observer.render.desired.name,
-                %error,
-                "cannot delete its cert-manager Certificates"
-            );
-        }
-        self.set_finalizer(false).await
+        Ok(())
     }
 }

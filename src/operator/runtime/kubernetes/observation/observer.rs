@@ -28,7 +28,7 @@ use crate::planner::state::Health;
 use crate::planner::{ClusterSpec, ClusterState, Timestamp};
 use crate::system::environment::Environment;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Pod};
 use kube::{Client, Resource, ResourceExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -142,6 +142,11 @@ impl KubernetesObserver {
 
     pub(crate) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> ReadApi<K> {
         self.reader.namespaced(&self.render.desired.namespace)
+    }
+
+    /// The cluster, as the subject of an event.
+    pub(crate) fn reference(&self) -> ObjectReference {
+        self.render.object.object_ref(&())
     }
 
     /// The key of an object in the cluster's namespace.

@@ -3,7 +3,7 @@
 use super::observer::KubernetesObserver;
 use crate::certificates::{CertificateAuthority, Identity, Policy, is_valid_for};
 use crate::etcd_client::Access;
-use crate::operator::reconciler::certificates::{CLIENT, Rotations, Side, first_ca_field, summary};
+use crate::operator::reconciler::certificates::{CLIENT, Side, first_ca_field, summary};
 use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
 use crate::operator::runtime::kubernetes::api_client::watched::{is_watched, trim};
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -25,13 +25,6 @@ pub struct Secrets {
     pub(crate) known: BTreeMap<String, (Option<Box<Secret>>, Instant)>,
     /// Certificates of members, for the status.
     pub(crate) certificates: BTreeMap<String, Certificate>,
-    /// Members that have certificates.
-    pub members: Vec<String>,
-    /// The certificates that cert-manager or the user provides for clients, by Secret.
-    pub provided: BTreeMap<String, Certificate>,
-    pub rotations: Rotations,
-    /// The stages of revoked CAs of which the pods were last notified.
-    pub(crate) announced: String,
 }
 
 impl Secrets {

@@ -5,12 +5,14 @@
 use super::references;
 use crate::api::parts;
 use crate::operator::reconciler::runtime::Observer;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::api_client::{admission, apply};
 use crate::operator::runtime::kubernetes::failure::{Failure, Veto};
 use crate::operator::runtime::kubernetes::objects::resources::{self, with_defaults};
 use crate::operator::runtime::kubernetes::objects::{containers, pods, quota, scheduling};
 use crate::operator::runtime::kubernetes::observation::nodes;
+use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
+use crate::planner::step::StartMode;
 use k8s_openapi::api::core::v1::{
     LimitRange, Node, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, ResourceRequirements,
 };
@@ -30,7 +32,25 @@ pub(crate) struct Admitted {
     pub unknown_class: Option<String>,
 }
 
-impl KubernetesRuntime {
+/// Checks the next pods of one cluster's members. Its only writes are dry runs.
+pub(crate) struct Preflight<'a> {
+    pub observer: &'a mut KubernetesObserver,
+    pub writer: &'a Writer,
+}
+
+impl Preflight<'_> {
+    /// Checks that a running pod can be replaced.
+    pub(crate) async fn check_successor(&mut self, member: &str) -> Result<(), Failure> {
+        let Some(live) = self.observer.find::<Pod>(member).await? else {
+            return Ok(());
+        };
+        let next = self.observer.render.pod(member, &StartMode::Resume);
+        let admitted = self.admit_successor(&live, &next).await?;
+        self.check_variables(&live, &next).await?;
+        self.check_nodes(member, &live, &admitted).await?;
+        Ok(())
+    }
+
     /// What the API server would make of `next` in place of `live`. Fails unless it would admit that pod.
     pub(crate) async fn admit_successor(&self, live: &Pod, next: &Pod) -> Result<Admitted, Failure> {
         let mut probe = next.clone();
@@ -42,7 +62,7 @@ impl KubernetesRuntime {
 
         let rendered = with_defaults(resources::of_pod(next).unwrap_or_default());
         let mut unknown_class = None;
-        let (resources, pod) = match admission::create_pod(&self.client, &dry, &probe).await {
+        let (resources, pod) = match admission::create_pod(&self.writer.client, &dry, &probe).await {
             Ok(admitted) => (resources::of_pod(&admitted).map_or(rendered, with_defaults), admitted),
             Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => (rendered, probe),
             // It may only lack room for both pods at once.
@@ -69,7 +89,7 @@ impl KubernetesRuntime {
 
     /// Adds the defaults of the namespace. They may be newer than the pod that runs.
     async fn with_limit_ranges(&self, rendered: ResourceRequirements) -> Result<ResourceRequirements, Failure> {
-        match self.api::<LimitRange>().list(&ListParams::default()).await {
+        match self.writer.api::<LimitRange>().list(&ListParams::default()).await {
             Ok(ranges) => Ok(apply_defaults(rendered, &ranges.items)),
             Err(error) => Err(Veto::LimitRangesUnreadable(error).into()),
         }
@@ -88,7 +108,7 @@ impl KubernetesRuntime {
     }
 
     async fn check_quotas(&self, live: &Pod, next: &Pod, rejection: kube::Error) -> Result<(), Failure> {
-        let quotas = self.api::<ResourceQuota>().list(&ListParams::default()).await;
+        let quotas = self.writer.api::<ResourceQuota>().list(&ListParams::default()).await;
         let quotas = quotas.map_err(Veto::QuotaUnreadable)?;
         if quotas.items.is_empty() {
             return Err(Veto::PodRejected(rejection).into());
@@ -106,7 +126,7 @@ impl KubernetesRuntime {
 
     /// The only node on which the volume of a member can be used, if it is bound to one.
     pub(crate) async fn only_node(&mut self, member: &str) -> Result<Option<String>, Failure> {
-        let claim = self.api::<PersistentVolumeClaim>().get(member).await?;
+        let claim = self.writer.api::<PersistentVolumeClaim>().get(member).await?;
         Ok(self.observer.binding(&claim).await.host)
     }
 

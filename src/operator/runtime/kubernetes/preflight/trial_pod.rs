@@ -6,12 +6,13 @@
 
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::Observer;
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs::{self, JobPod, Progress};
 use crate::operator::runtime::kubernetes::manifests::render::Render;
 use crate::operator::runtime::kubernetes::names::{TEMPLATE, TRIAL_IMAGE};
 use crate::operator::runtime::kubernetes::objects::{containers, pods, quota};
+use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::spec::Engine;
 use crate::planner::update::Trial;
 use crate::planner::{MemberSettings, Timestamp};
@@ -114,27 +115,39 @@ fn is_reusable(live: &Pod, desired: &Pod, now: Timestamp) -> bool {
         && now.since(pods::creation_time(live)) < LIFETIME * 2
 }
 
-impl KubernetesRuntime {
-    pub(crate) fn trial_result(&self) -> Option<(String, Trial)> {
-        let Some(pod) = &self.observer.trial_pod else {
-            return self.trial_rejection.clone();
+/// Runs the trial pod of one cluster.
+#[derive(Default)]
+pub(crate) struct ImageTrial {
+    /// The hash of the settings whose trial pod the API server has rejected.
+    rejection: Option<(String, Trial)>,
+}
+
+impl ImageTrial {
+    pub(crate) fn result(&self, observer: &KubernetesObserver) -> Option<(String, Trial)> {
+        let Some(pod) = &observer.trial_pod else {
+            return self.rejection.clone();
         };
         if pod.metadata.deletion_timestamp.is_some() {
             return None;
         }
-        Some((template_of(pod)?.clone(), result(pod, self.observer.job_progress(pod))?))
+        Some((template_of(pod)?.clone(), result(pod, observer.job_progress(pod))?))
     }
 
-    pub(crate) async fn ensure_trial(&mut self, settings: Option<&MemberSettings>) -> Result<(), Failure> {
-        self.trial_rejection = None;
-        let now = self.observer.now();
+    pub(crate) async fn ensure(
+        &mut self,
+        observer: &KubernetesObserver,
+        writer: &Writer,
+        settings: Option<&MemberSettings>,
+    ) -> Result<(), Failure> {
+        self.rejection = None;
+        let now = observer.now();
         let result = match (
-            &self.observer.trial_pod,
-            settings.map(|settings| Render::clone(&self.observer.render).trial_pod(settings)),
+            &observer.trial_pod,
+            settings.map(|settings| Render::clone(&observer.render).trial_pod(settings)),
         ) {
             (Some(live), Some(desired)) if is_reusable(live, &desired, now) => Ok(()),
-            (Some(live), _) => jobs::delete(&self.api(), live, now).await,
-            (None, Some(desired)) => self.create_trial(desired).await,
+            (Some(live), _) => jobs::delete(&writer.api(), live, now).await,
+            (None, Some(desired)) => self.create(&observer.render, writer, desired).await,
             (None, None) => Ok(()),
         };
         match result {
@@ -144,14 +157,14 @@ impl KubernetesRuntime {
         }
     }
 
-    async fn create_trial(&mut self, mut pod: Pod) -> Result<(), Failure> {
-        let mut created = jobs::create(&self.client, &pod).await;
+    async fn create(&mut self, render: &Render, writer: &Writer, mut pod: Pod) -> Result<(), Failure> {
+        let mut created = jobs::create(&writer.client, &pod).await;
         // A LimitRange may demand more resources. It admits those of the members.
         if matches!(&created, Err(kube::Error::Api(status)) if status.code == 403) {
             for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
-                container.resources = Some(self.observer.render.resources());
+                container.resources = Some(render.resources());
             }
-            created = jobs::create(&self.client, &pod).await;
+            created = jobs::create(&writer.client, &pod).await;
         }
         let lacks_room = created.as_ref().is_err_and(quota::is_exceeded);
         match created {
@@ -162,7 +175,7 @@ impl KubernetesRuntime {
                 } else {
                     Trial::Rejected(why)
                 };
-                self.trial_rejection = template_of(&pod).map(|template| (template.clone(), trial));
+                self.rejection = template_of(&pod).map(|template| (template.clone(), trial));
                 Ok(())
             }
             created => Ok(created.map(drop)?),

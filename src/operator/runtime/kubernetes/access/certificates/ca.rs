@@ -6,8 +6,8 @@ use crate::api::keys::BUNDLE_CHANGED;
 use crate::certificates::{CertificateAuthority, RotationStage, Signer, Usage, has_issued};
 use crate::etcd_client::handshake;
 use crate::operator::reconciler::certificates::{CLIENT, Side, policy};
-use crate::operator::reconciler::runtime::{Event, Runtime};
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::reconciler::runtime::Event;
+use crate::operator::runtime::kubernetes::access::CredentialManager;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, Names, PEER_PORT, TRUST};
@@ -30,14 +30,14 @@ const REVOCATION_PAUSE: Duration = Duration::from_secs(5);
 /// Unless its rotation is gradual, a replaced CA stays trusted for at most this long.
 const TRUST_OVERLAP_MAX: Duration = Duration::from_secs(24 * 3600);
 
-impl KubernetesRuntime {
+impl CredentialManager<'_> {
     /// The CA of one side. Creates it if there is none, and advances its rotation.
     pub(super) async fn signer(&mut self, side: Side, settings: &TlsSide) -> Result<Signer, Failure> {
         let policy = policy(side, settings);
-        let now = self.shared.environment.now();
+        let now = self.observer.environment.now();
         let name = self.observer.render.names.ca(side.name);
         let title = self.ca_title(side);
-        let api: Api<Secret> = self.api();
+        let api: Api<Secret> = self.writer.api();
 
         let Some(secret) = self.observer.secret(&name).await? else {
             // The CA of an adopted cluster comes with its key.
@@ -60,7 +60,8 @@ impl KubernetesRuntime {
                      in the meantime. Avoid deleting this Secret, because clients must then load the new CA",
                     side.name
                 );
-                self.emit(&Event::warning(EventReason::AuthorityLost, message)).await;
+                let event = Event::warning(EventReason::AuthorityLost, message);
+                self.events.emit(&self.observer.reference(), &event).await;
             }
             return Ok(Signer { ca, policy, now });
         };
@@ -69,7 +70,7 @@ impl KubernetesRuntime {
         let mut signer = Signer { ca, policy, now };
         // Until the first member exists, a wrong CA can be corrected.
         if let Some(first) = &settings.first_ca
-            && self.observer.secrets.members.is_empty()
+            && self.state.members.is_empty()
             && signer.ca.generation == 1
             && let Ok(named) = self.observer.adopted_ca(side, first, &signer.policy, now).await
             && named.current.certificate != signer.ca.current.certificate
@@ -95,8 +96,11 @@ impl KubernetesRuntime {
     }
 
     pub(super) async fn revoke_ca(&mut self, side: Side, settings: &TlsSide, token: &str) -> Result<(), Failure> {
-        let (name, now) = (self.observer.render.names.ca(side.name), self.shared.environment.now());
-        let api: Api<Secret> = self.api();
+        let (name, now) = (
+            self.observer.render.names.ca(side.name),
+            self.observer.environment.now(),
+        );
+        let api: Api<Secret> = self.writer.api();
         let secret = api.get(&name).await?;
         let mut ca = self.stored_ca(&secret)?;
         self.observer.secrets.known.remove(&name);
@@ -125,7 +129,7 @@ impl KubernetesRuntime {
 
     /// The CAs in the members' Secrets, if there are any. The issuer of their certificates comes first.
     async fn trusted_cas(&mut self, side: Side) -> Result<Option<String>, Failure> {
-        for member in self.observer.secrets.members.clone() {
+        for member in self.state.members.clone() {
             let Some(secret) = self.observer.secret(&Names::member_secret(&member)).await? else {
                 continue;
             };

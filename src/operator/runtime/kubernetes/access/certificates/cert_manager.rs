@@ -7,7 +7,7 @@ use super::{CertificateOrigin, User, pem_blocks, trust_all};
 use crate::certificates::has_issued;
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::{CLIENT, PEER, Side};
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::access::CredentialManager;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -23,7 +23,7 @@ use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchP
 use serde_json::json;
 use std::collections::BTreeMap;
 
-impl KubernetesRuntime {
+impl CredentialManager<'_> {
     /// Requests one certificate per member, and one each for the operator, the users and the clients in the spec. `ca`
     /// is a Secret with the issuer's CA.
     pub(super) async fn cert_manager_source(
@@ -142,7 +142,7 @@ impl KubernetesRuntime {
         });
         let version = secret.resource_version();
         let body = json!({ "metadata": { "resourceVersion": version, "ownerReferences": owners } });
-        let api: Api<Secret> = self.api();
+        let api: Api<Secret> = self.writer.api();
         let owned = api
             .patch(&secret.name_any(), &apply::merge(), &Patch::Merge(&body))
             .await?;
@@ -159,7 +159,7 @@ impl KubernetesRuntime {
         });
 
         let hash = short_hash(&certificate.to_string());
-        let known = self.requested_certificates.get(name);
+        let known = self.state.requested_certificates.get(name);
         if known.is_some_and(|(known, at)| *known == hash && clock::since(*at) < RESYNC_INTERVAL) {
             return Ok(());
         }
@@ -181,14 +181,19 @@ impl KubernetesRuntime {
         api.patch(name, &params, &Patch::Apply(&certificate))
             .await
             .map_err(absent)?;
-        self.requested_certificates
+        self.state
+            .requested_certificates
             .insert(name.to_owned(), (hash, clock::now()));
         Ok(())
     }
 
     fn certificate_api(&self) -> Api<DynamicObject> {
         let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("cert-manager.io", "v1", "Certificate"));
-        Api::namespaced_with(self.client.clone(), &self.observer.render.desired.namespace, &kind)
+        Api::namespaced_with(
+            self.writer.client.clone(),
+            &self.observer.render.desired.namespace,
+            &kind,
+        )
     }
 
     /// Deletes the Certificates of a removed member and their Secrets.
@@ -228,7 +233,7 @@ impl KubernetesRuntime {
         if !is_issued(&tls.client) && !is_issued(&tls.peer) {
             return Ok(());
         }
-        let (certificates, secrets): (_, Api<Secret>) = (self.certificate_api(), self.api());
+        let (certificates, secrets): (_, Api<Secret>) = (self.certificate_api(), self.writer.api());
         let certificate = certificates.get_opt(name).await?;
         if let Some(certificate) = certificate.filter(|found| self.observer.is_ours(found)) {
             apply::delete(&certificates, &certificate, None).await?;
@@ -240,7 +245,7 @@ impl KubernetesRuntime {
         if let Some(secret) = secrets.get_opt(name).await?.filter(is_issued) {
             apply::delete(&secrets, &secret, None).await?;
         }
-        self.requested_certificates.remove(name);
+        self.state.requested_certificates.remove(name);
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::api::keys::{JOB_OF, SECRETS_CHANGED};
 use crate::operator::reconciler::certificates::{CLIENT, PEER};
-use crate::operator::runtime::kubernetes::KubernetesRuntime;
+use crate::operator::runtime::kubernetes::access::CredentialManager;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::planner::resources::short_hash;
 use crate::planner::spec::Issuer;
@@ -11,7 +11,7 @@ use kube::api::ListParams;
 use serde_json::json;
 use std::sync::Arc;
 
-impl KubernetesRuntime {
+impl CredentialManager<'_> {
     pub(crate) async fn revoke(&mut self, token: &str) -> Result<(), Failure> {
         let desired = Arc::clone(&self.observer.render.desired);
         for (side, settings) in [(CLIENT, &desired.tls.client), (PEER, &desired.tls.peer)] {
@@ -31,19 +31,23 @@ impl KubernetesRuntime {
     /// A kubelet updates mounted Secrets about once a minute, or when their pod changes. So the pods of members and
     /// jobs are annotated whenever `revoked_bundles` changes. A failure only delays the revocation.
     pub(super) async fn refresh_mounted_secrets(&mut self, revoked_bundles: &str) {
-        if self.observer.secrets.announced == revoked_bundles {
+        if self.state.announced == revoked_bundles {
             return;
         }
-        revoked_bundles.clone_into(&mut self.observer.secrets.announced);
+        revoked_bundles.clone_into(&mut self.state.announced);
         let render = Arc::clone(&self.observer.render);
         for selector in [
             render.names.selector_text(),
             format!("{JOB_OF}={}", render.desired.name),
         ] {
-            let pods = self.api::<Pod>().list(&ListParams::default().labels(&selector)).await;
+            let pods = self
+                .writer
+                .api::<Pod>()
+                .list(&ListParams::default().labels(&selector))
+                .await;
             for pod in pods.into_iter().flatten() {
                 let annotations = json!({ SECRETS_CHANGED: short_hash(revoked_bundles) });
-                if let Err(error) = self.patch_metadata(&pod, "annotations", annotations).await {
+                if let Err(error) = self.writer.patch_metadata(&pod, "annotations", annotations).await {
                     tracing::info!(%error, "cannot annotate a pod, so its Secrets are updated later");
                 }
             }

@@ -1,0 +1,120 @@
+//! Changes the resources of a running member without a restart.
+
+use super::Members;
+use crate::operator::reconciler::runtime::{Error, Observer};
+use crate::operator::runtime::kubernetes::api_client::apply;
+use crate::operator::runtime::kubernetes::failure::{Failure, Veto};
+use crate::operator::runtime::kubernetes::names::{RESIZED, SHAPE, TEMPLATE};
+use crate::operator::runtime::kubernetes::objects::{containers, pods, resources};
+use crate::operator::runtime::kubernetes::preflight::successor::Preflight;
+use crate::planner::resources::template;
+use crate::planner::state::HealthStatus;
+use crate::planner::step::StartMode;
+use crate::system::clock;
+use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
+use kube::ResourceExt;
+use kube::api::{Api, Patch};
+use serde_json::json;
+use std::time::Duration;
+
+/// A pod that is not resized within this time is restarted.
+const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
+
+impl Members<'_> {
+    /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports
+    /// that. Otherwise checks that it can be replaced, and fails with a [`Veto`] if it cannot.
+    pub(crate) async fn resize(&mut self, member: &str) -> Result<bool, Error> {
+        let Some(live) = self.observer.find::<Pod>(member).await? else {
+            return Ok(false);
+        };
+        let next = self.observer.render.pod(member, &StartMode::Resume);
+        let admitted = self.preflight().admit_successor(&live, &next).await?;
+
+        let desired = &admitted.resources;
+        if pods::address(&live).is_none() || live.metadata.deletion_timestamp.is_some() {
+            return Ok(false);
+        }
+        let current = resources::of_pod(&live).unwrap_or_default();
+        let health = self.observer.health.get(member);
+        let is_unhealthy = health.is_some_and(|health| health.status != HealthStatus::Healthy);
+        if !pods::in_service(&live) && is_unhealthy {
+            // It serves nobody, so it has nothing to lose.
+            return Ok(false);
+        }
+
+        let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
+        // An earlier attempt may have changed the spec of the pod, and not its container.
+        let is_unchanged = resources::equal(&current, desired) && !pods::is_resizing(&live);
+        if !same_shape || !(is_unchanged || self.resize_pod(member, &current, desired).await?) {
+            self.preflight().check_variables(&live, &next).await?;
+            self.preflight().check_nodes(member, &live, &admitted).await?;
+            return Ok(false);
+        }
+
+        let mut annotations = json!({ TEMPLATE: template(&self.observer.render.desired) });
+        if !is_unchanged {
+            annotations[RESIZED] = json!(self.observer.now().0.to_string());
+        }
+        self.writer.patch_metadata(&live, "annotations", annotations).await?;
+        Ok(true)
+    }
+
+    /// False if the API server or the kubelet does not change the resources of a running pod. It then has its `current`
+    /// ones. Fails if the only node that the member can use has no room. After a wait, the restart is planned again,
+    /// because it may no longer be safe.
+    async fn resize_pod(
+        &mut self,
+        member: &str,
+        current: &ResourceRequirements,
+        desired: &ResourceRequirements,
+    ) -> Result<bool, Error> {
+        let attempt = (member.to_owned(), desired.clone());
+        if self.abandoned_resize.as_ref() == Some(&attempt) {
+            return Ok(false);
+        }
+
+        let pods: Api<Pod> = self.writer.api();
+        let request = async |resources: &ResourceRequirements| {
+            let body = json!({ "spec": { "containers": [{ "name": containers::MEMBER, "resources": resources }] } });
+            pods.patch_resize(member, &apply::merge(), &Patch::Strategic(&body))
+                .await
+        };
+        // Older API servers lack this subresource, and all refuse some changes (of the QoS class).
+        if let Err(error) = request(desired).await {
+            tracing::info!(pod = member, %error, "cannot resize in place, restarting");
+            return Ok(false);
+        }
+
+        let end = clock::now() + RESIZE_TIMEOUT;
+        let rejection = loop {
+            let pod = pods.get(member).await?;
+            if pods::is_resized(&pod, desired) {
+                return Ok(true);
+            }
+            if clock::now() > end {
+                break pods::resize_rejection(&pod);
+            }
+            clock::sleep(Duration::from_millis(500)).await;
+        };
+
+        if let Err(error) = request(current).await {
+            tracing::info!(pod = member, %error, "cannot withdraw a resize");
+        }
+        match (rejection, self.preflight().only_node(member).await?) {
+            (Some(why), Some(node)) => Err(Failure::from(Veto::ResizeRejected { node, why }).into()),
+            _ => {
+                *self.abandoned_resize = Some(attempt);
+                Err(Error::InProgress(
+                    "the pod was not resized, so it is restarted".to_owned(),
+                ))
+            }
+        }
+    }
+
+    fn preflight(&mut self) -> Preflight<'_> {
+        Preflight {
+            observer: self.observer,
+            writer: self.writer,
+        }
+    }
+}
