@@ -174,7 +174,7 @@ mod tests {
             .event_interval(u32::MAX)
             .build()
             .expect("a runtime");
-        let start = std::time::Instant::now();
+        let start = now();
         let order = runtime.block_on(async {
             let heard = Arc::new(Mutex::new(Vec::new()));
             for hours in [3_u64, 1, 2] {
@@ -194,6 +194,6 @@ mod tests {
             Arc::into_inner(heard).expect("all are done").into_inner()
         });
         assert_eq!(order, [1, 2, 3]);
-        assert!(start.elapsed() < Duration::from_secs(60), "no real time passes");
+        assert_eq!(since(start), Duration::from_secs(3 * 3600));
     }
 }

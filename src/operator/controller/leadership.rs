@@ -108,13 +108,17 @@ impl Drop for Leadership {
 mod tests {
     use super::super::lease::{Gate, LeaseConfig};
     use super::*;
+    use crate::system::clock::{self, Manual};
     use crate::system::environment::SystemEnvironment;
+    use futures_util::FutureExt as _;
     use http::{Method, Request, Response};
     use http_body_util::BodyExt;
     use kube::client::Body;
     use kube::{Api, Client};
     use std::sync::{Arc, Mutex};
     use std::time::Duration;
+
+    const DEADLINE: Duration = Duration::from_secs(600);
 
     /// An API server with one Lease.
     fn api_server() -> Client {
@@ -144,8 +148,8 @@ mod tests {
 
     fn start(runtime: &DedicatedRuntime) -> (Leadership, Gate) {
         let config = LeaseConfig {
-            duration: Duration::from_secs(5),
-            deadline: Duration::from_secs(2),
+            duration: 2 * DEADLINE,
+            deadline: DEADLINE,
             retry: Duration::from_millis(100),
             ..LeaseConfig::new("quorate", "me")
         };
@@ -160,8 +164,10 @@ mod tests {
         let dedicated = DedicatedRuntime::spawn("lease").unwrap();
         let (mut leadership, gate) = start(&dedicated);
         leadership.acquired().await;
+
         // This test runtime has one thread, so none of its tasks run meanwhile.
-        std::thread::sleep(Duration::from_secs(4));
+        let first_deadline = gate.until();
+        test_support::wait_for("a renewal", || gate.until() > first_deadline);
         assert!(gate.open(), "renewed");
         assert!(!matches!(*leadership.state.borrow(), State::Lost(_)));
         leadership.release().await;
@@ -170,9 +176,16 @@ mod tests {
 
     #[tokio::test]
     async fn the_gate_closes_when_a_busy_thread_cannot_renew() {
+        let (time, _installed) = Manual::install();
         let (mut leadership, gate) = start(&DedicatedRuntime::current(None));
         leadership.acquired().await;
-        std::thread::sleep(Duration::from_secs(4));
+        assert!(gate.open());
+
+        // The time passes without a turn for the election's task.
+        let mut deadline = clock::sleep(DEADLINE);
+        while (&mut deadline).now_or_never().is_none() {
+            time.advance();
+        }
         assert!(!gate.open(), "closes on time");
     }
 }

@@ -60,7 +60,7 @@ impl Gate {
         gate
     }
 
-    fn until(&self) -> Option<Instant> {
+    pub(super) fn until(&self) -> Option<Instant> {
         *self.0.lock()
     }
 

@@ -217,7 +217,7 @@ mod tests {
             let runs = Arc::clone(&runs);
             Some(Box::pin(async move {
                 loop {
-                    tokio::time::sleep(Duration::from_millis(200)).await;
+                    clock::sleep(Duration::from_millis(200)).await;
                     runs.fetch_add(1, Ordering::SeqCst);
                     if requeue.wait(Duration::from_secs(3600), Duration::ZERO).await == WakeReason::Shutdown {
                         return;
@@ -227,33 +227,50 @@ mod tests {
         })
     }
 
+    /// Runs `work`, and fires the next timer whenever all tasks have had their turn.
+    async fn run(time: &clock::Manual, work: impl Future<Output = ()>) {
+        let advance = async {
+            loop {
+                tokio::task::yield_now().await;
+                time.advance();
+            }
+        };
+        tokio::select! {
+            biased;
+            () = work => {}
+            _ = advance => {}
+        }
+    }
+
     #[tokio::test]
     async fn wake_ups_during_a_run_cause_one_more() {
+        let (time, _installed) = clock::Manual::install();
         let (_stop, stopped) = watch::channel(false);
         let runs = Arc::new(AtomicUsize::new(0));
         let workers = counting(stopped, &runs);
         workers.wake(&key("a"));
         assert_eq!(workers.count(), 0, "not the leader yet");
         workers.sweep([key("a")].into_iter());
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        run(&time, clock::sleep(Duration::from_millis(100))).await;
         for _ in 0..10 {
             workers.wake(&key("a"));
         }
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        run(&time, clock::sleep(Duration::from_secs(2))).await;
         assert_eq!(runs.load(Ordering::SeqCst), 2);
         assert_eq!(workers.count(), 1);
     }
 
     #[tokio::test]
     async fn shutdown_finishes_running_workers_only() {
+        let (time, _installed) = clock::Manual::install();
         let (stop, stopped) = watch::channel(false);
         let runs = Arc::new(AtomicUsize::new(0));
         let workers = counting(stopped, &runs);
         workers.sweep([key("a")].into_iter());
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        run(&time, clock::sleep(Duration::from_millis(100))).await;
         stop.send(true).unwrap();
         workers.wake(&key("b"));
-        workers.finish(Duration::from_secs(5)).await;
+        run(&time, workers.finish(Duration::from_secs(5))).await;
         assert_eq!(runs.load(Ordering::SeqCst), 1, "a finished its run, b never started");
     }
 
@@ -287,9 +304,9 @@ mod tests {
             }))
         });
         workers.sweep([key("a")].into_iter());
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        run(&time, clock::sleep(Duration::from_millis(100))).await;
         workers.sweep([key("a")].into_iter());
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        run(&time, clock::sleep(Duration::from_millis(100))).await;
         workers.sweep([key("a")].into_iter());
         assert_eq!(started.load(Ordering::SeqCst), 2);
     }

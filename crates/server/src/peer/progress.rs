@@ -81,21 +81,42 @@ impl Body for TrackedBody {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
     use http_body_util::StreamBody;
 
     use super::*;
 
-    #[tokio::test]
-    async fn slow_transfer_and_its_sync_outlast_the_timeout() {
-        let timeout = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_millis(100);
+
+    fn transfer() -> (PeerBody, impl Future<Output = io::Error>) {
         let frames = tokio_stream::iter(0..15).map(|_| Ok(Frame::data(Bytes::from_static(b"chunk"))));
-        let (mut body, stall) = track(StreamBody::new(frames).boxed_unsync(), 1 << 30, timeout);
-        let mut stall = std::pin::pin!(stall);
-        while body.frame().await.is_some() {
-            assert!(stall.as_mut().now_or_never().is_none());
-            tokio::time::sleep(timeout / 10).await;
+        track(StreamBody::new(frames).boxed_unsync(), 1 << 30, TIMEOUT)
+    }
+
+    #[tokio::test]
+    async fn a_transfer_stalls_only_a_whole_timeout_after_its_last_frame() {
+        let mut last_read = Instant::now();
+        let (mut body, stall) = transfer();
+        let read_slowly = async {
+            for _ in 0..15 {
+                last_read = Instant::now();
+                body.frame().await.unwrap().unwrap();
+                tokio::time::sleep(TIMEOUT / 10).await;
+            }
+            std::future::pending::<()>().await
+        };
+
+        // A busy machine may cause an earlier stall, for which the same rule holds.
+        tokio::select! {
+            () = read_slowly => {}
+            _ = stall => {}
         }
-        assert!(tokio::time::timeout(timeout * 3 / 2, stall).await.is_err());
+        assert!(last_read.elapsed() >= TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn the_sync_of_a_large_transfer_may_outlast_the_timeout() {
+        let (mut body, stall) = transfer();
+        while body.frame().await.is_some() {}
+        assert!(tokio::time::timeout(2 * TIMEOUT, stall).await.is_err());
     }
 }
