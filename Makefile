@@ -25,10 +25,10 @@ SUITES ?= ci simulate-operator simulate-accidents simulate-updates schema-edits 
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
-  e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo test lint \
+  e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo quick test lint \
   e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days ageing bench bench-volumes bench-size large conformance
 
-EVERYDAY = demo|test|lint|quick-images|images|ci
+EVERYDAY = demo|quick|test|lint|quick-images|images|ci
 TARGETS_HELP = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed 's/^/  /; s/:[^\#]*\#\# /\t/' | expand -t 24
 
 help:
@@ -40,7 +40,13 @@ help:
 demo: ## show failures, a repair, a backup and a restore on this machine
 	cargo run -- demo
 
-test: ## run all tests that need only Rust
+# The unit tests that wait for sockets, disks or real time.
+WAITING_TESTS = listener:: peer::tests run::tests read_threads:: local::lock:: summary_has_the_hash_of_a_member
+
+quick: ## run the deterministic tests, which start no servers
+	cargo test --workspace --quiet --lib --test deterministic -- $(addprefix --skip ,$(WAITING_TESTS))
+
+test: ## run the tests that need only Rust, except the longest simulations
 	cargo test --workspace
 
 lint: ## check the format, and run clippy
@@ -221,7 +227,7 @@ soak: kube-tools test-images ## run three clusters under checked clients and ran
 	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --minutes $(or $(MINUTES),60) soak
 
 life-model: explore ## the same with simulated members and stores (SEEDS=2000, SEED=)
-	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --workspace --test life -- --nocapture every_life
+	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --workspace --test life -- --ignored --nocapture every_life
 
 overload: release ## more load than three members can serve, idle connections, and bursts of reads under a memory limit (needs root)
 	$(E2E) overload

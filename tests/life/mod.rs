@@ -68,6 +68,7 @@ fn explain(mut steps: Vec<Step>, mut violation: Violation) -> String {
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn every_life_keeps_its_data_restorable() {
     let (first, count) = (setting("QUORATE_SEED", 0), setting("QUORATE_SEEDS", SAMPLE));
     let mut totals: BTreeMap<&str, u64> = BTreeMap::new();

@@ -89,6 +89,7 @@ fn aimed_fault(script: &Script) -> Fault {
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn regression_scripts_pass() {
     let scripts = load_scripts(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/regressions"));
     parallel::map(&scripts, parallel::default_threads(), |script| {
