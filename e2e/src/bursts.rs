@@ -1,4 +1,4 @@
-//! Many clients make the same large request at once, to members with a real memory limit.
+//! Many clients make large requests at once, to members with a real memory limit.
 //!
 //! Invariants:
 //! - Every client that reads gets the right response, also beside clients that read slowly or have stopped.
@@ -53,6 +53,15 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     } else {
         &options.requests
     };
+
+    // Each kind of response has its own share of the budget, so the first burst fills all shares at once.
+    let mut mixed = requests.to_vec();
+    mixed.retain(|request| *request != Request::Deletion);
+    let mut bursts: Vec<_> = requests.chunks(1).collect();
+    if mixed.len() > 1 {
+        bursts.insert(0, &mixed);
+    }
+
     for &value_bytes in &options.values {
         let directory = tempfile::tempdir()?;
         let mut servers = Servers::new(directory.path(), std::slice::from_ref(&programs.server), &[])?;
@@ -68,12 +77,10 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
 
         let refusal = requests::refused_write(&servers.access()).await;
         report.check("a write whose response cannot fit has no effect", refusal);
-        for &request in requests {
-            let result = measure(&servers, data, request, options).await;
-            if !report.check(
-                &format!("{request:?}, {} values of {value_bytes} bytes", data.keys),
-                result,
-            ) {
+        for requests in &bursts {
+            let result = measure(&servers, data, requests, options).await;
+            let name = format!("{requests:?}, {} values of {value_bytes} bytes", data.keys);
+            if !report.check(&name, result) {
                 break;
             }
         }
@@ -81,7 +88,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     Ok(report.finish())
 }
 
-async fn measure(servers: &Servers, data: Data, request: Request, options: &Options) -> anyhow::Result<String> {
+async fn measure(servers: &Servers, data: Data, requests: &[Request], options: &Options) -> anyhow::Result<String> {
     let (access, mut peak) = (servers.access(), 0.0);
     let watch_memory = async {
         while let Some(used) = servers.pid(0).and_then(own_memory_mib) {
@@ -90,33 +97,36 @@ async fn measure(servers: &Servers, data: Data, request: Request, options: &Opti
         }
     };
     let result = tokio::select! {
-        result = burst(&access, data, request, options.clients, options.stalled) => result,
+        result = burst(&access, data, requests, options.clients, options.stalled) => result,
         () = watch_memory => Err(anyhow::anyhow!("the member has exited: {}", servers.log_tail())),
     };
     ensure!(servers.oom_kills()? == 0, "the member was killed at its memory limit");
     Ok(format!("{}; up to {peak:.0} MiB", result?))
 }
 
-/// Sends a request from this many clients to each member.
+/// Sends each request from this many clients to each member.
 pub async fn burst(
     access: &Access,
-    data: Data,
-    request: Request,
+    mut data: Data,
+    requests: &[Request],
     clients: usize,
     stalled: usize,
 ) -> anyhow::Result<String> {
     let (mut readers, mut stalling, mut links) = (JoinSet::new(), JoinSet::new(), Vec::new());
     let (term, started) = (access.client().await?.status().await?.raft_term(), Instant::now());
-    let data = request.prepare(access, data).await?;
+    for request in requests {
+        data = request.prepare(access, data).await?;
+    }
+    let repeated = |times| (0..times).flat_map(|n| requests.iter().map(move |request| (n, *request)));
 
     // The stalled clients come first, so that they hold memory when the others arrive.
     for endpoint in &access.endpoints {
         let stopped = SlowLink::open(endpoint, Speed::Stopped).await?;
         let slow = SlowLink::open(endpoint, Speed::Slow).await?;
-        for _ in 0..stalled {
+        for (_, request) in repeated(stalled) {
             stalling.spawn(request.check(access.clone(), stopped.endpoint.clone(), data));
         }
-        for n in 0..clients {
+        for (n, request) in repeated(clients) {
             let endpoint = if n % 8 == 7 { &slow.endpoint } else { endpoint };
             let check = request.check(access.clone(), endpoint.clone(), data);
             readers.spawn(async move {

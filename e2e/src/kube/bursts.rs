@@ -29,7 +29,7 @@ pub async fn at_all_members(k8s: &Kubernetes) -> anyhow::Result<String> {
         Request::Watch,
         Request::Deletion,
     ] {
-        let result = burst(&access, data, request, 12, 4)
+        let result = burst(&access, data, &[request], 12, 4)
             .await
             .with_context(|| format!("{request:?}"))?;
         results.push(format!("{request:?}: {result}"));
