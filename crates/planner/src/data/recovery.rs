@@ -362,8 +362,6 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
         return format!("{name}: unreachable, may still be running");
     };
 
-    let is_recent = |at| view.now.since(at) < GRACE_STARTED;
-    let is_opening = member.report.is_none() && member.opening_progress.is_some_and(is_recent);
     match &member.data {
         Data::Corrupt { reason } => format!("{name}: {}", cause::damage(reason)),
         Data::Foreign { found } => format!("{name}: its volume holds foreign data ({found})"),
@@ -375,7 +373,7 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
             Process::Running { .. } if needs_snapshot(view, member) => {
                 format!("{name}: does not catch up; if its volume has no room for a snapshot, raise spec.storage.size")
             }
-            Process::Running { .. } if is_opening => format!("{name}: is opening its data"),
+            Process::Running { .. } if member.is_opening(view.now) => format!("{name}: is opening its data"),
             Process::Running { .. } => format!("{name}: running, but does not respond; a restart may bring it back"),
             Process::Pending { .. } | Process::Exited { .. } => {
                 format!("{name}: does not start ({})", bootstrap::detail(member))

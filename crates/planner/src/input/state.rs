@@ -590,6 +590,12 @@ impl Member {
         self.opening_progress.map_or(started, |at| at.max(started))
     }
 
+    /// Whether it does not respond yet, but has recently made progress in opening its data. Only messages use this.
+    pub fn is_opening(&self, now: Timestamp) -> bool {
+        let is_recent = |at| now.since(at) < Duration::from_secs(30);
+        self.report.is_none() && self.opening_progress.is_some_and(is_recent)
+    }
+
     /// Since when its process has waited for a node.
     pub fn awaits_node_since(&self) -> Option<Timestamp> {
         match self.process {

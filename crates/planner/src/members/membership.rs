@@ -629,6 +629,10 @@ fn wait_for_unhealthy(view: &ClusterView<'_>, member: &Member, name: String) -> 
             member: name,
             detail: reason.clone(),
         },
+        Process::Running { .. } if member.is_opening(view.now) => Reason::Starting {
+            member: name,
+            detail: "it is opening its data".into(),
+        },
         Process::Running { since: started } if view.now.since(*started) < START_TIME && member.id().is_none() => {
             Reason::Starting {
                 member: name,
