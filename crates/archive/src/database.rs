@@ -61,6 +61,7 @@ impl Snapshot {
         )?;
         let read = db.read()?;
         let missing = || Error::Malformed(format!("{} is not an etcd database", path.display()));
+
         let meta = read.bucket(META)?.ok_or_else(missing)?;
         let (mut compacted, mut was_compacted) = (0, false);
         for name in COMPACTIONS {
@@ -69,6 +70,7 @@ impl Snapshot {
                 was_compacted = true;
             }
         }
+
         let last = read.bucket(KEYS)?.ok_or_else(missing)?.cursor().last()?;
         let last = last
             .map(|(position, record)| Change::from_record(&position, record))
@@ -78,6 +80,7 @@ impl Snapshot {
         // A compaction may have removed the last change.
         let last = last.filter(|last| last.revision > compacted && !last.is_bump());
         let anchor = last.map_or(0, |last| last.anchor());
+
         Ok(Snapshot {
             db,
             end: Cursor { revision, anchor },
@@ -102,6 +105,7 @@ impl Snapshot {
             }
             Ok(())
         };
+
         let mut added = Ok(());
         let problems = bolt::check_and_visit(&self.db.read()?, &mut |item| {
             added = add(item);
@@ -110,6 +114,7 @@ impl Snapshot {
                 Err(_) => ControlFlow::Break(()),
             }
         });
+
         if let Some(problem) = problems.first() {
             return Err(Error::Malformed(format!("the database is corrupt: {problem}")));
         }
@@ -195,6 +200,7 @@ impl SnapshotWriter {
                 ..Options::default()
             },
         )?;
+
         let mut write = db.write()?;
         for name in base.db.read()?.buckets()? {
             write.create_bucket(&name)?;
@@ -208,6 +214,7 @@ impl SnapshotWriter {
             }
         }
         write.commit()?;
+
         Ok(SnapshotWriter {
             db,
             path: path.to_owned(),
@@ -230,12 +237,14 @@ impl SnapshotWriter {
     /// Adds the leases of the remaining keys, and the SHA-256 that `etcdutl snapshot restore` expects.
     pub fn finish(mut self) -> Result<(), Error> {
         self.commit()?;
+
         let mut ttls: HashMap<i64, i64> = HashMap::new();
         for (lease, ttl) in self.leased.into_values() {
             ttls.entry(lease)
                 .and_modify(|known| *known = ttl.max(*known))
                 .or_insert(ttl);
         }
+
         let mut write = self.db.write()?;
         write.create_bucket(LEASES)?;
         for (id, ttl) in ttls {
@@ -255,6 +264,7 @@ impl SnapshotWriter {
             }
         }
         write.commit()?;
+
         drop(self.db);
         append_hash(&self.path)
     }

@@ -14,7 +14,10 @@ pub enum Error {
         source: io::Error,
     },
     /// The file system is full. The transaction was rolled back and can be repeated once there is space.
-    #[error("no space left to {verb} {} ({bytes} bytes needed): enlarge the volume, or remove other files from it", path.display())]
+    #[error(
+        "no space left to {verb} {} ({bytes} bytes needed): enlarge the volume, or remove other files from it",
+        path.display()
+    )]
     NoSpace {
         /// The operation that failed.
         verb: &'static str,
@@ -30,7 +33,8 @@ pub enum Error {
     Invalid { path: PathBuf, reason: String },
     /// A page violates the file format or does not match its checksum. Nothing was changed.
     #[error(
-        "database page {page} is corrupt: {reason}; replace the member or restore it from a snapshot; keep its files until the others have a quorum"
+        "database page {page} is corrupt: {reason}; replace the member or restore it from a snapshot; keep its files \
+         until the others have a quorum"
     )]
     Corrupt {
         /// The page id, or 0 for the page of an inline bucket.

@@ -33,7 +33,12 @@ pub enum Error {
     #[error(transparent)]
     File(#[from] FileError),
     /// The structure of the file is corrupt.
-    #[error("snapshot file integrity check failed. {} errors found.\n{}\n{} is damaged: use another copy of it", problems.len(), problems.join("\n"), path.display())]
+    #[error(
+        "snapshot file integrity check failed. {} errors found.\n{}\n{} is damaged: use another copy of it",
+        problems.len(),
+        problems.join("\n"),
+        path.display()
+    )]
     Corrupt { path: PathBuf, problems: Vec<String> },
     /// etcd does not create nested buckets.
     #[error("{}: bucket {bucket:?} contains other buckets: this is not an etcd database", path.display())]

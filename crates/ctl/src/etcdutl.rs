@@ -275,7 +275,8 @@ fn salvage(call: &Invocation) -> Result<(), Exit> {
         return Ok(());
     }
     let text = format!(
-        "{} was written, but is not complete: read the report before you restore it (--allow-partial accepts such a result)",
+        "{} was written, but is not complete: read the report before you restore it (--allow-partial accepts such a \
+         result)",
         config.output.display()
     );
     Err(Exit::new(PARTIAL, text))

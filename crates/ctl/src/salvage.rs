@@ -63,7 +63,12 @@ pub enum Error {
     OutputInside { path: PathBuf, dir: PathBuf },
     #[error("{} is locked by another process: stop that process first", path.display())]
     Locked { path: PathBuf },
-    #[error("nothing usable was found in {}: no key is readable in member/snap/db, and the log in {} does not start with the first entry of the cluster; check --data-dir and --wal-dir, or restore a backup", data_dir.display(), wal_dir.display())]
+    #[error(
+        "nothing usable was found in {}: no key is readable in member/snap/db, and the log in {} does not start with \
+         the first entry of the cluster; check --data-dir and --wal-dir, or restore a backup",
+        data_dir.display(),
+        wal_dir.display()
+    )]
     NothingUsable { data_dir: PathBuf, wal_dir: PathBuf },
     #[error(transparent)]
     Log(#[from] wal::Error),

@@ -118,5 +118,9 @@ fn check_fields(fields: &[Field]) -> Result<Option<u64>, &'static str> {
 
 /// Pseudo-header fields after other fields fail here, because of their colon.
 fn is_name_byte(byte: u8) -> bool {
-    matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'!' | b'#' | b'$' | b'%' | b'&' | b'\'' | b'*' | b'+' | b'^' | b'`' | b'|' | b'~')
+    matches!(
+        byte,
+        b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'!' | b'#' | b'$' | b'%' | b'&'
+            | b'\'' | b'*' | b'+' | b'^' | b'`' | b'|' | b'~'
+    )
 }

@@ -96,6 +96,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let peer_tls = Tls::new(&config, Endpoint::Peer)?;
     let tokens = Tokens::parse(&config.auth_token).map_err(StartError::Tokens)?;
     let mut sockets = sockets::bind(&config)?;
+
     let (stop, stop_signal) = watch::channel(false);
     let opening = opening::Opening::new();
     let serve_metrics =
@@ -109,6 +110,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     if config.unsafe_no_fsync {
         disk::disable_sync();
     }
+
     let clock = Instant::now();
     let mut replica_config = bootstrap::replica_config(&config, &peer_client).await?;
     root_password::check_new_cluster(config.root_password_variable, &replica_config.start)?;
@@ -119,10 +121,12 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     )));
     let pacer = Arc::new(DiskPacer::generous());
     replica_config.state.backend.file.pacer = Some(pacer.clone());
-    // Before the replica is opened, which may change the log.
+
+    // These files are opened first, because opening the replica may change the log.
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
     let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
     let clients = Clients::open(&config, &replica_config.member_dir(), &metrics).map_err(StartError::AuditLog)?;
+
     let is_initialized = matches!(replica_config.start, replica::Start::Resume);
     let defragment_threshold = config.bootstrap_defrag_threshold_megabytes;
     let opened = tokio::task::spawn_blocking(move || {
@@ -142,6 +146,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     } else {
         tracing::info!(local_member_id, cluster_id = cluster, "starting local member");
     }
+
     let (removed_sender, removed) = watch::channel(false);
     let transport = Transport::new(
         peer_client.with_identity(member_id, cluster_id, replica.incarnation()),
@@ -153,6 +158,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
             }
         },
     );
+
     let state = replica.state();
     let (kv, leases, watches) = (state.reader(), state.leases().clone(), state.store().watch_hub());
     let auth = Authentication::new(&config, state.auth().clone(), tokens);
@@ -162,6 +168,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         opening.track(check).await?;
     }
     let restored_peers = corruption::restored::peers(member_id, kv.current_revision(), &replica.members());
+
     let settings = run::Settings {
         clock,
         max_request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
@@ -171,6 +178,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         pacer,
     };
     let (handle, ended) = run::start(replica, writer, transport.clone(), settings)?;
+
     let member = Arc::new(Member {
         handle: handle.clone(),
         kv,
@@ -189,6 +197,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         stop: stop_signal,
         removed,
     });
+
     transport.start(handle, Arc::new(Arc::downgrade(&member)));
     opening.finish(member.clone());
     Ok(Server::new(

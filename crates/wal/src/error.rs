@@ -50,7 +50,11 @@ pub enum Error {
         offset: u64,
     },
     /// Stored bytes have changed. Never repaired, because acknowledged entries may follow.
-    #[error("{} at byte {offset}: {reason}; replace this member, or restore it from a backup; keep its files until the others have a quorum", path.display())]
+    #[error(
+        "{} at byte {offset}: {reason}; replace this member, or restore it from a backup; keep its files until the \
+         others have a quorum",
+        path.display()
+    )]
     Corrupt {
         path: PathBuf,
         /// Start of the corrupt record.
@@ -61,7 +65,11 @@ pub enum Error {
     #[error("{}: no record of a snapshot at index {index}, term {term}", dir.display())]
     SnapshotMissing { dir: PathBuf, index: u64, term: u64 },
     /// The commit index is beyond the last entry: the log lost acknowledged entries.
-    #[error("{}: committed up to {commit}, but the log ends at {last}; replace this member; keep its files until the others have a quorum", dir.display())]
+    #[error(
+        "{}: committed up to {commit}, but the log ends at {last}; replace this member; keep its files until the \
+         others have a quorum",
+        dir.display()
+    )]
     CommitBeyondLog {
         dir: PathBuf,
         /// The persisted commit index.

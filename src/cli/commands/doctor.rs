@@ -115,6 +115,7 @@ fn text(report: &Report<'_>, colors: bool) -> String {
         if of.peek().is_none() {
             continue;
         }
+
         let _ = writeln!(text, "{}", table::paint(title, Paint::Heading, colors));
         for finding in of {
             let (word, style) = match finding.verdict {
@@ -130,6 +131,7 @@ fn text(report: &Report<'_>, colors: bool) -> String {
             }
         }
     }
+
     let _ = writeln!(
         text,
         "{}: {} passed, {} warnings, {} failed, {} without data",

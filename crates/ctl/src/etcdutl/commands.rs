@@ -38,7 +38,8 @@ pub(super) static PROGRAM: Program = Program {
                         )
                     },
                     Command {
-                        long: "When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.
+                        long: "When --write-out is set to simple, this command prints out comma-separated status \
+                               lists for each endpoint.
 The items in the lists are hash, revision, total keys, total size.
 ",
                         ..Command::new("status <filename>", "Gets backend snapshot status of a given file")
@@ -56,10 +57,7 @@ The items in the lists are hash, revision, total keys, total size.
                 long: crate::completion::LONG_ETCDUTL,
                 arguments: Arguments::OneOf(crate::completion::SHELLS),
                 bare_usage: true,
-                ..Command::new(
-                    "completion [bash|zsh|fish|powershell]",
-                    "Generate completion script",
-                )
+                ..Command::new("completion [bash|zsh|fish|powershell]", "Generate completion script")
             },
             Command {
                 flags: &[
@@ -67,7 +65,8 @@ The items in the lists are hash, revision, total keys, total size.
                     Flag::text(
                         "target-version",
                         "",
-                        "Target etcd version to migrate contents of data dir. Minimal value 3.5. Format \"X.Y\" for example 3.6.",
+                        "Target etcd version to migrate contents of data dir. Minimal value 3.5. Format \"X.Y\" for \
+                         example 3.6.",
                     )
                     .required(),
                     Flag::bool(
@@ -87,7 +86,10 @@ The items in the lists are hash, revision, total keys, total size.
                 flags: &[
                     Flag::text("data-dir", "", "Path to the damaged data dir, which is only read").required(),
                     Flag::text("wal-dir", "", "Path to the WAL directory, if it is not in the data dir"),
-                    Flag::bool("allow-partial", "Exit with 0 instead of 3 if the snapshot is not complete"),
+                    Flag::bool(
+                        "allow-partial",
+                        "Exit with 0 instead of 3 if the snapshot is not complete",
+                    ),
                 ],
                 arguments: Arguments::Exactly(1),
                 hidden: true,
@@ -166,7 +168,8 @@ pub(crate) const RESTORE_FLAGS: &[Flag] = &[
     ),
     Flag::bool(
         "mark-compacted",
-        "Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0, disallowed otherwise)",
+        "Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > \
+         0, disallowed otherwise)",
     ),
     // etcd does not have this flag. The operator passes it for a download that it has just checked.
     Flag::bool(

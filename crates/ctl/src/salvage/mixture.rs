@@ -40,7 +40,8 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
     describe_keys(&survey, unread, &mut report);
     if lost_leases > 0 {
         report.uncertain.push(format!(
-            "The records of {lost_leases} leases are lost. They were created again with a TTL of {LOST_LEASE_TTL_SECONDS} seconds."
+            "The records of {lost_leases} leases are lost. They were created again with a TTL of \
+             {LOST_LEASE_TTL_SECONDS} seconds."
         ));
     }
 
@@ -154,8 +155,8 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
             main => format!("revision {main}"),
         };
         say(format!(
-            "Records may be lost between revision {} and {end} (gaps: {}). Keys that were written there may be missing or have an \
-             older value, and keys that were deleted there may be back.",
+            "Records may be lost between revision {} and {end} (gaps: {}). Keys that were written there may be \
+             missing or have an older value, and keys that were deleted there may be back.",
             first.0.main,
             survey.gaps.len()
         ));
@@ -173,8 +174,8 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
     report.damaged_keys.sort_unstable();
     if !damaged.is_empty() {
         say(format!(
-            "{} keys were left out because their value is damaged, is in a page that does not match its checksum, or contains \
-             a sector of zeros that the log does not confirm: {}.",
+            "{} keys were left out because their value is damaged, is in a page that does not match its checksum, or \
+             contains a sector of zeros that the log does not confirm: {}.",
             damaged.len(),
             examples(damaged)
         ));
@@ -186,8 +187,8 @@ fn describe_keys(survey: &Survey, unread: usize, report: &mut Report) {
     }
 
     say(format!(
-        "The database has no provably intact state. No key changes were replayed from the log, and alarms and the history before \
-         revision {} were dropped.",
+        "The database has no provably intact state. No key changes were replayed from the log, and alarms and the \
+         history before revision {} were dropped.",
         survey.revision
     ));
 }

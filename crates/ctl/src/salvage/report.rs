@@ -123,22 +123,25 @@ pub(super) fn missing_entries(log: &Log, applied: u64, stored: u64) -> Vec<Strin
     // The empty entry of a new leader changes nothing.
     if (first..=last).any(|index| reader.get(index).is_none_or(|entry| !entry.data.is_empty())) {
         sentences.push(format!(
-            "The log entries {first} to {last} are beyond the stored commit index and were not replayed. Some of them may have been \
-             acknowledged."
+            "The log entries {first} to {last} are beyond the stored commit index and were not replayed. Some of them \
+             may have been acknowledged."
         ));
     }
 
     match log.damage.last() {
         Some(damage) if log.is_end_lost => sentences.push(format!(
-            "The end of the log is torn or damaged ({}). A crash leaves this behind without loss, but acknowledged writes may also be \
-             missing.",
+            "The end of the log is torn or damaged ({}). A crash leaves this behind without loss, but acknowledged \
+             writes may also be missing.",
             place(damage)
         )),
         None if log.is_end_lost => sentences.push(
-            "No log entries were found, so the latest writes may be missing. Set --wal-dir if the log is elsewhere.".into(),
+            "No log entries were found, so the latest writes may be missing. Set --wal-dir if the log is elsewhere."
+                .into(),
         ),
         _ if last.max(log.commit) < stored => {
-            sentences.push(format!("The log ends at index {last}, before the database ({stored}), so its end is lost."));
+            sentences.push(format!(
+                "The log ends at index {last}, before the database ({stored}), so its end is lost."
+            ));
         }
         _ => {}
     }

@@ -18,9 +18,17 @@ const HASH: u64 = 32;
 pub enum FileError {
     #[error("read snapshot {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("snapshot {} is truncated: {len} bytes are neither a database nor a database with its checksum; take the snapshot again or use another copy", path.display())]
+    #[error(
+        "snapshot {} is truncated: {len} bytes are neither a database nor a database with its checksum; take the \
+         snapshot again or use another copy",
+        path.display()
+    )]
     Truncated { path: PathBuf, len: u64 },
-    #[error("snapshot {} is compressed: unpack it with {tool}, or with quorate download --source FILE --output-file snapshot.db", path.display())]
+    #[error(
+        "snapshot {} is compressed: unpack it with {tool}, or with quorate download --source FILE --output-file \
+         snapshot.db",
+        path.display()
+    )]
     Compressed { path: PathBuf, tool: &'static str },
     #[error("expected sha256 {expected}, got {actual}: snapshot {} is damaged; use another copy of it", path.display())]
     ChecksumMismatch {
@@ -30,7 +38,11 @@ pub enum FileError {
         /// The checksum of its contents, in hex.
         actual: String,
     },
-    #[error("snapshot missing hash but --skip-hash-check=false: {} was either copied from a data directory (pass --skip-hash-check in this case) or truncated", path.display())]
+    #[error(
+        "snapshot missing hash but --skip-hash-check=false: {} was either copied from a data directory (pass \
+         --skip-hash-check in this case) or truncated",
+        path.display()
+    )]
     NoHash { path: PathBuf },
 }
 

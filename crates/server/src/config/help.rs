@@ -18,7 +18,8 @@ Usage:
     Print all flags.
 
   quorate-server --config-file FILE
-    Read the configuration from a YAML file. Other flags and environment variables are ignored. Durations are integers in nanoseconds.
+    Read the configuration from a YAML file. Other flags and environment variables are ignored. \
+    Durations are integers in nanoseconds.
 ";
 
 pub fn help() -> String {

@@ -227,6 +227,7 @@ impl Member {
         {
             return Ok(());
         }
+
         let voters = self.voters();
         let remaining: Vec<_> = voters.iter().filter(|member| member.id != id).collect();
         let started = remaining.iter().filter(|member| is_started(member)).count();
@@ -234,6 +235,7 @@ impl Member {
             tracing::warn!(started, "rejecting member remove request; not enough healthy members");
             return Err(Error::Refused(Refusal::MemberNotEnoughStarted));
         }
+
         // A disconnected member is not part of the active quorum.
         if id != self.handle.member_id() && self.handle.active_since(id).is_none() {
             return Ok(());

@@ -61,6 +61,7 @@ pub(super) async fn serve_clients(
         }
         () = stopped(&mut stop) => return,
     }
+
     let config = &member.config;
     let default = HttpOptions::default();
     let options = HttpOptions {
@@ -76,6 +77,7 @@ pub(super) async fn serve_clients(
         connections_max: limits::connections_max(),
         refuses: Some(member.handle.refuses_clients()),
     };
+
     let traffic = member.metrics.traffic.clone();
     let mut servers = JoinSet::new();
     for (listener, protocols) in listeners {
@@ -91,6 +93,7 @@ pub(super) async fn serve_clients(
                 "serving client traffic insecurely; this is strongly discouraged!"
             );
         }
+
         // With TLS, etcd serves gRPC and HTTP on one port through Go's HTTP server, which does not limit pings.
         let limits_pings = accepts == Accepts::Plaintext || protocols == ClientProtocols::Grpc;
         let options = HttpOptions {
@@ -107,6 +110,7 @@ pub(super) async fn serve_clients(
             stop.clone(),
         ));
     }
+
     #[cfg(target_os = "linux")]
     super::notify::ready();
     ready.send_replace(true);
@@ -137,6 +141,7 @@ async fn serve_client_url(
             .then(|| Arc::new(Gateway::new(&member, &connection)));
         let member = member.clone();
         let calls = grpc.as_ref().filter(|_| !debug).map(|grpc| grpc.direct_calls());
+
         let requests = service_fn(move |request| {
             let (member, connection) = (member.clone(), connection.clone());
             let (grpc, gateway) = (grpc.clone(), gateway.clone());

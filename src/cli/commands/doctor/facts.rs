@@ -115,7 +115,8 @@ pub(crate) struct Backups {
     /// Whether EtcdBackup objects can be read.
     pub visible: bool,
     pub policies: Vec<Policy>,
-    /// Why the latest state cannot be restored, what an earlier cluster has left in its store, or which store lacks the last restore.
+    /// Why the latest state cannot be restored, what an earlier cluster has left in its store, or which store lacks the
+    /// last restore.
     pub problem: Option<String>,
     /// The message of the condition `BackupWarning`.
     pub warning: Option<String>,

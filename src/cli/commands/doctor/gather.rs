@@ -85,10 +85,12 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             backend.connect(&known).await.inspect_err(|_| print_problems(&facts))?
         }
     };
+
     eprintln!("querying {} members of {}", members.endpoints.len(), facts.name);
-    // First, so that it does not contain the requests of this command.
+    // The load is read first, so that it does not contain the requests of this command.
     facts.load = members.load(None, None).await.ok();
     query_all(&members, &mut facts).await;
+
     if facts.members.iter().all(|member| member.status.is_none()) {
         let why: Vec<String> = facts
             .members
@@ -106,6 +108,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             facts.members.iter().any(|member| member.access_denied),
         ));
     }
+
     facts.shares_kubernetes_ca = shared_ca(api_server_cas, options, &members)?;
     Ok(facts)
 }
@@ -150,6 +153,7 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             verify: object.spec.verify,
         })
     });
+
     let verified = objects
         .iter()
         .filter(|object| object.phase() == BackupPhase::Completed)
@@ -157,6 +161,7 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             let at = parse_rfc3339(&object.status.as_ref()?.verified.as_ref()?.time)?;
             Some((object.name_any(), i64::try_from(at.0 / 1000).ok()?))
         });
+
     let now = timestamp_of(std::time::SystemTime::now());
     let archives = objects
         .iter()
@@ -165,6 +170,7 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             let description = format!("{}: {}", policy.name_any(), windows::lines(policy, now).join("; "));
             (windows::problem(policy, now).is_none(), description)
         });
+
     Backups {
         warning: None,
         archives: archives.collect(),
@@ -178,6 +184,7 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
 async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
     let mut members: Vec<MemberFacts> =
         join_all(connections.endpoints.iter().map(|endpoint| ask(connections, endpoint))).await;
+
     let mut first: Option<Member> = None;
     for endpoint in &connections.endpoints {
         let Ok(member) = connections.member(endpoint).await else {
@@ -190,12 +197,13 @@ async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
             break;
         }
     }
+
     let revisions: BTreeSet<i64> = members
         .iter()
         .filter_map(|member| member.status.as_ref().map(|status| status.revision))
         .collect();
-    // An idle cluster may be at the revision of a compaction, for which a member returns a stored hash if it has one. The hash of
-    // revision 0, the latest, is always computed.
+    // An idle cluster may be at the revision of a compaction, for which a member returns a stored hash if it has one.
+    // The hash of revision 0, the latest, is always computed.
     let latest = (revisions.len() == 1).then_some(0);
     for at in latest.into_iter().chain(revisions.first().copied()) {
         let hashes = connections
@@ -210,6 +218,7 @@ async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
             break;
         }
     }
+
     if let Some(member) = first {
         facts.authentication = authentication(&member).await.ok();
         facts.secrets = stored(&member, b"/registry/secrets/").await;
@@ -226,6 +235,7 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
         url: endpoint.url.clone(),
         ..MemberFacts::default()
     };
+
     let status = || async { anyhow::Ok(members.member(endpoint).await?.status().await?) };
     // The first request includes connecting and may time out although the member responds.
     let mut response = status().await;
@@ -242,6 +252,7 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
             return facts;
         }
     }
+
     match members.get(endpoint, "/metrics", true).await {
         Ok(response) if response.status == 200 => {
             facts.certificate = certificate(&response);
@@ -250,11 +261,13 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
         Ok(response) => facts.certificate = certificate(&response),
         Err(error) => tracing::debug!(member = endpoint.name, "{error:#}"),
     }
+
     if let Ok(response) = members.get(endpoint, "/debug/vars", true).await
         && response.status == 200
     {
         facts.flags = flags(&response.body);
     }
+
     facts.anonymous = if endpoint.url.starts_with("http://") {
         AnonymousAccess::PlainText
     } else {
@@ -287,6 +300,7 @@ fn flags(body: &[u8]) -> Option<BTreeMap<String, String>> {
         .iter()
         .filter_map(serde_json::Value::as_str)
         .collect();
+
     let mut flags = BTreeMap::new();
     let mut words = line.into_iter().skip(1).peekable();
     while let Some(word) = words.next() {

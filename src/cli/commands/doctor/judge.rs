@@ -54,6 +54,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         security::alerting,
         security::quota_with_compaction,
     ];
+
     let mut findings = health::problems(facts);
     findings.extend(debug_build::warning(facts));
     findings.extend(checks.iter().map(|check| check(facts)));

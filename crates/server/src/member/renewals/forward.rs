@@ -116,6 +116,7 @@ async fn send(member: Arc<Member>) {
         if waiting.is_empty() {
             return;
         }
+
         let term = member.handle.term();
         let ids = waiting.iter().map(|renewal| renewal.id).collect();
         let renewals = match member.renew_on_leader(ids, timeout).await {
@@ -130,6 +131,7 @@ async fn send(member: Arc<Member>) {
                 continue;
             }
         };
+
         timeout = limits.election_timeout;
         for (waiting, renewal) in waiting.into_iter().zip(renewals) {
             waiting.result.send(renewal).ok();

@@ -26,6 +26,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Finding> {
         finding(Section::Health, CHECK, verdict, problem(condition), &fix)
     };
     let mut findings: Vec<Finding> = facts.problems.iter().map(of_condition).collect();
+
     if let Some(Authentication::Disabled { users: 1.. }) = facts.authentication
         && !facts
             .problems
@@ -54,6 +55,7 @@ pub(super) fn members(facts: &Facts) -> Finding {
         .collect();
     let mut seen = vec![format!("{voters} voters, {} may fail", voters.saturating_sub(1) / 2)];
     seen.extend(errors.iter().cloned());
+
     let good = voters >= 3 && voters % 2 == 1 && errors.is_empty();
     if let Some(crashes) = facts.crashes.clone()
         && good
@@ -66,9 +68,11 @@ pub(super) fn members(facts: &Facts) -> Finding {
             "see kubectl logs --previous of the member; after an OOM kill, raise spec.resources",
         );
     }
+
     let fix = match (voters, errors.is_empty()) {
         (_, false) => {
-            "restart or replace the member: kubectl quorate explain shows what the operator does; without the operator, run etcdctl member remove, then member add --learner"
+            "restart or replace the member: kubectl quorate explain shows what the operator does; without the \
+             operator, run etcdctl member remove, then member add --learner"
         }
         _ => remedy(
             facts,
@@ -79,7 +83,7 @@ pub(super) fn members(facts: &Facts) -> Finding {
     finding(Section::Health, check, pass_if(good), seen.join("; "), fix)
 }
 
-/// Other clusters show it only by the hosts of their peer URLs.
+/// Uses the condition `Spread` if Quorate runs the cluster. Otherwise, only the peer URLs show where members run.
 pub(super) fn spread(facts: &Facts) -> Finding {
     let voters: Vec<_> = facts.list.iter().filter(|member| !member.is_learner).collect();
     let host = |url: &String| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned());
@@ -91,6 +95,7 @@ pub(super) fn spread(facts: &Facts) -> Finding {
     let critical = hosts
         .into_iter()
         .find(|(host, count)| !is_local(host) && voters.len() > 2 && voters.len() - count < voters.len() / 2 + 1);
+
     let seen = match &facts.managed {
         Some(managed) => managed
             .spread_problem
@@ -106,6 +111,7 @@ pub(super) fn spread(facts: &Facts) -> Finding {
         Some(condition) if !condition.is_false() || condition.reason == ConditionReason::Uneven => Verdict::Warn,
         _ => pass_if(seen.is_none()),
     };
+
     let fix = remedy(
         facts,
         "provide room for a member on another node or in another zone: the operator moves one there",
@@ -131,7 +137,8 @@ pub(super) fn alarms(facts: &Facts) -> Finding {
     } else {
         remedy(
             facts,
-            "kubectl quorate explain shows what the operator does, and kubectl quorate top shows what fills the database",
+            "kubectl quorate explain shows what the operator does, and kubectl quorate top shows what fills the \
+             database",
             "run etcdctl compact REVISION, etcdctl defrag on one member at a time, then etcdctl alarm disarm",
         )
     };
@@ -172,6 +179,7 @@ pub(super) fn same_data(facts: &Facts) -> Finding {
         finding.verdict = Verdict::Fail;
         finding.remedy.clone_from(difference);
     }
+
     let last_verified = |member: &MemberFacts| {
         let scrubbed = member.status.as_ref().and_then(|status| status.scrubbed);
         let at = scrubbed.max(facts.verified.get(&member.name).copied())?;
@@ -194,6 +202,7 @@ fn same_hashes(facts: &Facts) -> Finding {
     let comparable = hashes
         .first()
         .is_some_and(|(_, first)| hashes.iter().all(|(_, hash)| hash.is_comparable(*first)));
+
     let check = "all members hold the same data";
     if !comparable || hashes.len() < 2 {
         let seen = if facts.list.len() == 1 {
@@ -214,6 +223,7 @@ fn same_hashes(facts: &Facts) -> Finding {
             "run the command again when no compaction is running",
         );
     }
+
     let values: BTreeSet<u32> = hashes.iter().map(|(_, hash)| hash.hash).collect();
     let revision = hashes[0].1.revision;
     let seen = match values.len() {
@@ -228,7 +238,8 @@ fn same_hashes(facts: &Facts) -> Finding {
                 .map(|(member, hash)| format!("{}: {:08x}", member.name, hash.hash)),
         ),
     };
-    let fix = "replace the member whose hash differs from the majority's, unless that majority was copied from one member: see docs/runbooks/corruption.md";
+    let fix = "replace the member whose hash differs from the majority's, unless that majority was copied from one \
+               member: see docs/runbooks/corruption.md";
     finding(Section::Health, check, pass_if(values.len() == 1), seen, fix)
 }
 
@@ -248,6 +259,7 @@ pub(super) fn certificates(facts: &Facts) -> Finding {
             "see docs/runbooks/certificates.md",
         );
     }
+
     let days = |end: i64| (end - facts.now).div_euclid(DAY);
     let first = facts
         .members
@@ -269,6 +281,7 @@ pub(super) fn certificates(facts: &Facts) -> Finding {
         let fix = "see the check \"TLS between clients and members\"";
         return finding(Section::Health, check, Verdict::Unseen, seen.to_owned(), fix);
     };
+
     let verdict = match days {
         ..7 => Verdict::Fail,
         7..30 => Verdict::Warn,

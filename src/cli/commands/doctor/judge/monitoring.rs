@@ -18,7 +18,8 @@ pub(super) fn scraped(facts: &Facts) -> Finding {
     } else {
         format!("no metrics from {}", joined(&without))
     };
-    let fix = "let Prometheus scrape /metrics of every member; --listen-metrics-urls=http://0.0.0.0:2381 serves it on a separate port";
+    let fix = "let Prometheus scrape /metrics of every member; --listen-metrics-urls=http://0.0.0.0:2381 serves it on \
+               a separate port";
     finding(
         Section::Monitoring,
         check,
@@ -44,6 +45,7 @@ pub(super) fn leader_changes(facts: &Facts) -> Finding {
     let Some((changes, uptime, name)) = rates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0)) else {
         return unseen(Section::Monitoring, check, "no member reports it", fix);
     };
+
     // The first election and planned leader moves are normal.
     let allowed = 5.0 + uptime / 3600.0;
     let seen = format!("{changes:.0} in {:.1} hours on {name}", uptime / 3600.0);
@@ -97,7 +99,8 @@ pub(super) fn size(facts: &Facts) -> Finding {
     let fix = remedy(
         facts,
         "kubectl quorate top shows what fills it; delete keys, or raise spec.options.quotaBackendBytes",
-        "compact and defragment, delete what fills it (kubectl quorate top --endpoints ...), or raise --quota-backend-bytes",
+        "compact and defragment, delete what fills it (kubectl quorate top --endpoints ...), or raise \
+         --quota-backend-bytes",
     );
     let largest = statuses(facts).map(|(_, status)| status.db_size).max();
     let (Some(size), Some(quota)) = (largest, smallest_quota(facts)) else {
@@ -123,6 +126,7 @@ pub(super) fn outliers(facts: &Facts) -> Finding {
             "kubectl quorate top --by writes shows the busiest prefixes",
         );
     };
+
     let fix = "kubectl quorate top --by client shows what it does: docs/runbooks/noisy-client.md";
     let found = load.outliers();
     if found.is_empty() && !load.unknown.is_empty() {

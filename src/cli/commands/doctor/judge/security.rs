@@ -35,6 +35,7 @@ pub(super) fn client_certificates(facts: &Facts) -> Finding {
         of(AnonymousAccess::PlainText),
         of(AnonymousAccess::Denied),
     );
+
     let (verdict, seen) = if !open.is_empty() || !plain.is_empty() {
         let who = joined(open.iter().chain(&plain));
         (Verdict::Fail, format!("{who} accepted a client without a certificate"))
@@ -51,6 +52,7 @@ pub(super) fn client_certificates(facts: &Facts) -> Finding {
             format!("{} members refused a client without a certificate", refused.len()),
         )
     };
+
     let fix = remedy(
         facts,
         "set spec.tls.client.clientCertAuth to true",
@@ -66,6 +68,7 @@ pub(super) fn peer_tls(facts: &Facts) -> Finding {
         let off = |name: &str| flags.get(name).is_none_or(|value| value == "false");
         off("peer-client-cert-auth") && off("peer-auto-tls")
     });
+
     let (verdict, seen) = if facts.list.is_empty() {
         (Verdict::Unseen, "the member list could not be read".to_owned())
     } else if !plain.is_empty() {
@@ -80,10 +83,12 @@ pub(super) fn peer_tls(facts: &Facts) -> Finding {
             "all peer URLs use https, and peer certificates are required".to_owned(),
         )
     };
+
     let fix = remedy(
         facts,
         "restore a backup into a new cluster without tls.insecure",
-        "set --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and --peer-client-cert-auth=true, and use https in the peer URLs",
+        "set --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and --peer-client-cert-auth=true, and use \
+         https in the peer URLs",
     );
     finding(Section::Security, check, verdict, seen, fix)
 }
@@ -103,6 +108,7 @@ pub(super) fn separate_ca(facts: &Facts) -> Finding {
     // kubeadm names the cluster CA "kubernetes" and the CA of etcd "etcd-ca".
     let mut certificates = facts.members.iter().filter_map(|member| member.certificate.as_ref());
     let cluster_ca = certificates.any(|certificate| certificate.issuer_common_name.as_deref() == Some("kubernetes"));
+
     let issuer = joined(&issuers);
     let (verdict, seen) = match facts.shares_kubernetes_ca {
         Some(true) => (
@@ -118,6 +124,7 @@ pub(super) fn separate_ca(facts: &Facts) -> Finding {
             format!("issued by {issuer}; the API server's CA is unknown"),
         ),
     };
+
     let fix = match verdict {
         Verdict::Unseen => "set --kubernetes-cacert to the API server's CA file",
         _ => remedy(
@@ -136,7 +143,8 @@ fn stored(check: &'static str, kind: &str, found: &Stored, plain: Verdict) -> Fi
         Stored::Plain(key) => (plain, format!("{key} is not encrypted in etcd and its backups")),
         Stored::Unknown => (Verdict::Unseen, "the keys could not be read".to_owned()),
     };
-    let fix = "set --encryption-provider-config of kube-apiserver to an EncryptionConfiguration, then rewrite the objects: kubectl get secrets -A -o json | kubectl replace -f -";
+    let fix = "set --encryption-provider-config of kube-apiserver to an EncryptionConfiguration, then rewrite the \
+               objects: kubectl get secrets -A -o json | kubectl replace -f -";
     finding(Section::Security, check, verdict, seen, fix)
 }
 
@@ -187,6 +195,7 @@ pub(super) fn reachable(facts: &Facts) -> Finding {
         let (verdict, seen, fix) = managed_client_port(managed);
         return finding(Section::Security, check, verdict, seen, fix);
     }
+
     let is_any_address = |url: &str| {
         let host = url.split_once("://").map_or(url, |(_, rest)| rest);
         ["0.0.0.0", "[::]", "*", ":"].iter().any(|any| host.starts_with(any))
@@ -200,6 +209,7 @@ pub(super) fn reachable(facts: &Facts) -> Finding {
         .members
         .iter()
         .any(|member| matches!(member.anonymous, AnonymousAccess::Allowed | AnonymousAccess::PlainText));
+
     let (verdict, seen) = match (published_flags(facts).next().is_some(), open, allows_anonymous) {
         (_, true, true) => (
             Verdict::Fail,
@@ -219,6 +229,7 @@ pub(super) fn reachable(facts: &Facts) -> Finding {
         ),
         (false, ..) => (Verdict::Unseen, NO_FLAGS.to_owned()),
     };
+
     let fix = "listen only on the control plane network, and block ports 2379 and 2380 for other hosts with a firewall";
     finding(Section::Security, check, verdict, seen, fix)
 }
@@ -226,7 +237,8 @@ pub(super) fn reachable(facts: &Facts) -> Finding {
 pub(super) fn backups(facts: &Facts) -> Finding {
     let check = "automated daily backups, tested by restoring them";
     let fix = if facts.managed.is_some() {
-        "create an EtcdBackup with a schedule (config/samples/backup-scheduled.yaml); kubectl quorate backup takes one now"
+        "create an EtcdBackup with a schedule (config/samples/backup-scheduled.yaml); kubectl quorate backup takes \
+         one now"
     } else {
         "create an EtcdBackup with endpoints and a schedule (config/samples/backup-elsewhere.yaml)"
     };
@@ -234,6 +246,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
     if !facts.backups.visible {
         return unseen(section, check, "EtcdBackup objects cannot be read", fix);
     }
+
     let policies = facts.backups.policies.iter();
     let active = policies.filter(|policy| !policy.is_suspended && policy.verify != Verify::None);
     let active = active.max_by_key(|policy| policy.verify == Verify::Restore);
@@ -265,6 +278,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
             (pass_if(hours <= 25), seen)
         }
     };
+
     if let Some((_, problem)) = facts.backups.archives.iter().find(|(is_current, _)| !is_current) {
         let fix = "see the condition Archiving of the EtcdBackup, and its recorder's log";
         return finding(section, check, Verdict::Fail, problem.clone(), fix);
@@ -272,6 +286,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
     let seen = facts.backups.archives.iter().fold(seen, |seen, (_, archive)| {
         format!("{seen}; continuous backup {archive}")
     });
+
     if let Some(problem) = &facts.backups.problem {
         return finding(
             section,
@@ -281,6 +296,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
             "kubectl quorate status shows the state of each backup",
         );
     }
+
     if let Some(warning) = &facts.backups.warning {
         let verdict = if verdict == Verdict::Pass {
             Verdict::Warn

@@ -14,7 +14,8 @@ const NOW: i64 = 1_800_000_000;
 
 fn samples(fsync_slow: u32, commit_slow: u32, trip_slow: u32, changes: u32) -> Samples {
     let mut text = format!(
-        "etcd_server_leader_changes_seen_total {changes}\nprocess_start_time_seconds {}\netcd_server_quota_backend_bytes 8589934592\n",
+        "etcd_server_leader_changes_seen_total {changes}\nprocess_start_time_seconds {}\n\
+         etcd_server_quota_backend_bytes 8589934592\n",
         NOW - 7200
     );
     for (name, bound, slow) in [
@@ -23,7 +24,8 @@ fn samples(fsync_slow: u32, commit_slow: u32, trip_slow: u32, changes: u32) -> S
         ("etcd_network_peer_round_trip_time_seconds", "0.0016", trip_slow),
     ] {
         text.push_str(&format!(
-            "{name}_bucket{{le=\"{bound}\"}} {}\n{name}_bucket{{le=\"0.256\"}} 1000\n{name}_bucket{{le=\"+Inf\"}} 1000\n",
+            "{name}_bucket{{le=\"{bound}\"}} {}\n{name}_bucket{{le=\"0.256\"}} 1000\n\
+             {name}_bucket{{le=\"+Inf\"}} 1000\n",
             1000 - slow
         ));
     }

@@ -28,11 +28,13 @@ pub(super) fn heartbeat(facts: &Facts) -> Finding {
     let Some(value) = values.first().copied() else {
         return unseen(Section::Tuning, check, NO_FLAGS, "check the flags of the members");
     };
+
     let trip = worst(facts, "etcd_network_peer_round_trip_time_seconds");
     let mut seen = format!("{}ms", joined(&values));
     if let Some((seconds, _)) = trip {
         seen.push_str(&format!(", round-trip time {:.1} ms (p99)", seconds * 1000.0));
     }
+
     let too_short = value < 100 || trip.is_some_and(|(seconds, _)| seconds * 1000.0 > value as f64);
     let fix = if values.len() > 1 {
         ONE_VALUE
@@ -58,6 +60,7 @@ pub(super) fn election(facts: &Facts) -> Finding {
     let Some(value) = values.first().copied() else {
         return unseen(Section::Tuning, check, NO_FLAGS, "check the flags of the members");
     };
+
     let beat = milliseconds(facts, "heartbeat-interval", 100)
         .last()
         .copied()
@@ -112,7 +115,7 @@ pub(super) fn quota(facts: &Facts) -> Finding {
     let verdict = match quota {
         QUOTA_GOOD.. => Verdict::Pass,
         QUOTA_DEFAULT if !is_set => Verdict::Fail,
-        // Chosen by the user.
+        // The user chose this quota.
         GIB.. => Verdict::Pass,
         _ => Verdict::Warn,
     };
@@ -122,10 +125,11 @@ pub(super) fn quota(facts: &Facts) -> Finding {
     finding(Section::Tuning, check, verdict, format!("{}, {how}", bytes(quota)), fix)
 }
 
-/// In seconds. A kube-apiserver compacts every five minutes by default.
+/// The longest accepted interval between a client's compactions, in seconds. A kube-apiserver compacts every five
+/// minutes by default.
 const CLIENT_INTERVAL_MAX: i64 = 3600;
 
-/// In seconds.
+/// The time since the last compaction, in seconds.
 #[derive(Clone, Copy)]
 enum LastCompaction {
     Ago(i64),
@@ -163,6 +167,7 @@ pub(super) fn compaction(facts: &Facts) -> Finding {
         "set spec.options.autoCompactionMode to periodic and autoCompactionRetention to 1h",
         "start members with --auto-compaction-retention=1h: without compaction the history fills the quota",
     );
+
     let off = |value: Option<&String>| {
         value.is_none_or(|value| {
             value
@@ -176,8 +181,10 @@ pub(super) fn compaction(facts: &Facts) -> Finding {
         .collect();
     let last = last_compaction(facts);
     let is_recent = matches!(last, Some(LastCompaction::Ago(seconds)) if seconds <= CLIENT_INTERVAL_MAX);
+
     let (verdict, seen) = match (values.is_empty(), values.iter().any(|value| off(*value))) {
         (false, false) => (Verdict::Pass, joined(values.iter().flatten().collect::<BTreeSet<_>>())),
+        // `compact_rev_key` shows only that a kube-apiserver compacted at some time, not that it still does.
         _ if is_recent && facts.compacted_by_api_server => (Verdict::Pass, "kube-apiserver compacts".to_owned()),
         _ if facts.compacted_by_api_server && last.is_some_and(|last| last.age() > CLIENT_INTERVAL_MAX) => (
             Verdict::Fail,
