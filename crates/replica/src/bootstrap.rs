@@ -20,7 +20,7 @@ use proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Har
 use raft::MemoryStorage;
 use state_machine::StateMachine;
 use state_machine::membership::{Member, cluster_id};
-use wal::{LockedLog, Snapshotter, Wal};
+use wal::{Contents, LockedLog, Snapshotter, Wal};
 
 use crate::config::{Config, Identity, Incarnation, Start};
 use crate::damage::{Damage, Part};
@@ -212,75 +212,16 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     let wal_dir = config.wal_dir();
     let newest = wal::valid_snapshots(disk, &wal_dir)?.pop().unwrap_or_default();
     let log = LockedLog::read(disk, &wal_dir, &newest)?;
-    let metadata = Metadata::decode(log.contents().metadata.clone()).map_err(|error| OpenError::Metadata {
-        dir: wal_dir.clone(),
-        reason: error.to_string(),
-    })?;
-    if metadata.node_id == 0 || metadata.cluster_id == 0 {
-        return Err(OpenError::Metadata {
-            dir: wal_dir.clone(),
-            reason: "member or cluster id is missing".into(),
-        });
-    }
-    let identity = Identity {
-        member_id: metadata.node_id,
-        cluster_id: metadata.cluster_id,
-    };
+    let identity = stored_identity(log.contents(), &wal_dir)?;
     check_identity(config, identity)?;
 
     let snapshot = newest.index();
-    let path = config.database();
-    let received = snapshotter.database_path(snapshot);
-    let has_received = disk
-        .exists(&received)
-        .map_err(OpenError::io("looking for", &received))?;
-    let found = match open_state(disk, config, identity) {
-        // A power cut can undo the rename that replaced this file, after its space was reused. The received database
-        // and the log contain everything that it did.
-        Err(error) if has_received && error.damage() == Damage::Corrupt(Part::Database) => None,
-        opened => Some(opened?),
-    };
-
-    // The check precedes the repair, because a rejected start must not change the log.
     let last = snapshot + log.contents().entries.len() as u64;
-    if let Some(state) = &found {
-        check_log_end(state, &path, last)?;
-    }
-    let (mut wal, contents) = log.open_or_repair()?;
-
-    let state = match found {
-        Some(state) if state.applied().index >= snapshot || !has_received => state,
-        old => {
-            // A crash came after the snapshot was recorded and before its database replaced the old one. The old one
-            // stays open until the new name is durable, so that its space is not reused: see `Wal::purge`.
-            disk.rename(&received, &path)
-                .map_err(OpenError::io("renaming", &received))?;
-            disk.sync_dir(snapshotter.dir())
-                .map_err(OpenError::io("syncing", snapshotter.dir()))?;
-            drop(old);
-            let state = open_state(disk, config, identity)?;
-            check_log_end(&state, &path, last)?;
-            state
-        }
-    };
+    let (mut wal, contents, state) = open_log_and_database(disk, config, &snapshotter, identity, log, snapshot, last)?;
     let applied = state.applied().index;
-    if applied < snapshot {
-        return Err(OpenError::DatabaseBehindLog {
-            path,
-            applied,
-            snapshot,
-        });
-    }
 
-    // A database that lacks this member is foreign, unless it ends before the entry that adds the member.
     let me = identity.member_id;
-    let cluster = state.membership();
-    let must_be_member =
-        mutant::planted(Bug::RejectDatabaseBeforeJoin) || joined_by(me, applied, &newest, &contents.entries);
-    if must_be_member && cluster.members().next().is_some() && cluster.member(me).is_none() && !cluster.is_removed(me) {
-        return Err(OpenError::ForeignDatabase { path, member: me });
-    }
-
+    check_own_database(config, &state, me, &newest, &contents.entries)?;
     let forced_out = if config.force_new_cluster {
         Some(other_members(&state, &contents.entries, me)?)
     } else {
@@ -313,24 +254,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         entries.extend(changes);
     }
 
-    let mut storage = MemoryStorage::new();
-    if snapshot > 0 || applied > 0 {
-        // As in etcd 3.7, the configuration comes from the database, which may be ahead of the snapshot: entries in the
-        // database are not applied to raft again.
-        let metadata = SnapshotMetadata {
-            conf_state: Some(conf_state(&state)),
-            index: snapshot,
-            term: newest.term(),
-        };
-        let snapshot = Snapshot {
-            data: Bytes::new(),
-            metadata: Some(metadata),
-        };
-        storage.apply_snapshot(snapshot).map_err(raft::Error::from)?;
-    }
-    storage.append(&entries).map_err(raft::Error::from)?;
-    storage.set_hard_state(hard_state);
-
+    let storage = raft_storage(&state, &newest, hard_state, &entries)?;
     let members = state.membership().members().cloned().collect();
     Ok(MemberStorage {
         identity,
@@ -342,6 +266,130 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         members,
         incarnation,
     })
+}
+
+/// Reads the member and cluster ids from the log's metadata.
+fn stored_identity(contents: &Contents, wal_dir: &Path) -> Result<Identity, OpenError> {
+    let metadata = Metadata::decode(contents.metadata.clone()).map_err(|error| OpenError::Metadata {
+        dir: wal_dir.to_owned(),
+        reason: error.to_string(),
+    })?;
+    if metadata.node_id == 0 || metadata.cluster_id == 0 {
+        return Err(OpenError::Metadata {
+            dir: wal_dir.to_owned(),
+            reason: "member or cluster id is missing".into(),
+        });
+    }
+    Ok(Identity {
+        member_id: metadata.node_id,
+        cluster_id: metadata.cluster_id,
+    })
+}
+
+/// Opens the log for appending, and a database that ends between the log's indexes `snapshot` and `last`. Repairs what
+/// a crash may have left: an incomplete tail, and a received database that has not replaced the old one yet.
+fn open_log_and_database<D: Disk>(
+    disk: &D,
+    config: &Config,
+    snapshotter: &Snapshotter<D>,
+    identity: Identity,
+    log: LockedLog<'_, D>,
+    snapshot: u64,
+    last: u64,
+) -> Result<(Wal<D>, Contents, StateMachine<D>), OpenError> {
+    let path = config.database();
+    let received = snapshotter.database_path(snapshot);
+    let has_received = disk
+        .exists(&received)
+        .map_err(OpenError::io("looking for", &received))?;
+    let found = match open_state(disk, config, identity) {
+        // A power cut can undo the rename that replaced this file, after its space was reused. The received database
+        // and the log contain everything that it did.
+        Err(error) if has_received && error.damage() == Damage::Corrupt(Part::Database) => None,
+        opened => Some(opened?),
+    };
+
+    // The check precedes the repair, because a rejected start must not change the log.
+    if let Some(state) = &found {
+        check_log_end(state, &path, last)?;
+    }
+    let (wal, contents) = log.open_or_repair()?;
+
+    let state = match found {
+        Some(state) if state.applied().index >= snapshot || !has_received => state,
+        old => {
+            // A crash came after the snapshot was recorded and before its database replaced the old one. The old one
+            // stays open until the new name is durable, so that its space is not reused: see `Wal::purge`.
+            disk.rename(&received, &path)
+                .map_err(OpenError::io("renaming", &received))?;
+            disk.sync_dir(snapshotter.dir())
+                .map_err(OpenError::io("syncing", snapshotter.dir()))?;
+            drop(old);
+            let state = open_state(disk, config, identity)?;
+            check_log_end(&state, &path, last)?;
+            state
+        }
+    };
+
+    let applied = state.applied().index;
+    if applied < snapshot {
+        return Err(OpenError::DatabaseBehindLog {
+            path,
+            applied,
+            snapshot,
+        });
+    }
+    Ok((wal, contents, state))
+}
+
+/// A database that lacks this member is foreign, unless it ends before the entry that adds the member.
+fn check_own_database<D: Disk>(
+    config: &Config,
+    state: &StateMachine<D>,
+    me: u64,
+    snapshot: &proto::walpb::Snapshot,
+    entries: &[Entry],
+) -> Result<(), OpenError> {
+    let cluster = state.membership();
+    let must_be_member =
+        mutant::planted(Bug::RejectDatabaseBeforeJoin) || joined_by(me, state.applied().index, snapshot, entries);
+    let knows_only_others =
+        cluster.members().next().is_some() && cluster.member(me).is_none() && !cluster.is_removed(me);
+    if must_be_member && knows_only_others {
+        return Err(OpenError::ForeignDatabase {
+            path: config.database(),
+            member: me,
+        });
+    }
+    Ok(())
+}
+
+/// Builds raft's in-memory log from the newest snapshot and the entries after it.
+fn raft_storage<D: Disk>(
+    state: &StateMachine<D>,
+    newest: &proto::walpb::Snapshot,
+    hard_state: HardState,
+    entries: &[Entry],
+) -> Result<MemoryStorage, OpenError> {
+    let mut storage = MemoryStorage::new();
+    if newest.index() > 0 || state.applied().index > 0 {
+        // As in etcd 3.7, the configuration comes from the database, which may be ahead of the snapshot: entries in the
+        // database are not applied to raft again.
+        let metadata = SnapshotMetadata {
+            conf_state: Some(conf_state(state)),
+            index: newest.index(),
+            term: newest.term(),
+        };
+        let snapshot = Snapshot {
+            data: Bytes::new(),
+            metadata: Some(metadata),
+        };
+        storage.apply_snapshot(snapshot).map_err(raft::Error::from)?;
+    }
+
+    storage.append(entries).map_err(raft::Error::from)?;
+    storage.set_hard_state(hard_state);
+    Ok(storage)
 }
 
 /// Every entry in the database was durable in the log before, so a log that ends earlier is damaged.
