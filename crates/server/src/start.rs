@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
-use replica::{Damage, Fatal, OpenError, Replica};
+use replica::{Damage, Fatal, LogWriter, OpenError, Replica};
 use tokio::sync::watch;
 
 use crate::auth::{Authentication, Tokens};
@@ -129,35 +129,12 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
 
     let is_initialized = matches!(replica_config.start, replica::Start::Resume);
     let defragment_threshold = config.bootstrap_defrag_threshold_megabytes;
-    let opened = tokio::task::spawn_blocking(move || {
-        let (mut replica, writer) = Replica::open(RealDisk, replica_config, Duration::ZERO)?;
-        defragment::defragment(&mut replica, defragment_threshold).map_err(StartError::Defragment)?;
-        Ok::<_, StartError>((replica, writer))
-    });
-    let (replica, writer) = opening
-        .track(opened)
-        .await
-        .map_err(|error| StartError::Thread(io::Error::other(error)))??;
+    let (replica, writer) = open_replica(replica_config, defragment_threshold, &opening).await?;
 
     let replica::Identity { member_id, cluster_id } = replica.identity();
-    let (local_member_id, cluster) = (format!("{member_id:x}"), format!("{cluster_id:x}"));
-    if is_initialized {
-        tracing::info!(local_member_id, cluster_id = cluster, "restarting local member");
-    } else {
-        tracing::info!(local_member_id, cluster_id = cluster, "starting local member");
-    }
-
-    let (removed_sender, removed) = watch::channel(false);
-    let transport = Transport::new(
-        peer_client.with_identity(member_id, cluster_id, replica.incarnation()),
-        incarnations,
-        move || {
-            // Every peer reports it; log it once.
-            if !removed_sender.send_replace(true) {
-                tracing::warn!("a peer reports that this member was removed from the cluster");
-            }
-        },
-    );
+    log_start(member_id, cluster_id, is_initialized);
+    let peer_client = peer_client.with_identity(member_id, cluster_id, replica.incarnation());
+    let (transport, removed) = new_transport(peer_client, incarnations);
 
     let state = replica.state();
     let (kv, leases, watches) = (state.reader(), state.leases().clone(), state.store().watch_hub());
@@ -209,4 +186,42 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         ended,
         restored_peers,
     ))
+}
+
+/// Opens the data directory on a blocking thread, and defragments the database if that is due.
+async fn open_replica(
+    config: replica::Config,
+    defragment_threshold: u64,
+    opening: &opening::Opening,
+) -> Result<(Replica<RealDisk>, LogWriter<RealDisk>), StartError> {
+    let opened = tokio::task::spawn_blocking(move || {
+        let (mut replica, writer) = Replica::open(RealDisk, config, Duration::ZERO)?;
+        defragment::defragment(&mut replica, defragment_threshold).map_err(StartError::Defragment)?;
+        Ok::<_, StartError>((replica, writer))
+    });
+    opening
+        .track(opened)
+        .await
+        .map_err(|error| StartError::Thread(io::Error::other(error)))?
+}
+
+fn log_start(member_id: u64, cluster_id: u64, is_initialized: bool) {
+    let (local_member_id, cluster) = (format!("{member_id:x}"), format!("{cluster_id:x}"));
+    if is_initialized {
+        tracing::info!(local_member_id, cluster_id = cluster, "restarting local member");
+    } else {
+        tracing::info!(local_member_id, cluster_id = cluster, "starting local member");
+    }
+}
+
+/// Returns the transport, and a flag that is set once a peer reports that this member was removed.
+fn new_transport(client: PeerClient, incarnations: Incarnations) -> (Arc<Transport>, watch::Receiver<bool>) {
+    let (removed_sender, removed) = watch::channel(false);
+    let transport = Transport::new(client, incarnations, move || {
+        // Every peer reports it; log it once.
+        if !removed_sender.send_replace(true) {
+            tracing::warn!("a peer reports that this member was removed from the cluster");
+        }
+    });
+    (transport, removed)
 }

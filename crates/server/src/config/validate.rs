@@ -13,36 +13,7 @@ const RECOMMENDED_QUOTA_BYTES_MAX: i64 = 8 * 1024 * 1024 * 1024;
 
 pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
     check_logging(config)?;
-
-    for (flag, urls) in [
-        ("listen-peer-urls", &config.listen_peer_urls),
-        ("listen-client-urls", &config.listen_client_urls),
-        ("listen-client-http-urls", &config.listen_client_http_urls),
-        ("listen-metrics-urls", &config.listen_metrics_urls),
-    ] {
-        check_listen_urls(flag, urls)?;
-    }
-    if config.listen_client_http_urls.is_empty() {
-        notices.push(Notice::info(
-            "serving HTTP and gRPC to clients on the same addresses",
-            vec![],
-        ));
-    }
-
-    check_advertised_urls(&config.initial_advertise_peer_urls).map_err(|error| {
-        format!(
-            "--initial-advertise-peer-urls {:?} must be \"host:port\" ({error})",
-            join_urls(&config.initial_advertise_peer_urls)
-        )
-    })?;
-    check_advertised_urls(&config.advertise_client_urls).map_err(|error| {
-        format!(
-            "--advertise-client-urls {:?} must be in the format \"host:port\", \"unix:/path/to/socket\" \
-             or \"unixs:/path/to/socket\" ({error})",
-            join_urls(&config.advertise_client_urls)
-        )
-    })?;
-
+    check_urls(config, notices)?;
     check_bootstrap(config)?;
     check_timing(config)?;
     if config.advertise_client_urls.is_empty() {
@@ -92,14 +63,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
     }
 
     if config.enable_distributed_tracing {
-        let rate = config.distributed_tracing_sampling_rate;
-        if !(0..=1_000_000).contains(&rate) {
-            let bound = if rate < 0 { "positive" } else { "less than 1000000" };
-            return Err(format!(
-                "distributed tracing configuration is not valid: tracing sampling rate must be {bound} \
-                 (--distributed-tracing-sampling-rate={rate})"
-            ));
-        }
+        check_sampling_rate(config)?;
         notices.push(Notice::warning(
             "--enable-distributed-tracing has no effect: traces are not exported",
             vec![],
@@ -121,6 +85,49 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
     }
 
     check_tls(config)
+}
+
+fn check_urls(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
+    for (flag, urls) in [
+        ("listen-peer-urls", &config.listen_peer_urls),
+        ("listen-client-urls", &config.listen_client_urls),
+        ("listen-client-http-urls", &config.listen_client_http_urls),
+        ("listen-metrics-urls", &config.listen_metrics_urls),
+    ] {
+        check_listen_urls(flag, urls)?;
+    }
+    if config.listen_client_http_urls.is_empty() {
+        notices.push(Notice::info(
+            "serving HTTP and gRPC to clients on the same addresses",
+            vec![],
+        ));
+    }
+
+    check_advertised_urls(&config.initial_advertise_peer_urls).map_err(|error| {
+        format!(
+            "--initial-advertise-peer-urls {:?} must be \"host:port\" ({error})",
+            join_urls(&config.initial_advertise_peer_urls)
+        )
+    })?;
+    check_advertised_urls(&config.advertise_client_urls).map_err(|error| {
+        format!(
+            "--advertise-client-urls {:?} must be in the format \"host:port\", \"unix:/path/to/socket\" \
+             or \"unixs:/path/to/socket\" ({error})",
+            join_urls(&config.advertise_client_urls)
+        )
+    })
+}
+
+fn check_sampling_rate(config: &Config) -> Result<(), String> {
+    let rate = config.distributed_tracing_sampling_rate;
+    if !(0..=1_000_000).contains(&rate) {
+        let bound = if rate < 0 { "positive" } else { "less than 1000000" };
+        return Err(format!(
+            "distributed tracing configuration is not valid: tracing sampling rate must be {bound} \
+             (--distributed-tracing-sampling-rate={rate})"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns settings that are not the default but have no effect.

@@ -218,13 +218,11 @@ impl Member {
     }
 
     fn check_remove(&self, id: u64) -> Result<(), Error> {
-        if !self.config.strict_reconfig_check
-            || self
-                .handle
-                .members()
-                .iter()
-                .any(|member| member.id == id && member.is_learner)
-        {
+        let is_learner = || {
+            let members = self.handle.members();
+            members.iter().any(|member| member.id == id && member.is_learner)
+        };
+        if !self.config.strict_reconfig_check || is_learner() {
             return Ok(());
         }
 
@@ -240,7 +238,8 @@ impl Member {
         if id != self.handle.member_id() && self.handle.active_since(id).is_none() {
             return Ok(());
         }
-        if self.count_connected(&voters).saturating_sub(1) < 1 + voters.len().saturating_sub(1) / 2 {
+        let connected_afterwards = self.count_connected(&voters).saturating_sub(1);
+        if connected_afterwards < quorum(voters.len().saturating_sub(1)) {
             tracing::warn!(
                 "rejecting member remove request; local member has not been connected to all peers, reconfigure \
                  breaks active quorum"
