@@ -53,33 +53,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
                 facts.managed = Some(managed(backend.as_ref(), &known).await);
             }
             facts.backups = backups(&backend.backups(&known).await?);
-            let problem = |kind: ConditionType| {
-                known
-                    .status
-                    .problems()
-                    .find(|found| found.kind == kind)
-                    .map(|found| found.message.clone())
-            };
-            facts.backups.problem = [
-                ConditionType::BackupReady,
-                ConditionType::BackupsLeft,
-                ConditionType::RestoreRecorded,
-            ]
-            .into_iter()
-            .find_map(problem);
-            facts.backups.warning = problem(ConditionType::BackupWarning);
-            facts.crashes = problem(ConditionType::MembersCrashed);
-            let is_different = |found: &&Condition| found.kind == ConditionType::DataVerified && found.is_false();
-            facts.difference = known
-                .status
-                .problems()
-                .find(is_different)
-                .map(|found| found.message.clone());
-            for member in &known.status.members {
-                let at = member.verified_at.as_deref().and_then(parse_rfc3339);
-                facts.verified.extend(at.map(|at| (member.name.clone(), at.0 / 1000)));
-            }
-            facts.problems = problems(&known.status).chain(notices(&known.status)).cloned().collect();
+            add_status(&known, &mut facts);
             facts.alerting = backend.alerting().await;
             api_server_cas = backend.api_server_cas().to_vec();
             backend.connect(&known).await.inspect_err(|_| print_problems(&facts))?
@@ -111,6 +85,39 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
 
     facts.shares_kubernetes_ca = shared_ca(api_server_cas, options, &members)?;
     Ok(facts)
+}
+
+/// Adds what the operator reports in the cluster's status.
+fn add_status(known: &KnownCluster, facts: &mut Facts) {
+    let problem = |kind: ConditionType| {
+        known
+            .status
+            .problems()
+            .find(|found| found.kind == kind)
+            .map(|found| found.message.clone())
+    };
+    facts.backups.problem = [
+        ConditionType::BackupReady,
+        ConditionType::BackupsLeft,
+        ConditionType::RestoreRecorded,
+    ]
+    .into_iter()
+    .find_map(problem);
+    facts.backups.warning = problem(ConditionType::BackupWarning);
+
+    facts.crashes = problem(ConditionType::MembersCrashed);
+    let is_different = |found: &&Condition| found.kind == ConditionType::DataVerified && found.is_false();
+    facts.difference = known
+        .status
+        .problems()
+        .find(is_different)
+        .map(|found| found.message.clone());
+
+    for member in &known.status.members {
+        let at = member.verified_at.as_deref().and_then(parse_rfc3339);
+        facts.verified.extend(at.map(|at| (member.name.clone(), at.0 / 1000)));
+    }
+    facts.problems = problems(&known.status).chain(notices(&known.status)).cloned().collect();
 }
 
 /// Without members there is no report, but the status may have the cause.
@@ -198,10 +205,25 @@ async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
         }
     }
 
+    add_hashes(connections, &mut members).await;
+
+    if let Some(member) = first {
+        facts.authentication = authentication(&member).await.ok();
+        facts.secrets = stored(&member, b"/registry/secrets/").await;
+        facts.config_maps = stored(&member, b"/registry/configmaps/").await;
+        let mut walk = RangeReader::with_prefix(b"compact_rev_key");
+        facts.compacted_by_api_server = member.page(&mut walk).await.is_ok_and(|page| !page.is_empty());
+    }
+    facts.members = members;
+}
+
+/// Adds each member's hash, if possible at a revision that all of them have.
+async fn add_hashes(connections: &MemberConnections, members: &mut [MemberFacts]) {
     let revisions: BTreeSet<i64> = members
         .iter()
         .filter_map(|member| member.status.as_ref().map(|status| status.revision))
         .collect();
+
     // An idle cluster may be at the revision of a compaction, for which a member returns a stored hash if it has one.
     // The hash of revision 0, the latest, is always computed.
     let latest = (revisions.len() == 1).then_some(0);
@@ -218,15 +240,6 @@ async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
             break;
         }
     }
-
-    if let Some(member) = first {
-        facts.authentication = authentication(&member).await.ok();
-        facts.secrets = stored(&member, b"/registry/secrets/").await;
-        facts.config_maps = stored(&member, b"/registry/configmaps/").await;
-        let mut walk = RangeReader::with_prefix(b"compact_rev_key");
-        facts.compacted_by_api_server = member.page(&mut walk).await.is_ok_and(|page| !page.is_empty());
-    }
-    facts.members = members;
 }
 
 async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFacts {

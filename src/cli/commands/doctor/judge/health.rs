@@ -92,9 +92,10 @@ pub(super) fn spread(facts: &Facts) -> Finding {
         *hosts.entry(host).or_default() += 1;
     }
     let is_local = |host: &str| ["localhost", "127.0.0.1", "[::1]"].contains(&host);
+    let breaks_quorum = |lost: usize| voters.len() - lost < voters.len() / 2 + 1;
     let critical = hosts
         .into_iter()
-        .find(|(host, count)| !is_local(host) && voters.len() > 2 && voters.len() - count < voters.len() / 2 + 1);
+        .find(|(host, count)| !is_local(host) && voters.len() > 2 && breaks_quorum(*count));
 
     let seen = match &facts.managed {
         Some(managed) => managed

@@ -1,6 +1,6 @@
 //! Checks of the guide's security checklist.
 
-use super::super::facts::{AnonymousAccess, Facts, Managed, Stored};
+use super::super::facts::{AnonymousAccess, Facts, Managed, Policy, Stored};
 use super::super::{Finding, Section, Verdict};
 use super::{NO_FLAGS, finding, joined, pass_if, plain, published_flags, remedy, serves_plain_text, tuning, unseen};
 use crate::api::etcd_backup::Verify;
@@ -250,34 +250,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
     let policies = facts.backups.policies.iter();
     let active = policies.filter(|policy| !policy.is_suspended && policy.verify != Verify::None);
     let active = active.max_by_key(|policy| policy.verify == Verify::Restore);
-    let newest = facts
-        .backups
-        .verified
-        .as_ref()
-        .map(|(name, at)| (name, (facts.now - at) / 3600));
-    let (verdict, seen) = match (active, newest) {
-        (None, _) if facts.backups.policies.is_empty() => (Verdict::Fail, "no backup schedule".to_owned()),
-        (None, _) => {
-            let names = joined(facts.backups.policies.iter().map(|policy| &policy.name));
-            (Verdict::Fail, format!("{names}: suspended or without verification"))
-        }
-        (Some(policy), None) => (
-            Verdict::Fail,
-            format!("{} ({}), no verified backup yet", policy.name, policy.schedule),
-        ),
-        (Some(policy), Some((name, hours))) => {
-            let age = match hours {
-                ..=0 => "less than an hour".to_owned(),
-                1 => "1 hour".to_owned(),
-                _ => format!("{hours} hours"),
-            };
-            let seen = format!(
-                "{} ({}), last verified backup {name} {age} ago ({:?})",
-                policy.name, policy.schedule, policy.verify
-            );
-            (pass_if(hours <= 25), seen)
-        }
-    };
+    let (verdict, seen) = last_verified_backup(facts, active);
 
     if let Some((_, problem)) = facts.backups.archives.iter().find(|(is_current, _)| !is_current) {
         let fix = "see the condition Archiving of the EtcdBackup, and its recorder's log";
@@ -317,6 +290,39 @@ pub(super) fn backups(facts: &Facts) -> Finding {
         );
     }
     finding(section, check, verdict, seen, fix)
+}
+
+/// Judges the age of the last verified backup. `active` is a policy that runs and verifies its backups.
+fn last_verified_backup(facts: &Facts, active: Option<&Policy>) -> (Verdict, String) {
+    let newest = facts
+        .backups
+        .verified
+        .as_ref()
+        .map(|(name, at)| (name, (facts.now - at) / 3600));
+
+    match (active, newest) {
+        (None, _) if facts.backups.policies.is_empty() => (Verdict::Fail, "no backup schedule".to_owned()),
+        (None, _) => {
+            let names = joined(facts.backups.policies.iter().map(|policy| &policy.name));
+            (Verdict::Fail, format!("{names}: suspended or without verification"))
+        }
+        (Some(policy), None) => (
+            Verdict::Fail,
+            format!("{} ({}), no verified backup yet", policy.name, policy.schedule),
+        ),
+        (Some(policy), Some((name, hours))) => {
+            let age = match hours {
+                ..=0 => "less than an hour".to_owned(),
+                1 => "1 hour".to_owned(),
+                _ => format!("{hours} hours"),
+            };
+            let seen = format!(
+                "{} ({}), last verified backup {name} {age} ago ({:?})",
+                policy.name, policy.schedule, policy.verify
+            );
+            (pass_if(hours <= 25), seen)
+        }
+    }
 }
 
 pub(super) fn alerting(facts: &Facts) -> Finding {

@@ -180,13 +180,14 @@ pub(super) fn compaction(facts: &Facts) -> Finding {
         .map(|flags| flags.get("auto-compaction-retention"))
         .collect();
     let last = last_compaction(facts);
+    let is_overdue = last.is_some_and(|last| last.age() > CLIENT_INTERVAL_MAX);
     let is_recent = matches!(last, Some(LastCompaction::Ago(seconds)) if seconds <= CLIENT_INTERVAL_MAX);
 
     let (verdict, seen) = match (values.is_empty(), values.iter().any(|value| off(*value))) {
         (false, false) => (Verdict::Pass, joined(values.iter().flatten().collect::<BTreeSet<_>>())),
         // `compact_rev_key` shows only that a kube-apiserver compacted at some time, not that it still does.
         _ if is_recent && facts.compacted_by_api_server => (Verdict::Pass, "kube-apiserver compacts".to_owned()),
-        _ if facts.compacted_by_api_server && last.is_some_and(|last| last.age() > CLIENT_INTERVAL_MAX) => (
+        _ if facts.compacted_by_api_server && is_overdue => (
             Verdict::Fail,
             "a kube-apiserver has compacted this cluster before, but nobody does now".to_owned(),
         ),
