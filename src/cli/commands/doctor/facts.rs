@@ -20,7 +20,8 @@ pub(crate) struct Facts {
     /// The member list.
     pub list: Vec<Listed>,
     /// Member ID and alarm.
-    pub alarms: Vec<(u64, Alarm)>,
+    /// `None` if they could not be read.
+    pub alarms: Option<Vec<(u64, Alarm)>>,
     /// How Kubernetes Secrets are stored in this cluster.
     pub secrets: Stored,
     /// How Kubernetes ConfigMaps are stored in this cluster.

@@ -199,7 +199,7 @@ async fn query_all(connections: &MemberConnections, facts: &mut Facts) {
         };
         if let Ok(list) = member.members().await {
             facts.list = list;
-            facts.alarms = member.alarms().await.unwrap_or_default();
+            facts.alarms = member.alarms().await.ok();
             first = Some(member);
             break;
         }

@@ -2,7 +2,7 @@
 
 use super::super::facts::{Facts, MemberFacts};
 use super::super::{Finding, Section, Verdict};
-use super::{finding, joined, pass_if, remedy, serves_plain_text, statuses};
+use super::{finding, joined, pass_if, remedy, serves_plain_text, statuses, unseen};
 use crate::api::status::{Condition, ConditionReason, ConditionType};
 use crate::cli::describe::conditions::problem;
 use crate::etcd_client::Alarm;
@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const DAY: i64 = 86_400;
+const RETRY: &str = "check the quorum and the credentials, and run doctor again";
 
 /// One finding for each problem in the status, in the order of every other view.
 pub(super) fn problems(facts: &Facts) -> Vec<Finding> {
@@ -85,6 +86,11 @@ pub(super) fn members(facts: &Facts) -> Finding {
 
 /// Uses the condition `Spread` if Quorate runs the cluster. Otherwise, only the peer URLs show where members run.
 pub(super) fn spread(facts: &Facts) -> Finding {
+    const CHECK: &str = "the cluster survives the loss of any node";
+    if facts.managed.is_none() && facts.list.is_empty() {
+        return unseen(Section::Health, CHECK, "the member list could not be read", RETRY);
+    }
+
     let voters: Vec<_> = facts.list.iter().filter(|member| !member.is_learner).collect();
     let host = |url: &String| Some(url.parse::<http::Uri>().ok()?.host()?.to_owned());
     let mut hosts: BTreeMap<String, usize> = BTreeMap::new();
@@ -120,7 +126,7 @@ pub(super) fn spread(facts: &Facts) -> Finding {
     );
     finding(
         Section::Health,
-        "the cluster survives the loss of any node",
+        CHECK,
         verdict,
         seen.unwrap_or_else(|| "no node runs too many members".to_owned()),
         fix,
@@ -128,12 +134,16 @@ pub(super) fn spread(facts: &Facts) -> Finding {
 }
 
 pub(super) fn alarms(facts: &Facts) -> Finding {
-    let all: Vec<String> = facts
-        .alarms
+    const CHECK: &str = "no alarm";
+    let Some(alarms) = &facts.alarms else {
+        return unseen(Section::Health, CHECK, "the alarms could not be read", RETRY);
+    };
+
+    let all: Vec<String> = alarms
         .iter()
         .map(|(id, alarm)| format!("{} of {}", format!("{alarm:?}").to_uppercase(), name_of(facts, *id)))
         .collect();
-    let fix = if facts.alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
+    let fix = if alarms.iter().any(|(_, alarm)| *alarm == Alarm::Corrupt) {
         "CORRUPT: compare etcdctl endpoint hashkv, and replace the member that differs from the majority"
     } else {
         remedy(
@@ -148,7 +158,7 @@ pub(super) fn alarms(facts: &Facts) -> Finding {
     } else {
         all.join(", ")
     };
-    finding(Section::Health, "no alarm", pass_if(all.is_empty()), seen, fix)
+    finding(Section::Health, CHECK, pass_if(all.is_empty()), seen, fix)
 }
 
 fn name_of(facts: &Facts, id: u64) -> String {

@@ -110,7 +110,7 @@ fn healthy() -> Facts {
         managed: None,
         members: (1..=3).map(member).collect(),
         list: (1..=3).map(listed).collect(),
-        alarms: Vec::new(),
+        alarms: Some(Vec::new()),
         secrets: Stored::Encrypted("aescbc".to_owned()),
         config_maps: Stored::Absent,
         compacted_by_api_server: false,
@@ -253,12 +253,12 @@ const FAULTS: &[Fault] = &[
     ),
     (
         "NOSPACE",
-        |f| f.alarms.push((1, Alarm::NoSpace)),
+        |f| f.alarms = Some(vec![(1, Alarm::NoSpace)]),
         &[("no alarm", Verdict::Fail, "disarm")],
     ),
     (
         "CORRUPT",
-        |f| f.alarms.push((1, Alarm::Corrupt)),
+        |f| f.alarms = Some(vec![(1, Alarm::Corrupt)]),
         &[("no alarm", Verdict::Fail, "hashkv")],
     ),
     (
@@ -522,5 +522,12 @@ fn api_server_counts_as_compactor_only_while_it_compacts() {
             ..Facts::default()
         };
         assert_eq!(super::tuning::compaction(&facts).verdict, verdict, "{text}");
+    }
+}
+
+#[test]
+fn unread_alarms_and_members_do_not_pass() {
+    for check in [super::health::alarms, super::health::spread] {
+        assert_eq!(check(&Facts::default()).verdict, Verdict::Unseen);
     }
 }
