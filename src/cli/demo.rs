@@ -211,6 +211,7 @@ async fn back_up(stage: &mut Stage) -> anyhow::Result<i64> {
 
 async fn lose_quorum(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<()> {
     stage.step("Lose quorum: kill two of three members and delete their data");
+    // The recovery keeps only the survivor's data, so it must have every acknowledged write first.
     writer.pause().await;
     stage.wait_for_equal_members(Duration::from_secs(20)).await?;
     let survivor = stage.status()?.leader.context("no leader in status")?;

@@ -157,6 +157,7 @@ impl TokenChannel {
     async fn unary(&self, request: Request) -> Result<Response, BoxError> {
         let (parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
+        // `attempt` returns the member's rejection of a credential as its inner error. Only that leads to a retry.
         let accepted = self.accepted.lock().clone();
         if let Some(credential) = accepted
             && let Ok(response) = self.attempt(&parts, &body, credential).await?

@@ -134,6 +134,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     if let Some(migration) = &mut plan.status.migration {
         forecast::describe_migration(migration, &desired, &observed, now);
     }
+    // If the plan is based on a stale cache or an outdated turn, the cluster is observed again at once.
     if !runtime.confirm(&plan).await? {
         return Ok(Outcome::idle(false, Duration::ZERO));
     }
@@ -150,6 +151,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     memory.space(runtime, &plan.next).await;
 
     let requeue = match &plan.next {
+        // The step would start a process without its certificates or its token key.
         Next::Take { step, .. } if secrets.prevents(step, &observed, now) => {
             if let Some(error) = secrets.exceeded_quota() {
                 let mut journal = plan.journal.clone();
@@ -295,8 +297,10 @@ async fn take_step<R: MemberRuntime>(
         warn_of(runtime, plan, ConditionType::VolumesLeft, EventReason::VolumesLeft).await;
     }
 
+    // `effective` has the last settings that worked, but this step may start a member with other ones.
     runtime.use_spec(Arc::new(plan.settings.apply_to(&plan.effective)));
     let result = steps::execute(runtime, step).await;
+    // The work continues in the background. The step is executed again to get its result.
     if let Err(Error::InProgress(_)) = &result {
         return Ok(Outcome::idle(false, REQUEUE_IN_PROGRESS));
     }
@@ -326,6 +330,7 @@ async fn take_step<R: MemberRuntime>(
     }
 
     memory.step(runtime, step, why, &result).await;
+    // A release ends the deletion of the cluster, so no later plan needs the journal.
     let released = matches!(step, Step::Release { .. }) && result.is_ok();
     if !released {
         runtime.persist(&journal).await?;

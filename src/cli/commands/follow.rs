@@ -75,6 +75,7 @@ pub(super) async fn follow(
                     "waiting for the operator".to_owned()
                 }
                 Some(why) => format!("blocked: {why}"),
+                // The request is not done, so a settled status does not reflect it yet.
                 None if plan.activity() == Activity::Settled => "waiting for the operator".to_owned(),
                 None => plan.next_action.clone(),
             },

@@ -216,12 +216,14 @@ fn indented(text: &str) -> String {
 
 pub(super) async fn history(selection: &Selection, options: &HistoryOptions, output: Format) -> anyhow::Result<()> {
     let (mut sources, limit) = (options.key.open(selection).await?, options.limit as usize);
+    // If the state at `--since` cannot be read, the versions are listed without a lower bound.
     let start = match options.since {
         Some(Target::Revision(revision)) => Ok(revision),
         Some(target) => sources.state(target).await.map(|state| state.revision + 1).or(Ok(0)),
         None => anyhow::Ok(0),
     }?;
 
+    // An excerpt is enough if it reaches back to `start`, or has more than `limit` changes.
     let is_enough =
         |excerpt: &Excerpt| Ok(excerpt.parts.iter().any(|part| part.first <= start.max(1)) || excerpt.newest(limit)?.1);
     let excerpt = sources.changes(Discarded::Include, &is_enough, &is_enough).await;

@@ -402,6 +402,7 @@ fn summary(plan: &Plan) -> Vec<String> {
         "revisions are bumped and history is marked as compacted, so watchers list again".to_owned(),
     ];
 
+    // The first three lines describe one snapshot, but this restore replays the policy's archive.
     if let Some(policy) = &plan.policy {
         let start = format!("{policy}: starting from {}", plan.artifact);
         let segments = "the segments of the archive are checked only when the restore reads them".to_owned();

@@ -51,6 +51,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
 
     let token = SystemEnvironment.timestamp().exact();
     annotate(&*backend, &known, REVOKE_ANNOTATION, &token).await?;
+    // The token in the message distinguishes the result of this request from that of an earlier one.
     let result = |known: &KnownCluster| {
         let done = known
             .status

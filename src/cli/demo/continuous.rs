@@ -35,6 +35,7 @@ pub(super) async fn run_steps(stage: &mut Stage, writer: &mut Writer) -> anyhow:
     writer.wait_for_writes(5, Duration::from_secs(20)).await?;
     let (_, revision) = count(&mut client).await?;
     stage.wait_for_archive(revision).await?;
+    // After the compaction, only the archive has the deleted values.
     client.compact(revision, None).await?;
     stage.plugin(&["undelete", "demo", "--prefix", PREFIX, "--yes"]).await?;
     ensure!(

@@ -22,6 +22,7 @@ pub async fn run_step(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<
     for _ in 0..4 {
         client.put("/padding", [b'.'; 4096], None).await?;
     }
+    // `flip` waits until this marker is in the file.
     client.put("/padding", END, None).await?;
 
     let leader = stage.status()?.leader.context("no leader in status")?;

@@ -49,6 +49,7 @@ pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
             .map(|revision| format!("proven up to revision {revision}")),
     );
 
+    // A `revisions_only` window cannot be restored by time, so it is not listed as a time span.
     let windows = archive
         .windows
         .iter()

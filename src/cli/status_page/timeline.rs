@@ -57,6 +57,7 @@ pub fn timelines(backups: &[EtcdBackup], undelete: &str, now: Timestamp) -> Vec<
             .filter_map(convert::run)
             .filter(|run| run.phase == Phase::Completed);
 
+        // A `revisions_only` window cannot be restored by time, so it is not drawn as a time span.
         let windows = archive
             .windows
             .iter()

@@ -276,6 +276,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
         Some(ClusterPhase::Degraded) => (Level::Warning, "Needs attention", healthy),
         _ if is_true(ConditionType::Upgrading) => {
             let edit = status.condition(ConditionType::SpecApplied);
+            // With this reason, members still admit clients that the edited spec refuses.
             let level = if edit.is_some_and(|edit| edit.reason == ConditionReason::AdmitsOtherClients) {
                 Level::Warning
             } else {

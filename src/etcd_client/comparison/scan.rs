@@ -43,6 +43,7 @@ pub(super) async fn scan(members: &[&Member]) -> Scan {
     };
 
     let (mut after, mut attempt) = (None, 1);
+    // The first member that has not failed determines the next part. One that fails is not read again.
     while let Some(first) = scan.digests.iter().position(Result::is_ok) {
         let part = match next_part(members[first], after.clone()).await {
             Ok(part) => part,
@@ -71,6 +72,7 @@ pub(super) async fn scan(members: &[&Member]) -> Scan {
         }
     }
 
+    // If every member has failed, the key space is not known to be empty.
     scan.is_empty &= scan.digests.iter().any(Result::is_ok);
     scan
 }

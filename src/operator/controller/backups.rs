@@ -102,6 +102,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
                 |known| known == Activity::Active(purpose),
             )
         };
+        // `slot` counts a backup that is being taken, and `permit` a check. Each is kept only while its job is active.
         let is_taking = is_active(Purpose::Take, slot.is_some());
         if permit.is_some() && !is_active(Purpose::Check, true) {
             permit = None;
@@ -111,6 +112,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
         let pause = match result {
             Ok(Some(pause)) => {
                 failures = 0;
+                // Users' Secrets are not watched, so a changed encryption key is found only by polling.
                 pause.min(match cached.spec.destination.encryption_secret_ref {
                     Some(_) => KEY_INTERVAL,
                     None => RESYNC,
@@ -130,6 +132,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             }
         };
 
+        // Each new status wakes this worker, so an error whose text varies could cause a hot loop.
         let min_pause = if activity == Some(Activity::Rejected) || failures >= REPORTED_FAILURES {
             REJECTED_PAUSE
         } else {
@@ -242,6 +245,7 @@ impl<'a> Pass<'a> {
             return self.runtime.reconcile_policy(cached).await;
         }
 
+        // This only forecasts the action from the cache, as if there were no job. `reconcile_backup` decides again.
         let next = lifecycle::decide(
             cached,
             None,

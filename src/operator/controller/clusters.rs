@@ -101,6 +101,8 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out after {RECONCILE_TIMEOUT:?}")));
         drop(handle);
 
+        // The fleet gives out turns for updates from each cluster's report, which a complete reconciliation has sent. A
+        // cluster that this operator does not work on gets an empty report, so that it does not hold up the others.
         let is_elsewhere = context.runtime.managed_elsewhere.contains(&key.namespace, &key.name);
         match &result {
             Ok(Reconciled::Done(_)) => {}

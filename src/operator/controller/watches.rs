@@ -225,6 +225,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
                     biased;
                     () = &mut relist => break,
                     event = events.next() => event,
+                    // A resumed watch may have no event to deliver, so a period without errors counts as recovery.
                     () = clock::sleep(RECOVERED_AFTER),
                         if failure.as_ref().is_some_and(|failure| !failure.needs_list) =>
                     {

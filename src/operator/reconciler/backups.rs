@@ -276,6 +276,8 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
 }
 
 async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
+    // A check or a removal uses the policy's current credentials and pod settings, because those in the backup's
+    // immutable spec may be gone by now.
     let policy = if attempt.purpose.reads_cluster() {
         None
     } else {
@@ -287,6 +289,7 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
         (None, purpose) => {
             if let Admission::Rejected(why) = runtime.start_job(&purpose.view(&current), attempt).await? {
                 report_blocked(runtime, object, purpose, &why).await?;
+                // Many stored backups can be due at once, so checks and removals are retried less often.
                 return Ok(if purpose == Purpose::Take {
                     REQUEUE_WAITING
                 } else {
@@ -300,6 +303,7 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
             report(runtime, object, status, &obstacle).await?;
             return Ok(REQUEUE_WAITING);
         }
+        // No job will ever start, and keeping the finalizer would block the deletion of the namespace.
         (Some(Obstacle::Terminating), Purpose::Remove) => {
             let uri = object.artifact().map(|artifact| artifact.uri.as_str());
             tracing::warn!(

@@ -113,6 +113,7 @@ impl Live {
         loop {
             let Ok(response) = tokio::time::timeout(PROGRESS_REQUEST, watch.next()).await else {
                 ensure!(received.elapsed() < STALL, "the member has stalled for {STALL:?}");
+                // The range may have no event at `last`. Then only a progress response shows that it was reached.
                 watch.request_progress();
                 continue;
             };
@@ -124,6 +125,7 @@ impl Live {
                 );
             }
 
+            // The response that confirms the watch has the current revision, but precedes the older events.
             let mut reached = match response.header {
                 Some(header) if !response.created => header.revision,
                 _ => 0,

@@ -222,6 +222,7 @@ impl Sources {
             };
         }
 
+        // The whole stored history is read only if its recent part is not enough.
         for since in [SystemEnvironment.timestamp().0.saturating_sub(LOOK_BACK), 0] {
             let file = match self.stored(Span::Since(Timestamp(since), discarded)).await {
                 Ok(file) => file,

@@ -138,6 +138,7 @@ impl Stored {
             bail!("there is no EtcdBackup; --source can name backups");
         }
 
+        // Each failed read is noted on its store. The excerpt then starts again, from what the resolver has left.
         'resolve: loop {
             out.set_len(0)?;
             let History { reads, caveats, unread } = self.resolve(span, &Request::State(target), out).await?;
@@ -151,6 +152,7 @@ impl Stored {
                 };
                 match store.query(&query, out).await {
                     Ok(Response::Part) => continue,
+                    // The resolver has not avoided a known defect. Failing the store prevents an endless loop.
                     Ok(Response::Unusable(defect)) if store.defects.contains(&defect) => {
                         store.failure = Some(defect.cause)
                     }

@@ -100,6 +100,7 @@ impl Chooser<'_> {
             let is_its_object = |object: &&mut EtcdBackup| {
                 object.name_any() == snapshot.backup && object.artifact_key() == Some(&snapshot.key)
             };
+            // A check is requested through the snapshot's EtcdBackup. A snapshot from before a rebuild has none.
             let Some(object) = self.objects.iter_mut().find(is_its_object) else {
                 return Ok(chosen);
             };
@@ -107,10 +108,12 @@ impl Chooser<'_> {
             chosen.snapshot = Some(object.clone());
 
             match &chosen.unchecked {
+                // The snapshot is unusable. The next round sees its updated object, and chooses another.
                 _ if object.phase() != BackupPhase::Completed && !skipped.contains(&object.name_any()) => {
                     skipped.push(object.name_any());
                     warnings.push(unusable(object));
                 }
+                // The check had no result, so the other stores are tried before this choice is accepted.
                 Some(why) if !self.options.change.dry_run && !unreachable.contains_key(&chosen.plan.store) => {
                     unreachable.insert(chosen.plan.store.clone(), why.clone());
                     fallback = Some(chosen);
@@ -207,6 +210,7 @@ impl Chooser<'_> {
             if refusal.unread.len() < outcomes.len() {
                 return refusal.into();
             }
+            // No store could be read, so the reason from the status still stands.
             Refusal {
                 unread: refusal.unread,
                 ..by_status

@@ -248,6 +248,7 @@ async fn confirm(
         };
         is_ours.then_some(offer)
     };
+    // A refusal that was in the status before this request is not the response to it.
     let is_refused = |now: &KnownCluster| refusal(now, None).is_some() && refusal(now, None) != refusal(known, None);
 
     let wait = ChangeOptions {

@@ -56,6 +56,7 @@ pub(super) fn add(
                 "the settings of {} are not known: {into} has the defaults",
                 known.name
             ));
+            // `| 1` rounds up to an odd number of members.
             json!({ "replicas": known.status.replicas | 1 })
         }
     };

@@ -57,6 +57,7 @@ pub enum Next {
 }
 
 pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Timestamp) -> Next {
+    // A stored backup is checked again when this changes: with a new encryption key, or a new request.
     let input_hash = format!("{key_version}{}", request_suffix(object.annotation(CHECK)));
     let until_check = next_check(object, &input_hash).map(|at| at.since(now));
     let status = object.status.clone().unwrap_or_default();
@@ -105,6 +106,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
         .flatten()
         .any(|name| name == STORED_OBJECT_FINALIZER);
     match attempt.purpose {
+        // The finalizer is added before anything is stored, so that a deletion cannot leave the artifact behind.
         Purpose::Take if deletes && !is_protected => Next::Protect,
         // The phase shows that a job has started, but that job is gone.
         Purpose::Take if object.phase() != BackupPhase::Pending => Next::Record(

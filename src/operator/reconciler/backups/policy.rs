@@ -53,6 +53,7 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         probe::reconcile(runtime, object, &policy, &mut status).await?
     };
 
+    // Until a backup with the current settings exists, a dry run of its job shows whether it would be admitted.
     let admission = match facts.trial(&status) {
         Some(backup) => runtime.try_job(&backup).await?,
         None => Admission::Accepted,

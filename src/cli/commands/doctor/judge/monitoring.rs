@@ -113,6 +113,7 @@ pub(super) fn size(facts: &Facts) -> Finding {
 
 pub(super) fn outliers(facts: &Facts) -> Finding {
     let check = "no client or key stands out";
+    // `sampled` means that no member has statistics, so nothing is known about clients.
     let Some(load) = facts.load.as_ref().filter(|load| !load.sampled) else {
         let why = if facts.load.is_some() {
             crate::etcd_client::load::NOT_COUNTED

@@ -249,6 +249,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
 
     let policies = facts.backups.policies.iter();
     let active = policies.filter(|policy| !policy.is_suspended && policy.verify != Verify::None);
+    // The policy with the strongest verification is judged.
     let active = active.max_by_key(|policy| policy.verify == Verify::Restore);
     let (verdict, seen) = last_verified_backup(facts, active);
 

@@ -143,6 +143,8 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
     );
     (plan.revision, plan.source) = (state.revision, state.source.clone());
 
+    // The state has the values. The changes show when the keys were deleted, and which objects an interrupted undelete
+    // has left without owner references (detached). The keys can be restored without that.
     let (revision, mut detached) = (state.revision, HashSet::new());
     let reaches = move |excerpt: &Excerpt| anyhow::Ok(excerpt.parts.iter().any(|part| part.first <= revision));
     match sources.changes(Discarded::Omit, &reaches, &reaches).await {

@@ -36,6 +36,8 @@ pub(super) async fn compare(
                 .and_then(|present| kubernetes::metadata(&present.value));
             let is_same_object = (current.as_ref().zip(metadata.as_ref()))
                 .is_some_and(|(current, old)| current.uid == old.uid && !current.is_terminating);
+            // An interrupted undelete has left such an object without its owner references. It exists, but still has to
+            // be completed.
             let is_detached = candidate.is_detached && is_same_object;
             let never = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, false));
             let skip = never.or(match &present {

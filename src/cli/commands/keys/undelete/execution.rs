@@ -168,6 +168,7 @@ impl Execution<'_> {
             let Change {
                 key, mut value, lease, ..
             } = self.excerpt.change(write.offset)?;
+            // A detached object is written without its owner references. `attach` adds them in a later step.
             if is_detached {
                 value = kubernetes::with_owners(&value, None).context(MALFORMED)?
             } else {
@@ -185,6 +186,7 @@ impl Execution<'_> {
         for ((&index, put), succeeded) in batch.iter().zip(&puts).zip(results) {
             // The guard also fails if an earlier attempt took effect without a response.
             let write = &self.writes[index];
+            // The UID identifies our write only if the object did not exist before the undelete.
             let is_ours =
                 |present: KeyValue| present.value == put.value || (!write.is_present && has_uid(&present, &write.uid));
             if succeeded || self.get(&put.key).await?.is_some_and(is_ours) {
@@ -210,6 +212,7 @@ impl Execution<'_> {
             let mut is_attached =
                 !kubernetes::metadata(&present.value).is_some_and(|found| found.lacks_owners(&write.owners));
             if !is_attached {
+                // An object that is unchanged since `put` gets its exact old value. Otherwise its changes are kept.
                 let value = if kubernetes::with_owners(&old, None).as_ref() == Some(&present.value) {
                     old.clone()
                 } else {
