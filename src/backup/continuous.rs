@@ -76,6 +76,7 @@ async fn read_segment(location: &StoreLocation, key: &str, segment: &Segment) ->
         .iter()
         .find(|key| Some(key.id()) == segment.key_id.as_deref())
     else {
+        // The segment is not encrypted: a missing key was rejected above.
         return Ok(stored);
     };
     let (mut opener, mut file) = (Opener::new(key.clone()), Vec::with_capacity(stored.len()));

@@ -71,6 +71,7 @@ impl CertificateAuthority {
                 let end = expiry(&self.current.certificate, name)?;
                 let is_due = match policy.first_ca {
                     FirstCa::Replaced if self.generation == 1 => true,
+                    // Others have issued certificates from this CA, so it is replaced only once it has expired.
                     FirstCa::Kept if self.generation == 1 => false,
                     FirstCa::Own | FirstCa::Kept | FirstCa::Replaced => now + policy.ca_renew_before >= end,
                 };
@@ -82,6 +83,8 @@ impl CertificateAuthority {
             }
             RotationStage::Distributing if !ready && !self.is_next_trusted => return Ok(false),
             RotationStage::Distributing => match self.reload_period(policy)? {
+                // The members trust the next CA, but clients still have time to load it. Only the call that sets the
+                // flag has a change to store.
                 Some(period) if now < period.end => return Ok(!std::mem::replace(&mut self.is_next_trusted, true)),
                 Some(_) | None => self.promote_next(),
             },

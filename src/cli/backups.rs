@@ -188,6 +188,7 @@ fn list(
     lineage: LineageLabel,
     described: &mut BTreeMap<ClusterId, ListedBranch>,
 ) -> ListedLineage {
+    // The resolver sees only this lineage, so that it reports what a restore of its latest state would choose.
     let inventory = Inventory {
         has_objects: true,
         branches: nodes

@@ -330,6 +330,8 @@ fn upsert_in<S: Summary, K: AsRef<[u8]>>(
     }
 }
 
+/// Removes the key if `change` returns `false`. Returns the entry's old and new summary and whether it was removed, or
+/// `None` if the key does not exist.
 fn update_in<S: Summary>(
     node: &mut Arc<Node<S>>,
     key: &[u8],
@@ -425,6 +427,7 @@ fn walk_in<S: Summary>(
                     return ControlFlow::Break(());
                 }
 
+                // The lower bound is dropped if it excludes no key of this child.
                 let from = from.filter(|from| i == start && *from > child.first.as_ref());
                 let upper = children.get(i + 1).map(|next| next.first.as_ref()).or(upper);
                 let inside = from.is_none() && to.is_none_or(|to| upper.is_some_and(|upper| upper <= to));

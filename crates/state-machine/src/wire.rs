@@ -140,6 +140,7 @@ pub(crate) fn without_unknown_fields(name: &str, data: &[u8]) -> Option<Vec<u8>>
         }
 
         let field = take_field(&mut message.unread)?;
+        // The schema has an entry for each known field, with a type name if the field is a nested message.
         match SCHEMA.get(message.name)?.get(&(field.number, field.wire_type)) {
             Some(Some(nested)) => path.push(open(nested, field.value, field.number)),
             Some(None) => write_field(field.number, field.wire_type, field.value, &mut message.output),

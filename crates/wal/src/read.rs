@@ -51,6 +51,7 @@ impl Scan {
 }
 
 /// Reads all records. An incomplete tail is reported in the result, any other problem is an error.
+/// Only the entries after the index `start` are kept.
 pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan, Error> {
     let mut decoder = Decoder::new(segments)?;
     let mut scan = Scan::default();

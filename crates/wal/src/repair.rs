@@ -27,6 +27,7 @@ pub fn repair<D: Disk>(disk: &D, dir: &Path) -> Result<Option<PathBuf>, Error> {
     lock(&file, &path)?;
 
     let last = [Segment { path, file }];
+    // Only the end of the records is needed. With this start index, the scan keeps no entries.
     let scan = scan(&last, u64::MAX)?;
     if scan.torn.is_none() {
         return Ok(None);

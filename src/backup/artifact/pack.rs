@@ -33,6 +33,7 @@ pub(crate) async fn receive(
         what,
     };
 
+    // The first file is the plain snapshot, and the last one is the artifact to store. They may be the same file.
     let mut writers = vec![Writer::start(directory.join("snapshot.db"), Compression::None, None)?];
     if compression != Compression::None || key.is_some() {
         writers.push(Writer::start(directory.join("packed"), compression, key)?);

@@ -65,12 +65,14 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     }
 
     contents.drop_other_names(place, question);
+    // Anyone who can write to the store can forge an unencrypted backup, so it must not supersede encrypted ones.
     let mut encrypted_only = BTreeSet::new();
     if question.request == Request::LATEST && !question.lists_parts {
         (encrypted_only, draft.inventory.unencrypted_revision) = contents.drop_unencrypted();
     }
 
     let mut branches = contents.branches();
+    // A cut is a revision from which another branch was restored.
     let cuts = cuts(&branches, &question.subject);
     let wanted = |target: Target| Wanted {
         target,

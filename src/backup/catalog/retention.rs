@@ -82,6 +82,7 @@ impl Contents {
         }
 
         let mut keys = timeline.expired(bases, horizon);
+        // The object that records the timeline's parent is deleted only if no other object would remain.
         let is_last = keys.len() + 1 == self.keys_below(&timeline.directory).count();
         // The timeline that is being recorded has segments after the horizon.
         if is_last

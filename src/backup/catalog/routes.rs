@@ -88,6 +88,7 @@ pub(super) struct BranchObjects<'a> {
 }
 
 impl<'a> BranchObjects<'a> {
+    /// Groups the verified snapshots and the timelines by branch. The `stored_` fields include what is unusable.
     pub fn of_each(contents: &'a Contents) -> BTreeMap<ClusterId, BranchObjects<'a>> {
         fn of<'m, 'a>(
             all: &'m mut BTreeMap<ClusterId, BranchObjects<'a>>,
@@ -215,6 +216,7 @@ impl<'a> BranchObjects<'a> {
         Ok(routes)
     }
 
+    /// Returns the route to a time in one window. An error names a segment that must first be read for `lookups`.
     fn at_time(
         &self,
         bases: &[Base],
@@ -238,6 +240,8 @@ impl<'a> BranchObjects<'a> {
             }
         };
 
+        // Segments have the time at which a write arrived, not that of its commit. The route therefore also reports the
+        // revisions around the target.
         let (earliest, latest) = (
             revision_at(time.saturating_sub(TOLERANCE))?,
             revision_at(time + TOLERANCE)?,
@@ -255,6 +259,7 @@ impl<'a> BranchObjects<'a> {
 
         let mut route = self.route(timeline, start, revision);
         route.around = Some((earliest.min(revision), latest.max(revision)));
+        // `clock` counts the jumps of the recorder's clock.
         if timeline.tip().is_some_and(|tip| tip.clock > window.clock) {
             route.notes.push(Note::ClockChanged(Timestamp(window.to)));
         }

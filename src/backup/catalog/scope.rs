@@ -102,6 +102,7 @@ impl Contents {
                 .extract_if(.., |_, manifest| !is_named(manifest))
                 .map(|(_, other)| other.cluster_id),
         );
+        // A branch keeps its timelines and markers if any of its manifests is left.
         for manifest in self.manifests.values() {
             others.remove(&manifest.cluster_id);
         }

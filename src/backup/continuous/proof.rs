@@ -76,6 +76,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         Some(snapshot) => replay.hash(&snapshot, &route, manifest.compact_revision).await?,
         None => None,
     };
+    // The replay has noted the unusable object only in its own copy of the listing.
     let Some(hash) = hash else {
         if let Some(listing) = &mut recording.state().listing {
             listing.contents.defects.extend(replay.listing.contents.defects);

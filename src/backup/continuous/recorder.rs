@@ -293,6 +293,7 @@ impl Watcher<'_> {
             if !self.can_continue(tip.timeline, &tip.segment) {
                 return Ok(Recorder::start(cluster_id, probe));
             }
+            // Reading removes a damaged segment from the backlog, so the next iteration tries the one before it.
             if let Some(file) = self.recording.read_waiting(&tip)? {
                 let failed = super::failure(self.recording.job.spool.display().to_string());
                 let (header, _) = segment::open(&file, tip.timeline, &tip.segment).map_err(failed)?;
@@ -327,6 +328,7 @@ impl Watcher<'_> {
                     state.stored = Some((timeline.id, (tip.last, tip.to)));
                     return Ok(Recorder::resume(timeline.id, tip, header.anchor_last));
                 }
+                // The timelines of the next iteration omit a segment that is noted as unusable.
                 (Err(error), Some(listing)) => listing.note_defect(&key, error)?,
                 (Err(error), None) => return Err(error),
             }
@@ -384,6 +386,8 @@ impl Watcher<'_> {
                     received = Instant::now();
                 }
                 Some(probe) = probes.next() => {
+                    // A silent watch counts as stalled only while the recorder is behind. An idle cluster sends no
+                    // events.
                     if !recorder.is_behind() {
                         received = Instant::now();
                     }
@@ -398,6 +402,7 @@ impl Watcher<'_> {
                         return Err(Interruption::Other(format!("the watch has stalled for {STALL:?}")));
                     }
 
+                    // Writes must not be archived before an earlier change of users or roles is noticed.
                     if recorder.has_due_changes(now())
                         && let Some(probe) = probe_changed_users(&keys, cluster_id, last_probe).await
                     {

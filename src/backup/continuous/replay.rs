@@ -141,6 +141,8 @@ impl Replay {
                 (cursor, sink) = match read.await {
                     Ok(advanced) => advanced,
                     Err(error) => {
+                        // If the first segment does not continue the snapshot, the snapshot belongs to another history
+                        // and gets the defect.
                         let is_foreign = is_first && matches!(error, archive::Error::Diverged(_));
                         let key = if is_foreign { &route.snapshot.key } else { &key };
                         return self
@@ -180,6 +182,7 @@ impl Replay {
         let timeline = self.timeline(route);
         let compacted = timeline.map_or(0, |timeline| timeline.compacted(route.revision));
         let mut compaction = None;
+        // If the cluster was compacted after the snapshot, a first pass finds the changes that the compaction kept.
         if compacted > snapshot.compacted.max(1) {
             let until = Route {
                 revision: compacted,

@@ -294,6 +294,7 @@ impl State {
                 to: to.exact(),
                 reason,
             }));
+            // Windows may overlap, so the next gap starts at the latest end so far.
             before = before.filter(|before| before.to > window.to).or(Some(window));
         }
         gaps
@@ -334,6 +335,7 @@ impl State {
             .own_windows(timelines, bases, self.known.identity.as_ref());
         let timelines = timelines.as_slice();
         let recorded = self.recorded();
+        // The window extends beyond its last segment for as long as the recorder has confirmed that no write followed.
         if let Some((id, (revision, time))) = recorded
             && let Some(open) = windows
                 .iter_mut()
@@ -415,6 +417,7 @@ fn deletion(found: &activity::MassDeletion) -> ArchiveDeletion {
 }
 
 impl Recording {
+    /// Stores what the operator knows, and returns the archive's status with its most important problem.
     pub fn report(&self, mut known: Known) -> Report {
         let mut state = self.state();
         state.operator_time = known.time.take().map_or_else(now, |time| time.0);
@@ -426,6 +429,7 @@ impl Recording {
         let problem = |reason: ConditionReason, message: &str| (reason.to_string(), abridge(message, TEXT_BYTES_MAX));
         let store = state.upload_problem.as_ref().or(state.listing_problem.as_ref());
         let store = store.map(|why| problem(ConditionReason::StoreUnreachable, why));
+        // A single queued segment is no backlog while the store works.
         let backlog = Some(state.backlog.count())
             .filter(|count| store.is_some() || *count > 1)
             .unwrap_or(0);
@@ -477,6 +481,7 @@ impl Recording {
 
         let refusal = state.refused_deletion.as_ref().map(|why| abridge(why, TEXT_BYTES_MAX));
         let is_reachable = store.is_none() && state.watch_problem.is_none();
+        // An older listing may lack a backup that the operator already knows, so it cannot justify another snapshot.
         let is_listing_current = state.listed_for.as_ref() == Some(&state.known);
         Report {
             archive: Some(state.status(listing, &timelines, &bases)),

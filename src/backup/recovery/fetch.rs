@@ -93,6 +93,8 @@ pub async fn fetch(
     fs::remove_file(into).await.ok();
     let file = create_private(into).await.map_err(&unwritable)?;
 
+    // The file is synced during the download, so that the disk works while the CPU does. Dropping `is_writing` starts
+    // the final sync, also after an error.
     let written = CancellationToken::new();
     let write = async {
         let is_writing = written.clone().drop_guard();

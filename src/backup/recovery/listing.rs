@@ -151,6 +151,7 @@ impl Listing {
     /// Manifests never change, so only new ones are read.
     async fn read_manifests(&mut self) -> Result<(), Error> {
         let (store, contents) = (&self.location.store, &mut self.contents);
+        // Deleted manifests are forgotten. Unreadable ones are retried, unless only their owner can make them readable.
         let keys = &contents.keys;
         contents
             .manifests

@@ -152,6 +152,8 @@ impl ClusterStores {
         self.push(store, access);
     }
 
+    /// Adds a policy or a backup to its store. `is_own` means that it belongs to this cluster, and `is_origin` that it
+    /// is in the directory from which the cluster bootstraps.
     fn add_object(&mut self, object: &EtcdBackup, is_own: bool, is_origin: bool) {
         let (name, cluster, is_policy) = (
             object.name_any(),
@@ -197,6 +199,7 @@ impl ClusterStores {
             if is_own {
                 store.queued_revision = store.queued_revision.max(queued);
             }
+            // A survey records the version for which it started, so a change of these inputs makes it stale.
             store.version = short_hash(&format!(
                 "{} {is_archiving} {} {:?}",
                 store.version,
@@ -251,6 +254,8 @@ impl ClusterStores {
             .filter(|(store, _)| !store.policies.is_empty())
             .map(|(_, access)| &access.store)
             .collect();
+        // One place can appear as several stores, for example with different encryption keys. A policy may still write
+        // to it through another of them.
         let is_written: Vec<bool> = self
             .access
             .iter()
@@ -275,6 +280,7 @@ impl ClusterStores {
                 let backups = store.backups.iter();
                 last_by_policy.extend(backups.filter_map(|backup| Some((policy_of(backup)?, backup.snapshot.taken))));
             }
+            // There is no bound while one of these policies has no later snapshot elsewhere.
             store.revision_max = last_by_policy.into_iter().try_fold(highest, |bound, (policy, last)| {
                 let following = elsewhere
                     .iter()

@@ -77,6 +77,8 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
             listing.contents.keys.insert(key);
         }
     }
+    // The catalog does no I/O. It is called again after the segments that it needs were read, and while a recorder is
+    // about to upload the target.
     let (mut lookups, end) = (Lookups::new(), Instant::now() + UPLOAD_WAIT);
     loop {
         note_missing_keys(&mut listing);

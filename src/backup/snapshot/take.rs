@@ -72,6 +72,7 @@ impl BackupJob {
             match timeout_at(end, read_manifest(store, key)).await.map_err(|_| late())? {
                 // An earlier attempt succeeded, and its result was lost.
                 Ok(manifest) if manifest.backup_uid.as_ref() == Some(&self.uid) => return Ok(manifest),
+                // The key is in use: it has the manifest of another backup, or one that cannot be parsed.
                 Ok(_) | Err(Error::Manifest { .. }) => {}
                 Err(Error::Missing { .. }) => free.push(key),
                 // Credentials that may only write depend on unique keys and conditional writes.
@@ -105,6 +106,7 @@ impl BackupJob {
             stored => stored?,
         };
         let snapshot = &files.snapshot.0;
+        // The spool may hold only two copies of the database, and a trial restore creates another one.
         if files.artifact.0 != *snapshot {
             spool.remove(&files.artifact.0).await;
         }
@@ -230,6 +232,7 @@ impl BackupJob {
         }
 
         let manifest = Manifest {
+            // Format 2 only adds encryption, and a reader rejects formats that it does not know.
             format: if seal.is_some() { FORMAT } else { 1 },
             backup: self.name.clone(),
             cluster: self.cluster.clone(),

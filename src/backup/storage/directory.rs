@@ -156,6 +156,7 @@ pub async fn list(root: &Path, prefix: &str, found: Found<'_>) -> Result<(), Err
         let mut entries = match step(fs::read_dir(&dir)).await {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            // Directories of the file system itself, such as `lost+found`, hold no backups.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied && dir != root && is_of_volume(&dir) => {
                 continue;
             }

@@ -156,6 +156,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             .with(|state| state.index.select(range, self.revision(), limit + 1, false).0);
         let next = found.get(limit).map(|entry| entry.key.clone());
         found.truncate(limit);
+        // A deletion that takes several calls counts once, in the last one.
         if next.is_none() {
             self.operations += 1;
             self.shared.counts.delete();

@@ -232,6 +232,7 @@ impl Execution {
         self.plan.steps.push_front(Step::Delete(DeleteRangeRequest {
             key,
             range_end,
+            // The first step has read the previous values of the whole range.
             prev_kv: false,
         }));
         Ok(None)

@@ -75,6 +75,7 @@ pub(super) struct TimelinePass<'a> {
 }
 
 impl TimelinePass<'_> {
+    /// Lists the rest of one timeline into `keys`, and skips the pages that no replay needs.
     pub async fn run(&self, keys: &mut Thinning) -> Result<(), Error> {
         let (mut position, mut searched, mut furthest) = (self.timeline.position.clone(), None, None);
         loop {
@@ -89,6 +90,8 @@ impl TimelinePass<'_> {
             };
 
             let mut skipped = page.keys.last().and_then(|key| keys.skip(key));
+            // If no replay continues after this page, jump to the start of the next one, or to the timeline's end.
+            // `searched` prevents a second search for the same target.
             if let Some((first, last)) = self.segments(&page).next().zip(self.segments(&page).next_back())
                 && let Some(target) = self.next_target(keys, last.after)
                 && searched.replace(target) != Some(target)

@@ -95,6 +95,7 @@ enum Role {
     Needed,
 }
 
+/// Rates how much the resolver depends on each branch. A branch with several roles gets the highest one.
 fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role> {
     let (identity, anchor) = match &question.subject {
         Subject::Known(identity) => (Some(identity), Some(identity.cluster_id)),
@@ -155,6 +156,7 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
         }
     }
 
+    // An orphan has only segments, so it may belong to any lineage. The resolver considers its revisions too.
     if let Some(orphan) = graph
         .nodes()
         .filter(|node| node.is_orphan())

@@ -152,6 +152,7 @@ impl CloudContext<'_> {
             Some((builder, AZURE_FIELD))
         };
 
+        // This flag is set in pods, which must not look for a user's credentials.
         if self.refuse_node_addresses {
             return identity().ok_or_else(|| Error::Invalid {
                 field: AZURE_FIELD,

@@ -58,6 +58,7 @@ impl MetadataIdentity {
                 Err(error) => error,
             };
 
+            // On a user's machine, the server is only the last place to look for credentials, and may not exist.
             let is_absent = self.is_local && attempts == LOCAL_ATTEMPTS_MAX;
             let source = if self.is_local {
                 format!(

@@ -140,6 +140,7 @@ impl Bucket {
                     "the bucket is full: raise its quota or shorten the retention",
                 )
             }
+            // With a path in the endpoint, the server takes a listing for a request to read an object.
             (_, 200 | 400 | 404 | 501) if doing == LISTING && self.endpoint_has_path => {
                 setting(ENDPOINT_FIELD, PATH_REMEDY)
             }

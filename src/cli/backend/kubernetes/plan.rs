@@ -76,6 +76,7 @@ pub async fn plan(
         let backups = backups(client, &namespace, &manifests.backups).await?;
         let pods = Api::namespaced(client.clone(), &namespace);
         let status = live.status.clone().unwrap_or_default();
+        // Only external members have a client URL in the status. The others are reached through port forwards.
         if status.members.iter().any(|member| member.client_url.is_none()) {
             super::forward::check_permission(&pods).await?;
         }

@@ -224,6 +224,7 @@ impl Reader {
             }
             error
         };
+        // The pod writes the response as one line of JSON, and then the excerpt.
         let copy = async {
             let (mut stdout, mut response) = (BufReader::new(stdout), String::new());
             stdout.read_line(&mut response).await?;

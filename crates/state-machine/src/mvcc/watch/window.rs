@@ -87,6 +87,7 @@ impl Window {
                 Some(changes) => reader.look_up(&changes)?,
                 None => reader.scan(from)?,
             }
+            // The reader moves `end` back to the last revision that fits.
             if reader.end < from {
                 return Ok(None);
             }
@@ -184,6 +185,7 @@ impl<D: Disk> Reader<'_, D> {
 
     /// Adds the event of a record if it is watched, or ends the window before it.
     fn add(&mut self, revision: Revision, deleted: bool, record: Bytes) -> Result<ControlFlow<()>, Error> {
+        // The budget is checked only between revisions, because a window must not split one.
         if revision.main != self.current {
             if self.budget.revisions_max == 0 || self.budget.bytes_max == 0 {
                 self.end = revision.main - 1;
@@ -211,6 +213,7 @@ impl<D: Disk> Reader<'_, D> {
         }
         self.budget.bytes_max = self.budget.bytes_max.saturating_sub(bytes);
 
+        // This revision alone is too large for the memory, so the window ends without any of its events.
         if self.revision_bytes > self.memory.revision_bytes_max() {
             self.events.retain(|event| event.kv.mod_revision < revision.main);
             self.end = revision.main - 1;

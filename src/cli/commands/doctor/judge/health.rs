@@ -115,6 +115,8 @@ pub(super) fn spread(facts: &Facts) -> Finding {
         .as_ref()
         .and_then(|managed| managed.spread_problem.as_ref())
     {
+        // Neither proves a risk: `Unknown` means that the nodes cannot be listed, and `Uneven` only that a better
+        // spread is possible.
         Some(condition) if !condition.is_false() || condition.reason == ConditionReason::Uneven => Verdict::Warn,
         _ => pass_if(seen.is_none()),
     };
