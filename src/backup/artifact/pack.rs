@@ -41,8 +41,8 @@ pub(crate) async fn receive(
 
     let mut stream = member.snapshot().await?;
     let (mut piece, mut bytes, mut is_complete) = (Vec::new(), 0, false);
-    let mut is_open = true;
-    while is_open {
+    let mut should_read = true;
+    while should_read {
         let message = tokio::time::timeout(CHUNK_TIMEOUT, stream.message()).await;
         let message = message.map_err(|_| broken(format!("stalled: no data for {CHUNK_TIMEOUT:?}")))?;
         match message.map_err(|error| broken(format!("interrupted: {error}")))? {
@@ -50,13 +50,13 @@ pub(crate) async fn receive(
                 piece.extend_from_slice(message.blob());
                 is_complete = message.remaining_bytes() == 0;
             }
-            None => is_open = false,
+            None => should_read = false,
         }
 
-        if piece.len() >= PIECE || !is_open {
+        if piece.len() >= PIECE || !should_read {
             let piece = Bytes::from(std::mem::replace(&mut piece, Vec::with_capacity(PIECE)));
             for writer in &writers {
-                is_open &= writer.worker.send(piece.clone()).await;
+                should_read &= writer.worker.send(piece.clone()).await;
             }
             bytes += piece.len() as u64;
         }

@@ -275,7 +275,7 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
     let listener = listener.with_context(|| format!("cannot listen on port {REPORT_PORT}"))?;
     let reporter = Arc::clone(&recording);
     tokio::spawn(http_server::serve(listener, "report", move |request| {
-        let (reporter, is_known) = (Arc::clone(&reporter), request.uri().path() == path);
+        let (reporter, is_report_path) = (Arc::clone(&reporter), request.uri().path() == path);
         async move {
             let body = Limited::new(request.into_body(), 1 << 20).collect();
             let body = tokio::time::timeout(std::time::Duration::from_secs(5), body)
@@ -283,7 +283,7 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
                 .ok()
                 .and_then(Result::ok);
             match body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()) {
-                Some(known) if is_known => http_server::text(
+                Some(known) if is_report_path => http_server::text(
                     StatusCode::OK,
                     serde_json::to_vec(&reporter.report(known)).unwrap_or_default(),
                 ),

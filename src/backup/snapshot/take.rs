@@ -178,7 +178,7 @@ impl BackupJob {
         spool: &Spool,
     ) -> Result<(Manifest, Received, Ordering), Error> {
         let seal = self.location.keys.first();
-        let stated = member.status().await?;
+        let status = member.status().await?;
         let started_at = Some(Timestamp::now());
         let files = pack::receive(member, &spool.dir, self.compression, seal.cloned()).await?;
         let ((path, streamed), (_, artifact)) = (&files.snapshot, &files.artifact);
@@ -219,7 +219,7 @@ impl BackupJob {
             compact_revision: compacted,
         };
         let mut hash_votes = HashVotes::weigh(own, &responses);
-        hash_votes.add_undecided(stated.member_id, &self.undecided);
+        hash_votes.add_undecided(status.member_id, &self.undecided);
         let hexadecimal = |ids: &[u64]| ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>();
         if hash_votes.support == Ordering::Less {
             return Err(Error::Stream {
@@ -240,11 +240,11 @@ impl BackupJob {
             cluster_uid: self.cluster_uid.clone(),
             backup_uid: Some(self.uid.clone()),
             parent: self.parent.clone(),
-            member_id: format!("{:x}", stated.member_id),
-            etcd_version: stated.version.clone(),
+            member_id: format!("{:x}", status.member_id),
+            etcd_version: status.version.clone(),
             revision: snapshot.last_record,
-            raft_term: stated.term,
-            raft_index: Some(stated.applied_index),
+            raft_term: status.term,
+            raft_index: Some(status.applied_index),
             keys,
             live_keys: live_keys.ok(),
             hash,

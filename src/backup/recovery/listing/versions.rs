@@ -89,7 +89,7 @@ impl TimelinePass<'_> {
                 return Ok(());
             };
 
-            let mut skipped = page.keys.last().and_then(|key| keys.skip(key));
+            let mut skip_to = page.keys.last().and_then(|key| keys.skip(key));
             // If no replay continues after this page, jump to the start of the next one, or to the timeline's end.
             // `searched` prevents a second search for the same target.
             if let Some((first, last)) = self.segments(&page).next().zip(self.segments(&page).next_back())
@@ -101,12 +101,12 @@ impl TimelinePass<'_> {
                     Some(revision) => revision,
                     None => self.search(last, target, page_revisions).await?,
                 };
-                skipped = skipped.max(Some(self.key_before(revision)));
+                skip_to = skip_to.max(Some(self.key_before(revision)));
             }
             // A server that ignores an unknown key must not be sent to the same one again.
-            let skipped = skipped.filter(|key| next.precedes(key) && Some(key) > furthest.as_ref());
-            furthest = furthest.max(skipped.clone());
-            position = skipped.map_or(next, Position::after);
+            let skip_to = skip_to.filter(|key| next.precedes(key) && Some(key) > furthest.as_ref());
+            furthest = furthest.max(skip_to.clone());
+            position = skip_to.map_or(next, Position::after);
         }
     }
 

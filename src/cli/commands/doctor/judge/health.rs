@@ -274,7 +274,7 @@ pub(super) fn certificates(facts: &Facts) -> Finding {
     }
 
     let days = |end: i64| (end - facts.now).div_euclid(DAY);
-    let first = facts
+    let first_to_expire = facts
         .members
         .iter()
         .filter_map(|member| {
@@ -284,7 +284,7 @@ pub(super) fn certificates(facts: &Facts) -> Finding {
                 .map(|certificate| (member, days(certificate.not_after)))
         })
         .min_by_key(|(_, days)| *days);
-    let Some((member, days)) = first else {
+    let Some((member, days)) = first_to_expire else {
         let plain = serves_plain_text(facts);
         let seen = if plain {
             "no certificates: clients connect without TLS"
