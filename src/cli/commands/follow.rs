@@ -57,7 +57,7 @@ pub(super) async fn follow(
     done: impl Fn(&KnownCluster) -> bool,
 ) -> anyhow::Result<KnownCluster> {
     let start = Instant::now();
-    let mut first = None;
+    let mut first_blocker = None;
     let end = start + Duration::from_secs(wait.timeout);
     let mut printed = (String::new(), None);
     loop {
@@ -67,11 +67,11 @@ pub(super) async fn follow(
         }
 
         let blocked_by = known.status.plan.as_ref().and_then(|plan| plan.blocked_by.clone());
-        let first: &Option<String> = first.get_or_insert(blocked_by);
+        let first_blocker: &Option<String> = first_blocker.get_or_insert(blocked_by);
         let line = match &known.status.plan {
             Some(plan) => match &plan.blocked_by {
                 // The status is from before the request, which may be an approval.
-                Some(why) if Some(why) == first.as_ref() && start.elapsed() < STALE_MAX => {
+                Some(why) if Some(why) == first_blocker.as_ref() && start.elapsed() < STALE_MAX => {
                     "waiting for the operator".to_owned()
                 }
                 Some(why) => format!("blocked: {why}"),

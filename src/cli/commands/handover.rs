@@ -254,8 +254,8 @@ impl NewMember {
         let listed = members
             .iter()
             .flat_map(|m| m.peer_urls.iter().map(move |url| format!("{}={url}", m.name)));
-        let known = members.iter().any(|m| m.peer_urls.contains(peer_url));
-        let new = (!known).then(|| format!("{name}={peer_url}"));
+        let is_added = members.iter().any(|m| m.peer_urls.contains(peer_url));
+        let new = (!is_added).then(|| format!("{name}={peer_url}"));
         // A member has no name in the list before it starts.
         let listed = listed.map(|entry| {
             if entry == format!("={peer_url}") {
@@ -286,7 +286,7 @@ impl NewMember {
         }
 
         let add = format!("etcdctl member add {name} --learner --peer-urls={peer_url}");
-        (!known).then_some(add).into_iter().chain([start]).collect()
+        (!is_added).then_some(add).into_iter().chain([start]).collect()
     }
 }
 

@@ -142,7 +142,7 @@ impl Writer {
 
         let expected: Vec<u64> = acknowledged
             .iter()
-            .filter(|(_, history)| **history <= revision)
+            .filter(|(_, written_at)| **written_at <= revision)
             .map(|(number, _)| *number)
             .collect();
         for number in &expected {
@@ -155,7 +155,9 @@ impl Writer {
         for number in found.keys() {
             ensure!(*number <= attempted, "key {number} was never written");
             ensure!(
-                acknowledged.get(number).is_none_or(|history| *history <= revision),
+                acknowledged
+                    .get(number)
+                    .is_none_or(|written_at| *written_at <= revision),
                 "write {number} is newer than the backup"
             );
         }

@@ -227,7 +227,7 @@ impl Objects {
             "1 while a failure in this cluster halts an update from the operator",
         );
         let mut revision = simple("cluster_revision", "Revision of the key space");
-        let mut ends = simple(
+        let mut expiry = simple(
             "cluster_certificate_expiry_timestamp_seconds",
             "Earliest expiry of a certificate or CA that members or clients depend on",
         );
@@ -312,7 +312,7 @@ impl Objects {
             }
             let certificates = status.members.iter().map(|member| member.cert_not_after.as_deref());
             if let Some(first) = certificates.filter_map(seconds).reduce(f64::min) {
-                ends.samples.push((labels(cluster.as_ref()), first));
+                expiry.samples.push((labels(cluster.as_ref()), first));
             }
         }
 
@@ -320,15 +320,15 @@ impl Objects {
         for gauge in [&conditions, &blocked, &clients, &copies, &verified] {
             gauge.encode(encoder)?;
         }
-        for gauge in [&desired, &ready, &quota, &revision, &ends, &failed] {
+        for gauge in [&desired, &ready, &quota, &revision, &expiry, &failed] {
             gauge.encode(encoder)?;
         }
         Ok(())
     }
 
     fn encode_backups(&self, encoder: &mut DescriptorEncoder, all: &[Arc<EtcdBackup>]) -> Result<(), std::fmt::Error> {
-        let mut of_clusters: BTreeMap<(String, String), f64> = BTreeMap::new();
-        let mut of_policies = of_clusters.clone();
+        let mut verified_by_cluster: BTreeMap<(String, String), f64> = BTreeMap::new();
+        let mut verified_by_policy = verified_by_cluster.clone();
         let mut completed: BTreeMap<_, Timestamp> = BTreeMap::new();
         for backup in all {
             let namespace = backup.namespace().unwrap_or_default();
@@ -343,10 +343,10 @@ impl Objects {
                     }
                 };
                 update(
-                    &mut of_clusters,
+                    &mut verified_by_cluster,
                     backup.spec.cluster_ref.as_ref().map(|of| of.name.clone()),
                 );
-                update(&mut of_policies, policy_of(backup));
+                update(&mut verified_by_policy, policy_of(backup));
             }
             if let Some(run) = convert::run(backup).filter(|run| run.phase == Phase::Completed) {
                 let newest = completed.entry(purpose(backup)).or_insert(run.scheduled);
@@ -402,7 +402,7 @@ impl Objects {
                 && verifies
             {
                 last.samples.push((labels(backup.as_ref()), at));
-                let found = of_policies.get(&(namespace.1.clone(), name.1.clone()));
+                let found = verified_by_policy.get(&(namespace.1.clone(), name.1.clone()));
                 newest_verified
                     .samples
                     .push(([namespace, name], found.copied().unwrap_or(0.0)));
@@ -413,7 +413,7 @@ impl Objects {
             "cluster_backup_verified_timestamp_seconds",
             "When the newest backup of a cluster was verified",
         );
-        let samples = of_clusters.into_iter();
+        let samples = verified_by_cluster.into_iter();
         verified.samples = samples
             .map(|((namespace, cluster), at)| ([("namespace", namespace), ("name", cluster)], at))
             .collect();

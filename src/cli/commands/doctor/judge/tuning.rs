@@ -25,7 +25,7 @@ fn milliseconds(facts: &Facts, flag: &str, default: u64) -> BTreeSet<u64> {
 pub(super) fn heartbeat(facts: &Facts) -> Finding {
     let check = "--heartbeat-interval (default 100ms, on slow networks 250ms)";
     let values = milliseconds(facts, "heartbeat-interval", 100);
-    let Some(value) = values.first().copied() else {
+    let Some(shortest) = values.first().copied() else {
         return unseen(Section::Tuning, check, NO_FLAGS, "check the flags of the members");
     };
 
@@ -35,7 +35,7 @@ pub(super) fn heartbeat(facts: &Facts) -> Finding {
         seen.push_str(&format!(", round-trip time {:.1} ms (p99)", seconds * 1000.0));
     }
 
-    let too_short = value < 100 || trip.is_some_and(|(seconds, _)| seconds * 1000.0 > value as f64);
+    let too_short = shortest < 100 || trip.is_some_and(|(seconds, _)| seconds * 1000.0 > shortest as f64);
     let fix = if values.len() > 1 {
         ONE_VALUE
     } else {

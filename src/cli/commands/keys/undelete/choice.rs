@@ -68,19 +68,19 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
     };
 
     // Returns the shape of the selected run, if the excerpt has all of it.
-    let complete = |excerpt: &Excerpt| {
+    let shape_if_complete = |excerpt: &Excerpt| {
         let found = deletions::find(excerpt, &filter, &criteria)?;
         let start = found.selected.map(|index| found.runs[index].start);
         anyhow::Ok(start.filter(|start| !start.is_partial).map(|start| start.shape))
     };
     // Only the archive has the timestamps that tell runs apart. The deletion of a namespace does not need them.
     let is_live_enough = |excerpt: &Excerpt| {
-        let is_whole = excerpt.parts.iter().all(|part| part.first <= 1) && !has_archive;
-        Ok(is_whole || complete(excerpt)? == Some(Shape::Namespace))
+        let has_all_history = excerpt.parts.iter().all(|part| part.first <= 1) && !has_archive;
+        Ok(has_all_history || shape_if_complete(excerpt)? == Some(Shape::Namespace))
     };
     let excerpt = sources
         .changes(Discarded::Omit, &is_live_enough, &|excerpt| {
-            Ok(complete(excerpt)?.is_some())
+            Ok(shape_if_complete(excerpt)?.is_some())
         })
         .await?;
 

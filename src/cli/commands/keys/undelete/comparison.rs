@@ -21,14 +21,15 @@ pub(super) async fn compare(
     overwrite: bool,
     plan: &mut Plan,
 ) -> anyhow::Result<Vec<Write>> {
-    let (mut writes, mut gone, mut leases, mut progress) = (Vec::new(), Vec::new(), BTreeMap::new(), Progress::new());
+    let (mut writes, mut gone_uids, mut is_lease_alive, mut progress) =
+        (Vec::new(), Vec::new(), BTreeMap::new(), Progress::new());
     for (number, batch) in choice.keys.chunks(READ_KEYS).enumerate() {
         let keys: Vec<Bytes> = batch.iter().map(|candidate| candidate.key.clone()).collect();
         for (candidate, present) in batch.iter().zip(retry(|| live.keys.get(&keys, 0)).await?) {
             let old = choice.excerpt.change(candidate.offset)?;
             let metadata = kubernetes::metadata(&old.value);
-            if old.lease != 0 && !leases.contains_key(&old.lease) {
-                leases.insert(old.lease, retry(|| live.keys.lease_ttl(old.lease)).await?.is_some());
+            if old.lease != 0 && !is_lease_alive.contains_key(&old.lease) {
+                is_lease_alive.insert(old.lease, retry(|| live.keys.lease_ttl(old.lease)).await?.is_some());
             }
 
             let current = present
@@ -39,12 +40,12 @@ pub(super) async fn compare(
             // An interrupted undelete has left such an object without its owner references. It exists, but still has to
             // be completed.
             let is_detached = candidate.is_detached && is_same_object;
-            let never = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, false));
-            let skip = never.or(match &present {
+            let fixed_skip = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, false));
+            let skip = fixed_skip.or(match &present {
                 Some(_) if is_detached => None,
                 Some(present) if present.value == old.value => Some(Skip::Unchanged),
                 Some(_) if !overwrite => Some(Skip::Exists),
-                _ => (leases.get(&old.lease) == Some(&false)).then_some(Skip::LeaseEnded),
+                _ => (is_lease_alive.get(&old.lease) == Some(&false)).then_some(Skip::LeaseEnded),
             });
             let Some(skip) = skip else {
                 plan.warnings.extend(lost_volume(live, &old, metadata.as_ref()).await?);
@@ -57,7 +58,7 @@ pub(super) async fn compare(
 
             *plan.skipped.entry(skip.describe()).or_default() += 1;
             if !is_same_object {
-                gone.extend(metadata.map(|metadata| metadata.uid));
+                gone_uids.extend(metadata.map(|metadata| metadata.uid));
             }
             if let Some(current) = current.filter(|current| skip == Skip::Exists && current.is_terminating) {
                 ensure!(
@@ -83,7 +84,7 @@ pub(super) async fn compare(
 
     // The garbage collector would delete a restored object again if its owners stay missing.
     let objects = writes.iter().map(|write| (write.uid.as_str(), write.owners.as_slice()));
-    let abandoned = undelete::abandoned(gone.iter().map(String::as_str), objects);
+    let abandoned = undelete::abandoned(gone_uids.iter().map(String::as_str), objects);
     if !abandoned.is_empty() {
         writes.retain(|write| !abandoned.contains(&write.uid));
         *plan.skipped.entry(Skip::OwnerGone.describe()).or_default() += abandoned.len();
