@@ -336,6 +336,8 @@ impl RunLoop {
 
         self.drain.tick(self.waiters.finished_requests(), now);
         let is_draining = self.drain.is_active(now, self.shared.limits.election_timeout);
+        // Clients are sent to other members if this one is about to be removed, or if its disk hangs while another
+        // member leads. Lease renewals need no disk, and their clients may know no other endpoint.
         let refuses = if is_removed {
             Refusal::Everything
         } else if is_draining || (stalled && !self.replica.is_leader() && self.replica.leader() != 0) {
@@ -345,6 +347,7 @@ impl RunLoop {
             Refusal::Nothing
         };
         self.shared.refuses_clients.send_if_modified(|current| {
+            // Only the variant is compared, so `applied` remains the index at which the refusal started.
             let is_new = std::mem::discriminant(current) != std::mem::discriminant(&refuses);
             if is_new {
                 *current = refuses;

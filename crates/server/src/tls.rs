@@ -128,6 +128,7 @@ impl Tls {
             server: Reloading::default(),
             client: Reloading::default(),
         };
+        // Load the files now, so that unusable ones fail the start instead of the first handshake.
         if tls.can_serve() {
             tls.server_config()?;
         }

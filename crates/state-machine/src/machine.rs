@@ -209,6 +209,7 @@ impl<D: Disk> StateMachine<D> {
             audits: Vec::new(),
         };
         machine.write_missing_records()?;
+        // These records belong to no entry, so the hash of their writes is discarded.
         machine.backend.take_writes_hash();
         Ok(machine)
     }

@@ -63,6 +63,7 @@ impl Url {
         let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
         let (authority, path) = rest.split_at(end);
         let address = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+        // In an IPv6 address without a port, such as `[::1]`, the last colon does not start a port.
         if let Some((_, port)) = address.rsplit_once(':')
             && !port.ends_with(']')
             && !port.bytes().all(|b| b.is_ascii_digit())

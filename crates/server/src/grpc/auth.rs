@@ -191,6 +191,7 @@ impl Api {
         let member = &self.member;
         let auth = &member.auth;
         current_record().set_user(&request.name);
+        // The login counts against the limits of the user that it names, before the password is verified.
         let claimed = Caller::User(AuthInfo {
             username: request.name.clone(),
             revision: 0,
@@ -217,6 +218,7 @@ impl Api {
                 }),
                 ..InternalRaftRequest::default()
             };
+            // The client is not logged in yet. `AuthDisabled` only serves to propose the entry without a user.
             let mut response = match member
                 .propose(
                     "Authenticate",

@@ -280,6 +280,7 @@ impl DirectCalls {
 }
 
 impl Calls for DirectCalls {
+    /// Returns `false` to leave the call to the service.
     fn start(&mut self, stream: u32, head: &RequestHead) -> bool {
         let method = match head.path.as_ref() {
             b"/etcdserverpb.KV/Put" => Method::Put,

@@ -145,6 +145,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
         rev: header_revision(&txn),
         lease,
     };
+    // A lease that campaigns again keeps its key, and with it its place in the queue.
     let existing = if txn.succeeded { None } else { first_key(&txn, 0) };
     if let Some(kv) = existing {
         leader.rev = kv.create_revision;

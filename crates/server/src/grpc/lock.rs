@@ -60,6 +60,7 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
     } else {
         first_key(&txn, 0).map_or(0, |kv| kv.create_revision)
     };
+    // The second operation has read the oldest key. If that is this lease's key, it owns the lock already.
     if first_key(&txn, 1).is_none_or(|owner| owner.create_revision == revision) {
         let header = txn.header;
         return Ok(LockResponse { header, key });

@@ -95,6 +95,7 @@ impl Renewals {
         let mut renewal: Boxed<Outcome> = Box::pin(async move {
             let caller = api.caller(&metadata).await;
             match api.member.renew_lease(&caller, id, &limit).await {
+                // A TTL of 0 reports that the lease is gone. An error would end the stream for all its leases.
                 Err(Error::Refused(Refusal::LeaseNotFound)) => Ok(response(0)),
                 result => result.map(response),
             }

@@ -89,6 +89,8 @@ impl Handle {
         loop {
             let chunk = database.next().await.transpose().map_err(failed)?;
             let is_last = chunk.is_none();
+            // The final `None` tells the writer that the file is complete. Sending fails only if the writer has failed,
+            // whose error is returned below.
             if chunks.send(chunk).await.is_err() || is_last {
                 break;
             }

@@ -135,7 +135,8 @@ where
         if let Ok(result) = tokio::time::timeout(options.grace_period, poll_fn(|cx| connection.poll(cx))).await {
             break result;
         }
-        // Watches would wait for as long as this server does.
+        // Calls that outlast the grace period are ended, or watches would hang for as long as this member does. The
+        // connection stays open only for streams that are not refused, such as lease renewals.
         if connection.refusal == Refusal::Everything || !connection.end_all_but_renewals() {
             return Ok(());
         }
@@ -352,6 +353,8 @@ where
                 self.http.reset(stream, ErrorCode::RefusedStream);
             }
             Event::Request { stream, is_last } => {
+                // `calls` serves the frequent calls on this task. They all have a body, so a request that ends with its
+                // headers goes to the service.
                 let calls = self.calls.as_mut().filter(|_| !is_last);
                 if !calls.is_some_and(|calls| calls.start(stream, self.http.request())) {
                     self.start_task(stream, is_last);

@@ -157,6 +157,7 @@ impl PeerClient {
     /// Builds a request to `url` + `path` with the headers that identify this member.
     pub fn request(&self, method: Method, url: &str, path: &str, body: PeerBody) -> io::Result<Request<PeerBody>> {
         let parsed = parse_url(url)?;
+        // A plaintext request through a proxy contains the whole URL. The inner option has the proxy's credentials.
         let proxy = self.proxies.forwarding(&parsed);
         let target = match proxy {
             Some(_) => format!("{url}{path}"),

@@ -204,6 +204,8 @@ impl Decoder {
         }
     }
 
+    /// Decodes a frame of type 1: the type byte, the number of entries, each entry after its length, and the commit
+    /// index. Each number takes 8 bytes. Returns `None` until the frame is complete.
     fn app_entries(&mut self, input: &mut BytesMut) -> Result<Option<Message>, CodecError> {
         if input.len() < 9 {
             return self.wait_for(9);

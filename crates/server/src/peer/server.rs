@@ -58,6 +58,7 @@ impl Transport {
                 self.add_unknown_sender(request.headers());
                 self.receive_message(request).await
             }
+            // A sender uses this request to find out whether it may compress its snapshot.
             COMPRESSED_SNAPSHOT_PATH if request.method() == Method::GET => Ok(response::empty(StatusCode::NO_CONTENT)),
             "/raft/snapshot" | COMPRESSED_SNAPSHOT_PATH => {
                 expect(Method::POST)?;

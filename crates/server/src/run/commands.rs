@@ -49,6 +49,7 @@ impl RunLoop {
             }
             Command::WaitApplied { index, reply } => {
                 self.waiters.add_index(index, reply);
+                // The index may be applied already.
                 self.waiters.applied(self.replica.applied());
                 Ok(())
             }
@@ -90,6 +91,7 @@ impl RunLoop {
                 Ok(())
             }
             Command::Prefetched => self.feed(Input::Prefetched),
+            // `run_round` ends the loop instead of passing this command on.
             Command::Stop => Ok(()),
         }
     }

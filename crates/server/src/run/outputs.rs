@@ -82,6 +82,7 @@ impl RunLoop {
             }
             Output::Removed => {
                 tracing::warn!("this member was removed from the cluster; its data directory must not be used again");
+                // This is when the run loop will end. Until then, the member can inform the others of its removal.
                 self.removed_at.get_or_insert(Instant::now() + REMOVED_DELAY);
             }
         }

@@ -73,6 +73,8 @@ pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Resu
     }
 
     let joined = join(client, own_urls, &others).await?;
+    // The incarnation identifies this data directory. If a peer knows the member with another one, the member has lost
+    // its data.
     let incarnation = Incarnation {
         name: replica_config.incarnation,
         adopted: false,

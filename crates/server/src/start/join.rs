@@ -57,6 +57,7 @@ pub(super) async fn join(client: &PeerClient, own: &[Url], others: &[&Vec<Url>])
         if let Some(joined) = most_credible(&matches) {
             return Ok(joined.clone());
         }
+        // Only failed requests are retried: peers may reject this member's certificate until its DNS name is published.
         if failure.is_none() || Instant::now() >= deadline {
             let failure = failure
                 .as_deref()

@@ -133,6 +133,8 @@ async fn serve_client_url(
     member: Arc<Member>,
     stop: Stop,
 ) {
+    // etcd's test suite sets this variable and expects each request's authority in the output. Direct calls do not
+    // print it, so they are disabled then.
     let debug = std::env::var("GODEBUG").is_ok_and(|value| value.contains("http2debug=2"));
     serve(listener, tls, options, traffic, stop, move |connection| {
         let grpc =

@@ -67,6 +67,7 @@ impl<D: Disk> StateMachine<D> {
             return Ok(applied);
         }
 
+        // Reset the hash of this entry's writes, to exclude what compactions wrote since the last entry.
         self.backend.take_writes_hash();
         match self
             .cluster

@@ -145,6 +145,8 @@ impl<D: Disk> StateMachine<D> {
             return Ok(applying);
         }
 
+        // A request that exceeds the quota is still executed. `finish_entry` then replaces its response with `NoSpace`
+        // and requests the alarm.
         applying.fits_quota = self.fits(&request);
         match self.execute(request, &caller, responds(outcome.id), entry, now, &mut outcome.actions)? {
             Started::Done(result) => outcome.result = Some(result),

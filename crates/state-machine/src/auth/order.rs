@@ -60,6 +60,8 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
                 return;
             }
 
+            // The element before the range is no greater than any in it. If the pivot equals it, the pivot is the
+            // minimum, and only the greater elements still need sorting.
             if from > 0 && !self.less(from - 1, pivot) {
                 from = self.partition_equal(from, to, pivot);
                 continue;

@@ -108,6 +108,7 @@ impl AuthTable {
         };
 
         for (name, user, record) in users {
+            // etcd stores unknown fields of the options, so they are part of the database's hash and must be kept.
             let encoded = wire::find(&record, OPTIONS_FIELD.into());
             self.keep_unknown_options(&name, user.options.unwrap_or_default(), encoded);
             self.insert_user(name, user);

@@ -45,6 +45,7 @@ impl AuthTable {
             decode_hash(&request.hashed_password)?
         };
 
+        // etcd stores unknown fields of the options, so they are part of the database's hash and must be kept.
         self.keep_unknown_options(&request.name, options, encoded_options);
         let name = Bytes::copy_from_slice(request.name.as_bytes());
         self.put_user(

@@ -137,6 +137,7 @@ impl<D: Disk> Snapshot<D> {
         let first_puts = tables().filter_map(|table| table.iter_from(b"").find(|(_, value)| value.is_some()));
         let end = first_puts.map(|(key, _)| &key[..]).chain(to).min();
         let first_change = tables().filter_map(|table| Some(table.iter_from(b"").next()?.0)).min();
+        // Below `end`, every uncommitted change is a deletion.
         let is_deleted = |key: &Bytes| first_change.is_some_and(|first| key >= first) && self.pending(key).is_some();
 
         let mut rest: Option<&[u8]> = Some(b"");
@@ -151,6 +152,7 @@ impl<D: Disk> Snapshot<D> {
             rest = end;
         }
 
+        // A cursor reads what the sweep has left: the pairs from `end` on, or all if the bucket cannot be swept.
         let Some(from) = rest else { return Ok(()) };
         let (mut summary, mut pairs) = (S::default(), 0);
         self.for_each(from, to, |key, value| {

@@ -353,6 +353,7 @@ impl Lessor {
             expiry.saturating_sub(now)
         };
 
+        // Leases are counted in windows that start with a length of one second. Those beyond the rate are delayed.
         let mut base = left(self, order[0]);
         let mut next = base + second;
         let mut ending = 0usize;

@@ -273,6 +273,7 @@ impl<D: Disk> CompactJob<D> {
 
         Ok(CompactResult {
             compaction: self.compaction,
+            // The next commit copies kept records only from leaves that have lost a record.
             surviving_bytes: if dropped.is_empty() { 0 } else { kept_bytes },
             dropped,
             done,

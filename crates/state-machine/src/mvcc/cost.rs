@@ -71,6 +71,7 @@ impl<D: Disk> ReadView<D> {
                 .index
                 .get(key, request.revision)
                 .map_or((0, 0), |found| (1, found.size.bytes())),
+            // The index has no totals for earlier revisions, so everything stored in the range is the upper bound.
             _ => (totals.entries, totals.stored_bytes),
         };
 
@@ -91,6 +92,7 @@ impl<D: Disk> ReadView<D> {
         let record_bytes = bytes / keys.max(1) as u64;
         let scanned_per_key = match request.sort_target() {
             SortTarget::Value => record_bytes,
+            // This check fails for a sort or a revision filter, both of which visit every key in the range.
             _ if crate::txn::check_range_stream(request).is_err() => KEY_BYTES,
             _ => 0,
         };

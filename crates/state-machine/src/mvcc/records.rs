@@ -238,6 +238,8 @@ impl Records {
                     prost::encoding::message::encode(field, &key_only(entry.clone()), &mut output);
                 }
             }
+            // Small records are read in file order, so that each page is read once. That is not the order of the
+            // response, so each is written at its offset.
             Rows::Records(records) if self.share_pages() => {
                 let records = &records[batch];
                 output.resize(total, 0);

@@ -133,6 +133,7 @@ impl<D: Disk> Selection<'_, D> {
 
         let (mut candidates, mut result) = (Vec::new(), Ok(()));
         self.visit_matches(|position, key, modification| {
+            // At twice the limit, the worse half is dropped. This bounds the memory at a constant average cost per key.
             if candidates.len() / 2 >= limit {
                 candidates.select_nth_unstable_by(limit, compare);
                 candidates.truncate(limit);

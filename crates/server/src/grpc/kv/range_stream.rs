@@ -90,6 +90,7 @@ async fn send_chunks(
         send_chunk(api, chunk, frames).await?;
 
         let Some(rest) = rest else { break };
+        // The size of this chunk is the estimate for the next one.
         call.charge = api
             .admit(caller, Demand::Read(receipt.response_bytes as u64), Duration::MAX)
             .await?;

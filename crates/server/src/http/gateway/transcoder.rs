@@ -121,6 +121,7 @@ impl Transcoder {
         Ok(())
     }
 
+    /// Converts the next field, or only its start if it is large. Returns `false` if more input is needed.
     fn start_field(&mut self) -> Result<bool, Status> {
         let (Some(message), Some((number, head, len))) = (self.open.last_mut(), field_head(&self.unread)) else {
             return Ok(false);

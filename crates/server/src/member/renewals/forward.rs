@@ -121,6 +121,7 @@ async fn send(member: Arc<Member>) {
         let ids = waiting.iter().map(|renewal| renewal.id).collect();
         let renewals = match member.renew_on_leader(ids, timeout).await {
             Ok(Some(renewals)) => renewals,
+            // The leader does not know shared requests. Each skipped renewal makes a request of its own.
             Ok(None) => {
                 member.renewals.state.lock().unsupported_term = Some(term);
                 vec![BatchedRenewal::Skipped; waiting.len()]
@@ -128,6 +129,7 @@ async fn send(member: Arc<Member>) {
             Err(error) => {
                 tracing::debug!(%error, "failed to forward lease renewals to the leader");
                 timeout = limits.request_timeout.min(2 * timeout);
+                // Dropping `waiting` fails these attempts, and `forward_renewal` retries them.
                 continue;
             }
         };

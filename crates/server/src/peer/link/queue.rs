@@ -128,6 +128,8 @@ impl Body for StreamBody {
         let this = self.get_mut();
         {
             let mut state = this.queue.state.lock();
+            // A closed queue is drained first: its last messages inform the peer of its removal. Another generation
+            // means that a new connection has taken over.
             let is_closed = !state.attached && state.messages.is_empty();
             if is_closed || state.generation != this.generation {
                 return Poll::Ready(None);

@@ -152,6 +152,8 @@ impl History {
 
     pub(super) fn push(&mut self, next: Modification) {
         let newest = self.newest();
+        // The compact form `Writes` holds only consecutive versions whose revisions can be packed. Anything else makes
+        // the history `Mixed`.
         let is_next_write = !newest.tombstone
             && !next.tombstone
             && newest.created == next.created

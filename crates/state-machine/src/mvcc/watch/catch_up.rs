@@ -132,6 +132,7 @@ fn read_and_deliver<D: Disk>(
     );
     let mut watchers = shared.watchers();
     for (id, before) in group {
+        // The lock was not held during the read, so the id may belong to a new watcher by now.
         if watchers.watcher(*id).is_some_and(|now| now.serial == before.serial) {
             watchers.cancel(id.0, id.1, reason.clone(), view.current_revision());
         }

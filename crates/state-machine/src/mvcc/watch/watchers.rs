@@ -325,6 +325,7 @@ impl Watchers {
                 let is_denied = if stream.watchers.contains_key(watch_id) {
                     denied.contains_key(watch_id)
                 } else {
+                    // The watcher has ended and its range is no longer known, so its queued events are checked by key.
                     events.iter().any(|event| denial(&event.kv.key, b"").is_some())
                 };
                 has_gap |= is_denied;
