@@ -33,11 +33,11 @@ pub(super) fn write(text: &mut TextEncoder) {
         text.single("process_virtual_memory_max_bytes", Kind::Gauge, help, soft as f64);
     }
 
-    let (Some(page), Some(tick)) = (conf(SysconfVar::PAGE_SIZE), ticks_per_second()) else {
+    let (Some(page_bytes), Some(tick_rate)) = (conf(SysconfVar::PAGE_SIZE), ticks_per_second()) else {
         return;
     };
     if let Some(stat) = Stat::read("/proc/self/stat") {
-        let cpu = (stat.user_ticks + stat.system_ticks) / tick;
+        let cpu = (stat.user_ticks + stat.system_ticks) / tick_rate;
         text.single(
             "process_cpu_seconds_total",
             Kind::Counter,
@@ -50,7 +50,7 @@ pub(super) fn write(text: &mut TextEncoder) {
             "Virtual memory size in bytes.",
             stat.virtual_bytes,
         );
-        let resident = stat.resident_pages * page;
+        let resident = stat.resident_pages * page_bytes;
         text.single(
             "process_resident_memory_bytes",
             Kind::Gauge,
@@ -63,7 +63,7 @@ pub(super) fn write(text: &mut TextEncoder) {
                 "process_start_time_seconds",
                 Kind::Gauge,
                 help,
-                boot + stat.start_ticks / tick,
+                boot + stat.start_ticks / tick_rate,
             );
         }
     }

@@ -354,28 +354,28 @@ impl Lessor {
         };
 
         // Leases are counted in windows that start with a length of one second. Those beyond the rate are delayed.
-        let mut base = left(self, order[0]);
-        let mut next = base + second;
-        let mut ending = 0usize;
+        let mut window_start = left(self, order[0]);
+        let mut window_end = window_start + second;
+        let mut leases_in_window = 0usize;
         for id in order {
             let remaining = left(self, id);
-            if remaining > next {
-                base = remaining;
-                next = base + second;
-                ending = 1;
+            if remaining > window_end {
+                window_start = remaining;
+                window_end = window_start + second;
+                leases_in_window = 1;
                 continue;
             }
 
-            ending += 1;
-            if ending <= per_second {
+            leases_in_window += 1;
+            if leases_in_window <= per_second {
                 continue;
             }
 
             // Subtract the time between the start of the window and the expiry.
             let delay = second
-                .mul_f64(ending as f64 / per_second as f64)
-                .saturating_sub(remaining.saturating_sub(base));
-            next = base + delay;
+                .mul_f64(leases_in_window as f64 / per_second as f64)
+                .saturating_sub(remaining.saturating_sub(window_start));
+            window_end = window_start + delay;
             self.refresh(id, extend + delay, now);
             self.schedule_checkpoint(id, now);
         }
