@@ -193,6 +193,8 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let requests = requests::Requests::of(&state.journal);
     let spec = &requests.remove_from(spec, state.journal.updates.as_ref());
 
+    // The deciders see an adjusted spec. It omits what would harm an adopted cluster, keeps the credentials that
+    // members still need, and has the member settings that the current update aims for.
     let view = view::ClusterView::new(spec, state, now);
     let selection = program::select(&view);
     let restrained = migration::restrained(spec, &state.journal);

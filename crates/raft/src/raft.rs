@@ -331,6 +331,7 @@ impl<S: Storage> Raft<S> {
     /// Handles a message from a peer, the application or the node itself.
     pub(crate) fn step(&mut self, m: Message) -> Result<(), Error> {
         let kind = kind_of(&m)?;
+        // Term 0 marks a local or forwarded message, which is valid in every term.
         if m.term > self.term {
             if !self.accept_higher_term(kind, &m)? {
                 return Ok(());

@@ -171,6 +171,8 @@ impl<S: Storage> RawNode<S> {
                 ready.messages.push(storage_apply(raft.id, &ready.committed_entries));
             }
         } else {
+            // The application stores this `Ready` before it sends the messages. Responses to this node wait for
+            // `advance`, which confirms that write.
             for m in after_append {
                 let queue = if m.to == raft.id {
                     &mut self.steps_on_advance

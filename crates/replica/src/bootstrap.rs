@@ -138,6 +138,7 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         });
     }
     let wal_dir = config.wal_dir();
+    // A new log replaces its directory, and one that the user has chosen may contain other files.
     if config.wal_dir.is_some() {
         check_empty(disk, &wal_dir)?;
     }
@@ -150,6 +151,8 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         node_id: identity.member_id,
         cluster_id: identity.cluster_id,
     };
+    // All initial members write the same entries, so these are committed from the start. A member that joins gets its
+    // log from the leader.
     let hard_state = match entries.len() {
         0 => HardState::default(),
         n => HardState {
@@ -229,6 +232,8 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         None
     };
 
+    // A directory without a name, such as one that etcd wrote, gets one now. Peers accept the new name for the same
+    // member, unless the data is a restored snapshot.
     let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
     snapshotter.remove_leftovers(snapshot + 1)?;
 

@@ -185,6 +185,7 @@ impl<D: Disk> DatabaseJob<D> {
                 path,
                 observer,
             } => {
+                // This makes the rename durable by which the received database has replaced the old one.
                 disk.sync_dir(directory).map_err(Fatal::io("syncing", directory))?;
 
                 if let Some(observer) = observer {

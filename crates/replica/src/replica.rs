@@ -239,6 +239,7 @@ impl<D: Disk> Replica<D> {
             Input::TransferLeader(id) => self.raft.transfer_leader(id)?,
             Input::Versions(servers) => self.propose_cluster_version(&servers, now),
             Input::AdvanceTicks(ticks) => {
+                // The limit lets the election timer expire at most once.
                 for _ in 0..ticks.min(2 * self.config.election_ticks - 1) {
                     self.raft.tick()?;
                 }

@@ -111,6 +111,7 @@ impl<D: Disk> LogWriter<D> {
     }
 
     fn write_jobs(&mut self, jobs: &[PersistJob]) -> Result<bool, Fatal> {
+        // After a full disk, the same batch is retried. Its first jobs may be in the log already.
         for job in jobs.iter().skip(self.written) {
             let mut due = self.sync_due || job.must_sync;
             if let Some(snapshot) = &job.received {

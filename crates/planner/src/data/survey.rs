@@ -247,6 +247,8 @@ impl Inquiry {
         }
         question.records_links = self.purpose == Purpose::Status && store.key.is_none();
 
+        // An object that could not be restored counts as defective until a later check judges it, or until enough time
+        // has passed for it to have been repaired.
         for rejection in &view.state.journal.rejected {
             let Some(key) = rejection.key_in(&store.id) else {
                 continue;
@@ -508,6 +510,7 @@ pub(crate) fn advance(
                 match answered {
                     None => start(1, known.last),
                     Some(_) if inquiry.may_have_recovered(view, journal, store) => start(count, known.last),
+                    // A result from the future means that the clock was set back, so its age is unknown.
                     Some(at) if view.now < at || view.now.since(at) >= pause => start(count, known.last),
                     Some(_) => Survey {
                         is_running: false,

@@ -213,6 +213,8 @@ pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
     let listed = view.list.iter().filter(|l| with_learners || !l.learner);
     let listed: Vec<_> = listed.filter(|l| is_healthy(view, l)).collect();
 
+    // There is no pause for a member that the last comparison left out, or for a step that waits, unless that
+    // comparison failed. Signs of damage shorten the pause. It grows with the database, which is read in full.
     let is_due = known.last.as_ref().is_none_or(|last| {
         let was_asked = |l: &&ListedMember| last.compared.contains(&l.id) || last.failed.contains(&l.id);
         let pause = if !listed.iter().all(was_asked) || (is_awaited && last.failed.is_empty()) {

@@ -350,6 +350,7 @@ impl<'a> ClusterView<'a> {
         let member = self.member_for(listed);
         let report = member.and_then(|m| m.report.as_ref());
         let known = before.iter().find(|k| k.id == listed.id);
+        // `Some` marks the member as external, so an unknown URL is recorded as an empty one.
         let external_url = self.is_external(listed).then(|| {
             let observed = member
                 .and_then(|m| m.external_url.clone())

@@ -245,11 +245,14 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
         return remove(&why);
     }
 
+    // An adoption that may not add a voter yet keeps its learner, to show that new members can join.
     if voter_set.keeps_learner && safety::reason_not_caught_up(view, member).is_none() {
         return None;
     }
     match safety::reason_unsafe_to_promote(view, member) {
         None => {}
+        // With one more voter, too few would be healthy. Removing the replaced voter first keeps the quorum from
+        // growing.
         Some(reason @ Reason::QuorumAtRisk { .. }) => {
             return match voter_set.to_replace.first() {
                 Some((to_replace, cause)) => remove_voter(view, to_replace, replace(view, to_replace, cause)),
@@ -423,6 +426,7 @@ fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
 
 /// All listed members have volumes and there is no learner: start the next change.
 fn start_next_change(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
+    // Both apply only to an adoption: it is on hold, or it already has the learner that it keeps instead of a voter.
     if voter_set.is_on_hold || voter_set.is_resting(view) {
         return None;
     }

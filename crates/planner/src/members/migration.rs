@@ -130,6 +130,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if view.spec.adopts() {
         journal.keeps_history = true;
         let Some(adoption) = adoption(view) else {
+            // The last old member was removed, so the adoption is finished.
             journal.adopted = true;
             journal.setbacks = Setbacks::default();
             return None;
@@ -140,6 +141,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if let Some(next) = alarms::disarm_leftover(view) {
         return Some(next);
     }
+    // `Leave` may settle below, before the later stage that points the Services for the other goals.
     if let Some(next) = point_service(view, journal)
         && goal == Goal::Leave
     {

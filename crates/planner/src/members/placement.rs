@@ -137,6 +137,7 @@ pub(crate) fn judge(view: &ClusterView<'_>) -> Spread {
         voters -= 1;
     }
 
+    // Losing half of the voters breaks the quorum. With fewer than three voters, no placement avoids that.
     let holds_quorum = |domain: &Domain| voters > 2 && domain.voters.len() * 2 >= voters;
     if let Some(node) = layout.fullest(|node| Some(&node.name)).filter(holds_quorum) {
         return Spread::NodeHoldsQuorum(node);

@@ -24,6 +24,7 @@ pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
 /// Deletes the cluster according to its deletion policy: final backup, stop, release.
 pub(crate) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let since = view.spec.deleting?;
+    // The external members keep running, so later deciders first undo what the migration has changed in their cluster.
     if migration::must_leave_first(view) {
         return None;
     }

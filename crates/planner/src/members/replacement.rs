@@ -88,6 +88,7 @@ pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
     }
 
     let known = records.current.take();
+    // Recent moves to another zone are remembered, because a zone that needs them repeatedly is flapping.
     if let Some(arrival) = known.as_ref().and_then(|known| known.arrival(view)) {
         records
             .arrivals

@@ -477,6 +477,7 @@ impl Expected<'_> {
             };
 
             let own_version = own.as_ref().map(|report| report.version.clone());
+            // A member without a report of its own is expected to have a copy of the most advanced member's database.
             let known = own.or_else(|| newest.clone());
             let index = newest.as_ref().map_or(1, |report| report.index);
             member.report = Some(MemberReport {

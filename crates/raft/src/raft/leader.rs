@@ -190,6 +190,7 @@ impl<S: Storage> Raft<S> {
             m.reject_hint
         };
 
+        // A rejection that is stale changes nothing, and needs no new probe.
         if progress.maybe_decrease_to(m.index, next_probe) {
             debug!(
                 self.logger,

@@ -43,6 +43,8 @@ impl<D: Disk> Replica<D> {
     /// several calls. `usize::MAX` applies all of them in any case.
     pub(super) fn apply_entries(&mut self, budget: usize, now: Uptime) -> Result<(), Fatal> {
         let (mut left, mut work) = (budget, 0);
+        // A leader applies a membership change only once its commit index is durable. It announces the commit only
+        // then, and could no longer tell a member that it has already removed.
         let withheld = self.withheld_change();
         while let Some(task) = self.apply_queue.front_mut() {
             if task.entries.len() == 0 {

@@ -98,6 +98,7 @@ impl<D: Disk> Replica<D> {
                 self.handover.abstention = ABSTENTION * timeout;
             }
         } else if self.stalls.log.ticks >= timeout {
+            // This log hangs, but the leader yields only once the followers have shown that their logs work.
             self.probe_followers()?;
         } else if self.is_blocked_by_database() {
             self.transfer_in_turn(now)?;

@@ -25,6 +25,7 @@ impl<D: Disk> Replica<D> {
             ..
         } = message;
 
+        // Raft leaves the hard state empty if it has not changed.
         let same_vote = hard_state == HardState::default() || (hard_state.term, hard_state.vote) == self.last_vote;
         if same_vote && entries.is_empty() && received.is_none() {
             // A commit index need not be durable, unless it commits a membership change: it is written with the next

@@ -101,12 +101,14 @@ impl Snapshots {
 impl<D: Disk> Replica<D> {
     /// Starts a commit if something waits for one, or if one is due.
     pub(super) fn commit_if_due(&mut self, now: Uptime) -> Result<(), Fatal> {
+        // Raft requests the dropped snapshots again.
         self.snapshots.to_send.truncate(TO_SEND_MAX);
         // Commits run one at a time, and the database cannot commit a partly applied entry.
         if self.snapshots.committing || self.snapshots.pending.is_some() || self.state.is_applying() {
             return Ok(());
         }
 
+        // To record a snapshot is to write a `.snap` file, which makes the log before it obsolete.
         let record = self.snapshots.force
             || self.applied() - self.snapshots.own_index > self.config.snapshot_count
             || self.snapshots.applied_bytes > self.config.snapshot_bytes;
@@ -147,6 +149,7 @@ impl<D: Disk> Replica<D> {
                 self.snapshots.committing = true;
                 self.start_database_job(JobKind::Commit(job));
             }
+            // Nothing has changed since the last commit.
             None => self.commit_done()?,
         }
 

@@ -265,6 +265,7 @@ fn keys(
     };
 
     let kind: &'static dyn sig::VerificationAlgorithm = match algorithm {
+        // HMAC has returned above, and is listed only to complete the match.
         Algorithm::Hmac(_) | Algorithm::Ed => &sig::ED25519,
         Algorithm::Rsa(_, kind) => kind,
         Algorithm::Ec(_, kind, _) => kind,
@@ -310,6 +311,7 @@ fn signer(algorithm: Algorithm, file: &[u8]) -> Result<Signer, String> {
             let pair = sig::EcdsaKeyPair::from_pkcs8(kind, der, &SystemRandom::new());
             Signer::Ec(Box::new(pair.map_err(rejected)?))
         }
+        // HMAC does not get here, because `keys` handles it first.
         Algorithm::Hmac(_) | Algorithm::Ed => {
             let pair = sig::Ed25519KeyPair::from_pkcs8_maybe_unchecked(der);
             Signer::Ed(Box::new(pair.map_err(rejected)?))

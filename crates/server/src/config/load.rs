@@ -130,6 +130,7 @@ fn apply_environment(
         let Some(suffix) = name.strip_prefix("ETCD_") else {
             continue;
         };
+        // etcd reads this variable although it is not a flag, so it is not reported as unrecognized.
         if name == "ETCD_UNSUPPORTED_ARCH" {
             continue;
         }
@@ -147,6 +148,7 @@ fn apply_environment(
 
         let flag_name = suffix.to_ascii_lowercase().replace('_', "-");
         match flag::find(&flag_name) {
+            // Only the exact spelling counts: the conversion above would also accept lower case and dashes.
             Some(flag) if environment_variable(flag.name) == *name => {
                 if set.contains(flag.name) {
                     return Err(Error::Invalid(format!(

@@ -41,6 +41,7 @@ pub(crate) fn updated(view: &ClusterView<'_>) -> Verification {
 impl Verification {
     fn add(&mut self, view: &ClusterView<'_>, comparison: &Comparison) {
         let compared = comparison.groups.concat();
+        // A comparison that lacks one of the known groups may miss keys that differ, so the earlier keys are kept.
         let is_represented = |group: &Vec<MemberId>| group.iter().any(|id| compared.contains(id));
         let is_conclusive = self
             .difference

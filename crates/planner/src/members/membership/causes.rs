@@ -48,12 +48,15 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     {
         return Some(ReplacementCause::Corrupt("alarm CORRUPT".into()));
     }
+    // A volume that the spec's placement excludes matters only once the member needs a new pod. A learner that joins
+    // with the previous settings stays, because its successor could land on the same node.
     if let Some(cause) = excluded_volume(view, member)
         && needs_new_pod(view, member)
         && !(listed.learner && joins_before_the_edit(view, member))
     {
         return Some(cause);
     }
+    // The member responds, but it gets no clients while its node is not ready.
     if let NodeState::NotReady(since) = member.node.state
         && member.healthy()
         && view.now.since(since) >= view.spec.repair.after
@@ -65,6 +68,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
         return None;
     }
     let unreachable = unreachable_for(view, member)?;
+    // A quorum has only just recovered, so the other running members get time to recover too.
     if matches!(member.process, Process::Running { .. }) && commits::have_just_resumed(view) {
         return None;
     }
@@ -74,6 +78,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     if listed.learner && matches!(member.process, Process::Running { .. }) {
         patience = patience.saturating_add(super::transfer_time(view));
     }
+    // A member that fails with candidate settings returns to the working ones instead, and keeps its data.
     (unreachable >= patience && !is_on_trial(view, member)).then_some(ReplacementCause::Unreachable(unreachable))
 }
 

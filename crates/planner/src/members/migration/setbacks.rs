@@ -58,6 +58,8 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
         ));
     }
 
+    // Once the operator removes old members, an external member with a new id counts as one that has returned. A single
+    // return can be a race with the removals, so it does not stop the adoption.
     let known = &view.state.journal.members;
     let mut external = view.list.iter().filter(|listed| view.is_external(listed));
     let added = external.find(|listed| !known.is_empty() && known.iter().all(|known| known.id != listed.id));

@@ -68,6 +68,7 @@ impl Origin {
     pub fn end_call(mut self, call: &EndedCall<'_>) {
         let is_required = match policy::of(call.method).audit {
             Audit::Always => true,
+            // A successful change is logged when it is applied.
             Audit::Changes => call.error.is_some(),
             Audit::Refusals => call.is_refusal(),
         };
