@@ -188,8 +188,8 @@ pub enum BackgroundTask {
 
 /// Plans the next action.
 pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
-    let disowned = recovery::discard_partial_recoveries(state);
-    let state = disowned.as_ref().unwrap_or(state);
+    let corrected_state = recovery::discard_partial_recoveries(state);
+    let state = corrected_state.as_ref().unwrap_or(state);
     let requests = requests::Requests::of(&state.journal);
     let spec = &requests.remove_from(spec, state.journal.updates.as_ref());
 

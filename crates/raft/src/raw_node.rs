@@ -160,8 +160,8 @@ impl<S: Storage> RawNode<S> {
             .then(|| storage_append_response(raft.id, raft.term, last, ready.snapshot.clone()));
 
         if self.async_storage_writes {
-            let stores = !ready.entries.is_empty() || ready.hard_state.is_some() || ready.snapshot.is_some();
-            if stores || !after_append.is_empty() {
+            let needs_write = !ready.entries.is_empty() || ready.hard_state.is_some() || ready.snapshot.is_some();
+            if needs_write || !after_append.is_empty() {
                 // The node must see its own append response before the entries become stable, while their terms are
                 // still in memory.
                 let responses = after_append.into_iter().chain(append_response).collect();

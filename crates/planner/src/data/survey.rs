@@ -425,8 +425,8 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
             // An outage must not erase what the store has shown, or a plan that waits for approval would start by
             // itself. But if a restore job fails, the failure of its store must count, so that another store can be
             // chosen.
-            let is_waiting = survey.purpose != Purpose::Status && journal.failures.is_empty();
-            if is_waiting
+            let may_await_approval = survey.purpose != Purpose::Status && journal.failures.is_empty();
+            if may_await_approval
                 && !outcome.is_complete()
                 && let Some(last) = &mut survey.last
                 && last.input_hash == survey.input_hash

@@ -451,14 +451,15 @@ fn reports(state: &ClusterState) -> impl Iterator<Item = &MemberReport> {
 /// The last confirmed member list, or a later one that a member reports: applied changes are committed, so a reported
 /// list can be old but never wrong. If no list was ever confirmed, it is rebuilt from the volumes.
 fn last_known_members(state: &ClusterState) -> Vec<ListedMember> {
-    let confirmed_at = state.journal.members.iter().map(|k| k.index).max();
+    let confirmed_index = state.journal.members.iter().map(|k| k.index).max();
     let latest = reports(state).max_by_key(|a| (a.applied, a.term));
-    if let Some(report) = latest.filter(|a| confirmed_at.is_none_or(|index| a.applied > index) && !a.members.is_empty())
+    if let Some(report) =
+        latest.filter(|a| confirmed_index.is_none_or(|index| a.applied > index) && !a.members.is_empty())
     {
         return report.members.clone();
     }
 
-    if confirmed_at.is_some() {
+    if confirmed_index.is_some() {
         let url = |name: &str| {
             state
                 .members

@@ -96,9 +96,9 @@ pub(crate) fn conditions(
         && journal.recovery.is_none();
 
     let matches_spec = ready && membership::required_replacements(view).is_empty();
-    let stuck = progress::is_overdue(view, journal, next, matches_spec);
+    let is_overdue = progress::is_overdue(view, journal, next, matches_spec);
     let advice = stall::advice(view, journal).filter(|_| in_progress(next));
-    let is_stalled = needs_action(next) || (stuck && !matches_spec) || advice.is_some();
+    let is_stalled = needs_action(next) || (is_overdue && !matches_spec) || advice.is_some();
 
     let available = available(view, planned);
     let started = started(view, available.on == Some(true));
@@ -108,13 +108,13 @@ pub(crate) fn conditions(
             ConditionType::Reconciling,
             !ready && in_progress(next) && !is_stalled,
             planned,
-            stuck,
+            is_overdue,
         ),
-        stalled(view, is_stalled, planned, stuck, advice),
+        stalled(view, is_stalled, planned, is_overdue, advice),
         available,
         quorum_healthy(view),
-        progressing(next, planned, stuck),
-        degraded(view, next, planned, stuck),
+        progressing(next, planned, is_overdue),
+        degraded(view, next, planned, is_overdue),
         upgrading,
         alarms_clear(view),
         data_verified(view),

@@ -126,7 +126,7 @@ impl AuditLog {
             let is_last = buffer.is_closing;
             drop(buffer);
 
-            let count = lines.len();
+            let buffered_bytes = lines.len();
             if missing > 0 {
                 Line::dropped(missing).write(None, &mut lines);
             }
@@ -135,7 +135,7 @@ impl AuditLog {
             match separator.and_then(|()| output(&lines)) {
                 Ok(()) => (missing, has_failed) = (0, false),
                 Err(error) => {
-                    let lost = lines[..count].iter().filter(|byte| **byte == b'\n').count() as u64;
+                    let lost = lines[..buffered_bytes].iter().filter(|byte| **byte == b'\n').count() as u64;
                     missing += lost;
                     self.metrics.audit_dropped.add(lost);
                     if !std::mem::replace(&mut has_failed, true) {

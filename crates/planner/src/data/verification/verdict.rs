@@ -43,7 +43,7 @@ impl Verification {
         let compared = comparison.groups.concat();
         // A comparison that lacks one of the known groups may miss keys that differ, so the earlier keys are kept.
         let is_represented = |group: &Vec<MemberId>| group.iter().any(|id| compared.contains(id));
-        let is_conclusive = self
+        let covers_known_groups = self
             .difference
             .iter()
             .flat_map(|found| &found.groups)
@@ -59,7 +59,7 @@ impl Verification {
             self.difference = Some(Difference {
                 since: before.map_or(view.now, |before| before.since),
                 is_decided: self.votes(view, first) > self.votes(view, second),
-                keys: if is_conclusive {
+                keys: if covers_known_groups {
                     comparison.keys.clone().or(earlier_keys)
                 } else {
                     earlier_keys

@@ -136,7 +136,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     };
 
     let inquiry = question(view, journal, source);
-    let missing = match (&source.from, &inquiry.request) {
+    let missing_object = match (&source.from, &inquiry.request) {
         (
             BackupSource::Backup(name),
             Request::Backup {
@@ -152,7 +152,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         _ => String::new(),
     };
     if view.state.stores.known.is_empty() {
-        return Err(unresolved(missing));
+        return Err(unresolved(missing_object));
     }
 
     // Whoever names a cluster id, a target or a single backup expects data.
@@ -172,9 +172,11 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         Answer::Refused(refusal) if refusal.cause == RefusalCause::Empty && may_be_empty => {
             return Ok(RestoreData::Empty);
         }
-        Answer::Refused(refusal) if missing.is_empty() => return Err(unresolved(refusal.to_string())),
+        Answer::Refused(refusal) if missing_object.is_empty() => return Err(unresolved(refusal.to_string())),
         Answer::Refused(refusal) => {
-            return Err(unresolved(format!("{missing}. In the cluster's own stores, {refusal}")));
+            return Err(unresolved(format!(
+                "{missing_object}. In the cluster's own stores, {refusal}"
+            )));
         }
         Answer::Resolved(resolution) => resolution,
     };
