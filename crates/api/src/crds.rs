@@ -37,6 +37,7 @@ fn for_kubectl(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
     crd
 }
 
+/// Applies the rules of [`for_kubectl`] to the field at `path` and to all fields below it.
 fn normalize(schema: &mut JSONSchemaProps, path: &str) {
     schema.nullable = None;
     // Before 1.36, Kubernetes does not enforce the format. Every version rejects an integer with more than 64 bits.

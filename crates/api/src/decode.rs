@@ -78,6 +78,7 @@ fn decode<K: Resource + DeserializeOwned>(mut value: Value) -> serde_json::Resul
         };
 
         // Drop the field that failed and try again, so that the object is never mistaken for a deleted one.
+        // Each error costs a pass, so after many of them a whole field such as `spec.storage` is dropped at once.
         let depth = if errors.len() < PRECISE_ERRORS_MAX {
             usize::MAX
         } else {
@@ -103,6 +104,7 @@ fn decode<K: Resource + DeserializeOwned>(mut value: Value) -> serde_json::Resul
         }
     };
 
+    // The annotation must list only the errors found here, even if the stored object has one.
     clear_errors(&mut object);
     if !errors.is_empty() {
         object

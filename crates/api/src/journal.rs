@@ -471,6 +471,7 @@ impl From<&Journal> for JournalRecord {
                     at: millis(r.at),
                 })
                 .collect(),
+            // Only earlier releases set these two fields and `failed_with_good_settings`.
             move_started: None,
             drain_without_room: None,
             replacements: j.replacements.clone(),
@@ -521,6 +522,7 @@ impl From<&Journal> for JournalRecord {
 
 impl From<&JournalRecord> for Journal {
     fn from(t: &JournalRecord) -> Self {
+        // `apply` fills in the fields that are left empty here.
         t.resolver.apply(Journal {
             bootstrap: t.bootstrap.as_ref().map(|b| BootstrapDecision {
                 restore: None,
@@ -676,6 +678,8 @@ fn known(t: &MemberRecord) -> Option<KnownMember> {
 
 impl From<&RecoveryDecision> for RecoveryRecord {
     fn from(d: &RecoveryDecision) -> Self {
+        // For a replacement, the record's `survivor` names the new member. The record is read back as a replacement
+        // only if it has `backup` or `salvage`, so `backup` is set even without a name.
         let (survivor, candidates, new) = match &d.from {
             RecoverySource::Survivor { name, candidates, .. } => (name.clone(), candidates.clone(), None),
             RecoverySource::Replacement(new) => (new.member.clone(), Vec::new(), Some(new)),
@@ -710,6 +714,7 @@ impl From<&RecoveryDecision> for RecoveryRecord {
 
 impl From<&RecoveryRecord> for RecoveryDecision {
     fn from(t: &RecoveryRecord) -> Self {
+        // `ResolverRecord::apply` later adds the restore plan and the other fields that are left empty here.
         let salvage = t.salvage.clone().map(|member| RestoreData::Salvage {
             member,
             expected: t.expected.as_deref().and_then(Fingerprint::decode).unwrap_or_default(),

@@ -117,6 +117,8 @@ pub fn read(text: &str) -> Result<Vec<Document>, Vec<ManifestError>> {
             at.prefix = prefix;
             match at.read(value) {
                 Ok(document) => {
+                    // The key is (kind, namespace, name). Objects of other kinds have an empty kind in it, and are not
+                    // checked for duplicates.
                     let key = document.key();
                     if let Some(other) = names.insert(key.clone(), at.document)
                         && !key.0.is_empty()
@@ -361,6 +363,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
     if let Some(allowed) = schema.get("enum").and_then(Value::as_array)
         && !allowed.contains(value)
     {
+        // Some values have two spellings. The error lists only the documented one.
         let mut names: Vec<&str> = allowed.iter().filter_map(Value::as_str).collect();
         names.retain(|name| spelling::documented(path, name) == *name);
         let close = value.as_str().map(|v| hint(v, &names)).unwrap_or_default();
@@ -532,6 +535,7 @@ fn line_of(text: &str, field: &str) -> usize {
             None => (segment, None),
         };
 
+        // The first key must be at the top level, and each further one indented more than its parent.
         let found = (from..lines.len()).find(|n| {
             let trimmed = lines[*n].trim_start().trim_start_matches("- ").trim_start();
             let depth = lines[*n].len() - trimmed.len();

@@ -337,6 +337,7 @@ impl From<&Plan> for EtcdClusterStatus {
             problem: status.problem.clone(),
             replicas: i32::try_from(status.replicas).unwrap_or(i32::MAX),
             ready_replicas: i32::try_from(status.ready_replicas).unwrap_or(i32::MAX),
+            // The plan does not know these four fields. They are left to the runtime.
             selector: None,
             endpoints: Vec::new(),
             external_endpoints: Vec::new(),

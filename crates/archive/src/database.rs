@@ -76,6 +76,8 @@ impl Snapshot {
             .map(|(position, record)| Change::from_record(&position, record))
             .transpose()?;
         let last_record = last.as_ref().map_or(0, |last| last.revision);
+
+        // An empty etcd database is at revision 1.
         let revision = last_record.max(compacted).max(1);
         // A compaction may have removed the last change.
         let last = last.filter(|last| last.revision > compacted && !last.is_bump());
@@ -204,6 +206,8 @@ impl SnapshotWriter {
         let mut write = db.write()?;
         for name in base.db.read()?.buckets()? {
             write.create_bucket(&name)?;
+
+            // The caller adds the key records afterwards, as changes.
             if name != KEYS {
                 base.for_each(&name, &mut |key, value| Ok(write.put(&name, &key, &value)?))?;
             }
@@ -248,8 +252,10 @@ impl SnapshotWriter {
         let mut write = self.db.write()?;
         write.create_bucket(LEASES)?;
         for (id, ttl) in ttls {
+            // A lease from the base snapshot is kept as it is.
             let known = write.bucket(LEASES)?.map(|leases| leases.get(&id.to_be_bytes()));
             if known.transpose()?.flatten().is_none() {
+                // The TTL is unknown if the lease had ended before the recorder could query it.
                 let ttl = if ttl > 0 { ttl } else { UNKNOWN_TTL };
                 write.put(
                     LEASES,

@@ -213,6 +213,7 @@ impl Recorder {
 
     /// Adds the revision that has been received to the open segment.
     fn complete(&mut self, now: u64) -> Result<(), Break> {
+        // `partial` holds the encoded changes of that revision, and the last of them.
         let Some(change) = self.partial.1.take() else {
             return Ok(());
         };
@@ -222,6 +223,7 @@ impl Recorder {
         let recorded = self.open.last;
         if change.revision == recorded {
             self.partial.0 = Writer::default();
+            // An anchor is the digest of a revision's last change. It is 0 if there is none to compare with yet.
             match self.anchor() {
                 0 => self.anchor_after = change.anchor(),
                 known if known != change.anchor() => return Err(Break::Restored(recorded)),

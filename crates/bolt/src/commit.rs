@@ -162,11 +162,13 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
 
     /// Like [`CommitBuilder::finish`], even if no page has changed.
     pub fn force(mut self, root: Link) -> Result<(), Error> {
+        // The new meta page refers to no freelist, so one that another program has stored is freed.
         if let Some(extent) = self.writer.freelist_extent {
             self.freed.push(extent);
         }
         self.check_double_frees()?;
 
+        // Free pages at the end leave the database. They count as allocated, so that a failed commit returns them.
         let (high_water, trimmed) = self.writer.freelist.trim(self.high_water);
         self.high_water = high_water;
         self.allocated.extend(trimmed);

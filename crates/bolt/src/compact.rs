@@ -134,6 +134,7 @@ impl<D: Disk> Db<D> {
                 Some(compaction.after_trim(high_water, trimmed, &writer.freelist))
             }
             Stage::Release => {
+                // One step removes at most `RELEASE_BYTES`, so this stage may repeat.
                 progress.released_bytes = self.truncate()?;
                 let has_more = self.shared.file_len.load(Ordering::Relaxed) > self.shared.offset(base.high_water);
                 has_more.then_some(compaction)
@@ -233,6 +234,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         budget: u64,
         progress: &mut Progress,
     ) -> Result<Option<Compaction>, Error> {
+        // Allocate the lowest free pages, so that the end of the file becomes free.
         self.lowest = true;
         let root = read::root(self.shared, &self.base);
         let names = root.buckets()?;
@@ -249,6 +251,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         let mut headers = Vec::new();
         let mut remaining = None;
         for name in names {
+            // Earlier steps have handled the buckets before the position. Its key applies only to its own bucket.
             if position.bucket.as_ref().is_some_and(|from| name < from) {
                 continue;
             }
@@ -264,6 +267,8 @@ impl<D: Disk> CommitBuilder<'_, D> {
                     value: Some(value),
                 }));
             }
+
+            // The walk leaves a key if its budget ran out within this bucket.
             if let Some(key) = walk.next_key.take() {
                 remaining = Some(Compaction {
                     bucket: Some(name),
@@ -424,6 +429,8 @@ impl<D: Disk> CommitBuilder<'_, D> {
             }
 
             walk.reads_left = walk.reads_left.saturating_sub(1);
+
+            // For a larger leaf, the saved page is not worth reading two values to get one.
             let may_merge = |link: &Link| span(link) <= MAX_SHARED_PAGES;
             if !may_merge(&page.child(next)) {
                 break;

@@ -106,6 +106,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
     }
 
     /// Moves to the first item whose key is at least `key`. Returns false if there is none.
+    /// `following` names the keys that the caller seeks next, for read-ahead.
     pub fn seek(&mut self, key: &[u8], mut following: impl Iterator<Item: AsRef<[u8]>>) -> Result<bool, Error> {
         self.push_root()?;
         loop {
@@ -338,6 +339,7 @@ impl<'tx, D: Disk> Cursor<'tx, D> {
                     self.position = Some(key.clone());
                     return Ok(Some((key, value)));
                 }
+                // The transaction has deleted this key.
                 None => from = Bound::Excluded(key),
             }
         }

@@ -123,6 +123,9 @@ impl<D: Disk> Db<D> {
             Open::WriteOrCreate
         };
         let mut file = disk.open(path, mode).map_err(io("open"))?;
+
+        // A member's database has a pacer. Its leaves become scattered, so most pages that the system reads ahead may
+        // be evicted before they are needed (decision 0031).
         if options.pacer.is_some() {
             file.limit_read_ahead();
         }

@@ -329,6 +329,7 @@ pub(crate) fn decode(id: u64, data: &[u8], high_water: u64) -> Result<Extents, E
     let mut extents = Extents::default();
     let mut run: Option<Extent> = None;
     for free in ids.take(count as usize) {
+        // Pages 0 and 1 are the meta pages, which are never free.
         let min = run.map_or(2, |run| run.end());
         if !(min..high_water).contains(&free) {
             return Err(Error::corrupt(

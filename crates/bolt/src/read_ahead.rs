@@ -131,6 +131,7 @@ impl ReadAhead {
         let upcoming = || requests(ranges(), order, REQUEST_BYTES);
 
         // Gaps are never worth copying from the page cache, so a piece is formed as in key order.
+        // A piece is the buffer of one read. None is needed if it would hold only this page.
         let mut data = self.find(link.id, shared.page_size);
         if data.is_none()
             && let Some(piece) = requests(ranges(), Order::Key, self.visited_bytes.min(REQUEST_BYTES)).next()

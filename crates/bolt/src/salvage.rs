@@ -166,6 +166,7 @@ impl<F: File> DamagedFile<F> {
         }
     }
 
+    /// Visits the records below `link`, whose keys must be in `low..high`. `visit(None)` reports a gap.
     fn descend<B>(
         &self,
         link: Link,
@@ -191,6 +192,7 @@ impl<F: File> DamagedFile<F> {
 
         match run {
             Some((header, data)) if header.flags == LEAF => {
+                // A digest has matched above. Only a page without one is searched for damaged sectors.
                 let records = match link.digest {
                     Some(_) => elements(&data, &[]),
                     None => self.records(link.id, &data, pages),
@@ -205,6 +207,7 @@ impl<F: File> DamagedFile<F> {
                     Some(first) => {
                         key(first).is_none_or(starts) && keys.clone().is_sorted_by(|a, b| a < b) && keys.all(within)
                     }
+                    // Only the root may be empty.
                     None => depth == 0,
                 };
                 if fits {

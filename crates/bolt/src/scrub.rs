@@ -69,6 +69,7 @@ impl<D: Disk> Db<D> {
         };
 
         for bucket in tx.buckets()?.into_iter().filter(|name| *name >= from.bucket) {
+            // An inline bucket has no pages of its own. It is verified with the root tree below.
             let Some(root) = find_bucket(&top, &bucket)?.and_then(|header| header.link()) else {
                 continue;
             };
@@ -76,6 +77,8 @@ impl<D: Disk> Db<D> {
                 Some(keys) if bucket == from.bucket => keys.clone(),
                 _ => step.all_keys(root)?,
             };
+
+            // If the budget runs out, `first` is the key at which the next step starts.
             if let Some(first) = step.verify_tree(root, &keys)? {
                 let next = Some(Scrub {
                     bucket,

@@ -130,6 +130,7 @@ impl<D: Disk> Shared<D> {
             return Err(Error::corrupt(id, reason));
         }
 
+        // `span` was an estimate. The header shows whether it was exact, too short or too long.
         let read = data.len();
         data.resize((header.overflow as usize + 1) * self.page_size, 0);
         match data.get_mut(read..) {

@@ -212,6 +212,7 @@ impl<'db, D: Disk> WriteTx<'db, D> {
 
         let mut headers = Vec::new();
         for (name, edit) in edits {
+            // `deleted` is the stored bucket. Its pages are freed even if the transaction has created the bucket again.
             if let Some(deleted) = &edit.deleted {
                 commit.free_bucket(deleted)?;
             }
@@ -221,6 +222,7 @@ impl<'db, D: Disk> WriteTx<'db, D> {
                 value,
             };
             if !edit.exists {
+                // A bucket that was both created and deleted in this transaction has no stored header to remove.
                 headers.extend(edit.deleted.is_some().then(|| header_change(None)));
                 continue;
             }

@@ -410,6 +410,8 @@ fn distance(a: &str, b: &str) -> usize {
 /// Parses a command line without the program's name.
 pub(crate) fn parse(program: &'static Program, line: Vec<Vec<u8>>) -> ParseResult {
     let (found, rest) = ResolvedCommand::find(program, line);
+
+    // No subcommand has matched. The root takes no arguments, so a remaining word is an unknown command.
     if found.chain.len() == 1
         && let Some((_, word)) = found.words(&rest).into_iter().next()
     {

@@ -147,7 +147,9 @@ pub fn defragment(data_dir: &Path, timeout: Option<Duration>) -> Result<(), Erro
     result
 }
 
+/// Copies `old` to the temporary file `new_path`, and renames that to `path`.
 fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error> {
+    // A run that was killed before the rename has left its copy, whose keys must not end up in this one.
     if RealDisk.exists(new_path).map_err(io_error("look for", new_path))? {
         RealDisk.remove(new_path).map_err(io_error("remove", new_path))?;
     }

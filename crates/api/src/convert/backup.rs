@@ -133,6 +133,8 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
     let created = created(object)?;
     let retention = spec.retention.clone().unwrap_or_default();
 
+    // The planner needs two past ticks: it catches up on the last one, and a backup is overdue if the newest was
+    // completed before both.
     let last = schedule.last(now);
     let before = last.and_then(|last| schedule.last(Timestamp(last.0.saturating_sub(1))));
     let ticks = before.into_iter().chain(last).filter(|tick| *tick >= created).collect();
@@ -175,6 +177,8 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         .get(SCHEDULED_AT_ANNOTATION)
         .and_then(|t| t.parse().ok())
         .map(Timestamp);
+
+    // A pod problem blocks a backup only until its snapshot is stored.
     let is_blocked = object.artifact().is_none() && object.pod_problem().is_some();
     let dispute = object
         .condition(ConditionType::Verified)

@@ -279,6 +279,8 @@ fn external_address(text: &str) -> Option<ExternalAddress> {
             None => None,
         };
     }
+
+    // The colons of a bare IPv6 address must not be taken for the start of a port.
     if text.parse::<IpAddr>().is_ok() {
         return address(text, None);
     }

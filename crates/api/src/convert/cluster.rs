@@ -53,6 +53,7 @@ pub fn cluster_spec<'a>(
         .map(plan::RestoreRequest);
 
     result.update.window = window(&mut check, &cluster.spec.update_strategy, now);
+    // A cluster without a valid stage label is updated last.
     result.update.stage = update_stage(cluster).ok().flatten().unwrap_or(u32::MAX);
     result.created = lineage_start(cluster);
     result.recovery.acknowledged.extend(annotation(RECOVER_ANNOTATION));
@@ -168,6 +169,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
     let progress: u64 = check.count("spec.progressDeadlineSeconds", spec.progress_deadline_seconds);
     check.require(progress >= 60, "spec.progressDeadlineSeconds", "must be at least 60");
 
+    // `cluster_spec` fills in the fields that depend on the metadata, the time or the backups.
     let mut converted = plan::ClusterSpec {
         namespace: String::new(),
         name: String::new(),

@@ -100,6 +100,8 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
     );
 
     let quota_bytes = check.bytes("spec.options.quotaBackendBytes", &spec.quota());
+
+    // The default quota is derived from the volume size, so without an explicit quota the size is at fault.
     let (field, problem) = match options.quota_backend_bytes {
         Some(_) => ("spec.options.quotaBackendBytes", "must be more than 0, e.g. 8Gi"),
         None => (
@@ -108,6 +110,8 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
         ),
     };
     check.require(quota_bytes > 0, field, problem);
+
+    // A quota of 0 was reported above, and must not cause a second error here.
     let max_request_bytes = check.bytes("spec.options.maxRequestBytes", &options.max_request_bytes);
     check.require(
         max_request_bytes > 0 && (max_request_bytes < quota_bytes || quota_bytes == 0),

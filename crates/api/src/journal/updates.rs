@@ -114,6 +114,8 @@ pub struct ProbationRecord {
 
 impl From<Updates> for UpdatesRecord {
     fn from(updates: Updates) -> Self {
+        // Earlier releases do not read `settings`, so the target and the settings before it are also stored in the
+        // fields that they know.
         let target = updates.target().clone();
         let before = Some(&updates.working).filter(|working| **working != target);
         let before = before.or(updates.previous.as_ref().map(|previous| &previous.settings));
@@ -154,6 +156,7 @@ impl From<Updates> for UpdatesRecord {
 
 impl From<UpdatesRecord> for Updates {
     fn from(record: UpdatesRecord) -> Self {
+        // `settings` is missing if an earlier release wrote the record, or if it could not be decoded.
         let settings = record.settings.unwrap_or_else(|| SettingsRecord {
             working: MemberSettings {
                 template: record.started,

@@ -18,6 +18,7 @@ const MERGED_BYTES_MAX: u64 = 16 << 20;
 impl Timeline {
     /// Returns the runs of adjacent segments that should be merged, each with the resulting segment.
     pub fn merges(&self, now: u64) -> Vec<(Segment, Vec<Segment>)> {
+        // A segment belongs to the longest period around its end that is over. Without one, it is not merged yet.
         let period = |segment: &Segment| {
             let periods = MERGE_PERIODS.iter().map(|length| (*length, segment.to / length));
             periods.into_iter().find(|(length, number)| *number < now / length)
@@ -56,6 +57,7 @@ impl Timeline {
                     (segment.clone(), vec![segment.clone()])
                 }
             };
+            // Segments may overlap, so another run may end at the same point. That run stops growing.
             runs.extend(open.insert((segment.last, segment.to), run));
         }
         runs.extend(open.into_values());

@@ -58,6 +58,7 @@ impl Timeline {
         let mut windows: Vec<Window> = Vec::new();
         let mut end = (base.revision, base.taken);
         for segment in segments().filter(|segment| segment.kind != Kind::Late) {
+            // A window cannot start before the snapshot, even if the segment does.
             let (first, from) = if segment.after < base.revision {
                 (base.revision, base.taken.clamp(segment.from, segment.to))
             } else {

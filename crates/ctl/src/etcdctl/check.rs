@@ -229,6 +229,7 @@ fn judge_performance(report: &Report, rate: u64, elapsed: f64) -> Result<(), Exi
         good &= ok;
     };
 
+    // etcdctl also adds 1, and so can report 151 writes/s at a rate of 150.
     let writes = throughput as u64 + 1;
     check(
         throughput / rate as f64 > 0.9,

@@ -396,6 +396,7 @@ impl Client {
                 &failure.rpc_text(),
             );
 
+            // Even if this call is not retried, the next one must not reuse an unavailable connection.
             let retries = policy.retries(&failure, self.endpoints().len());
             if retries || failure.code() == Some(Code::Unavailable) {
                 self.drop_connection(index);

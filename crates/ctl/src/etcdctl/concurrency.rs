@@ -97,6 +97,8 @@ pub(super) async fn lock(run: &mut Session) -> Result<(), Exit> {
             // The key is deleted with the lease.
             return code;
         }
+
+        // The lock is released even if the program has failed, and the program's error takes precedence.
         let unlocked = remove(&client, &key).await;
         code?;
         return Ok(unlocked?);

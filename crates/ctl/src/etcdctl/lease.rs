@@ -33,6 +33,8 @@ pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> 
             let (client, printer) = run.client().await?;
             let request = pb::LeaseGrantRequest { ttl, id: 0 };
             let method = "/etcdserverpb.Lease/LeaseGrant";
+
+            // etcd's client retries grants and revocations, although they are writes.
             let response = client.call(method, Policy::Repeatable, &request, run.deadline()).await;
             let response =
                 response.map_err(|failure| Exit::new(ERROR, format!("failed to grant lease ({failure})")))?;

@@ -73,6 +73,8 @@ pub(super) async fn make_mirror(run: &mut Session) -> Result<(), Exit> {
         return Err(Exit::arguments(text));
     }
     let prefixes = Prefixes::new(call.text("prefix"), to, no_prefix);
+
+    // The watch starts after this revision. As in etcdctl, a `--rev` above 1 skips the copy of the existing keys.
     let start = (call.int("rev") - 1).max(0);
 
     let total = Arc::new(AtomicU64::new(0));

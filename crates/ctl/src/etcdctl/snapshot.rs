@@ -90,6 +90,7 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
     info(Some("client"), "completed snapshot read; closing", &[]);
 
     // Only a complete and durable snapshot may replace the file at `path`.
+    // A complete one is a multiple of 512 bytes, followed by the checksum.
     if size % 512 != CHECKSUM {
         return Err(failed(format!("sha256 checksum not found [bytes: {size}]")));
     }

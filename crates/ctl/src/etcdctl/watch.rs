@@ -181,6 +181,7 @@ async fn run_command(run: &[Vec<u8>], event: &Event, revision: i64) -> Result<()
     Err(Exit::silent(ERROR))
 }
 
+/// Runs the commands from stdin. `key` and `end` come from `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END`.
 async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Exit> {
     static WATCH: Command = commands::WATCH;
     let (client, printer) = run.client().await?;

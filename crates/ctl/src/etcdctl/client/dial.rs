@@ -244,6 +244,8 @@ async fn connect(endpoint: &str, options: &DialOptions) -> Result<Connection, St
     let origin: Uri = format!("{scheme}://{}", target.authority)
         .parse()
         .unwrap_or_else(|_| Uri::from_static("http://localhost"));
+
+    // This URL is a placeholder that is never dialed, because the stream is already open.
     let mut endpoint = Endpoint::from_static("http://localhost").origin(origin);
     if !options.keepalive_time.is_zero() {
         // Like gRPC, ping at most every ten seconds, because servers close connections that ping too often.

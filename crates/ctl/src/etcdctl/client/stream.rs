@@ -246,6 +246,7 @@ impl WatchStream {
             let mut response = match stream.message().await {
                 Ok(Some(response)) => response,
                 Ok(None) => {
+                    // The server has ended the stream without canceling the watch, so it is reopened.
                     self.stream = None;
                     tokio::time::sleep(REOPEN_WAIT).await;
                     continue;
