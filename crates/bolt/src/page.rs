@@ -127,18 +127,18 @@ impl Page {
 
         let mut previous: &[u8] = &[];
         for index in 0..self.count() {
-            let (start, key, value) = self.bounds(index);
-            let end = start as u64 + key as u64 + value as u64;
+            let (start, key_len, value_len) = self.bounds(index);
+            let end = start as u64 + key_len as u64 + value_len as u64;
             if end > self.data.len() as u64 {
                 return Err(Error::corrupt(
                     self.id,
                     format!("element {index} ends beyond the page, at byte {end}"),
                 ));
             }
-            if key == 0 {
+            if key_len == 0 {
                 return Err(Error::corrupt(self.id, format!("element {index} has an empty key")));
             }
-            let key = &self.data[start..start + key];
+            let key = &self.data[start..start + key_len];
             if key <= previous {
                 return Err(Error::corrupt(
                     self.id,

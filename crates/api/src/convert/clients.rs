@@ -17,7 +17,7 @@ const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(600);
 
 pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access::Client> {
     let side = spec.tls.client.as_ref();
-    let limited = spec.auth.as_ref().is_some_and(|auth| auth.enabled);
+    let has_auth = spec.auth.as_ref().is_some_and(|auth| auth.enabled);
     let mut names = BTreeSet::new();
     let mut secrets = BTreeSet::new();
     let mut converted = Vec::new();
@@ -36,14 +36,14 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             api::CERTIFICATE_MESSAGE,
         );
         check.require(
-            client.password.is_none() || (limited && client.secret.format == SecretFormat::Plain),
+            client.password.is_none() || (has_auth && client.secret.format == SecretFormat::Plain),
             &format!("{path}.password"),
             api::PASSWORD_MESSAGE,
         );
 
         let kamaji = client.secret.format == SecretFormat::Kamaji;
         check.require(
-            client.permissions.is_empty() == (kamaji || !limited),
+            client.permissions.is_empty() == (kamaji || !has_auth),
             &format!("{path}.permissions"),
             "clients have permissions if, and only if, auth.enabled is true (prefix: \"\" means all keys); format \
              Kamaji has none, because Kamaji manages the users of its tenants",

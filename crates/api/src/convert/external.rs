@@ -131,19 +131,19 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
 fn ca_bundle(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
     let path = |field: &str| format!("spec.bootstrap.adopt.{field}");
     let (client, peer) = (adopt.ca_secret_ref.as_ref(), adopt.peer_ca_secret_ref.as_ref());
-    let issues_own = (tls.peer.as_ref()).is_some_and(|side| side.issuer == plan::Issuer::SelfSigned);
+    let issues_peer_certificates = (tls.peer.as_ref()).is_some_and(|side| side.issuer == plan::Issuer::SelfSigned);
     check.require(
-        client.is_some() || peer.is_some() || !issues_own,
+        client.is_some() || peer.is_some() || !issues_peer_certificates,
         &path("caSecretRef"),
         "the old members accept only certificates from their own CA: name a Secret with its certificate and key, or \
          set tls.peer.secretRef, or tls.insecure: true if the old cluster has no TLS",
     );
-    for (field, is_used) in [
+    for (field, is_valid) in [
         ("caSecretRef", client.is_none() || tls.client.is_some()),
         ("peerCASecretRef", peer.is_none() || tls.peer.is_some()),
     ] {
         check.require(
-            is_used,
+            is_valid,
             &path(field),
             "has no effect with tls.insecure: remove one of them",
         );
