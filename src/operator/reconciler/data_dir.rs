@@ -185,6 +185,7 @@ impl DataDir {
             bump: if fetched.is_empty { Some(0) } else { floor.bump },
         };
 
+        // A file without a hash may be a copied database, which can lack the last entries of its member's log.
         if skip_hash_check && fetched.verified_revision.is_none() {
             let uncertain = self.replay_log(snapshot, fetched.original.as_deref()).await?;
             fetched.add_remarks(&uncertain);

@@ -117,6 +117,7 @@ impl ExternalMembers {
         }
 
         let mut members = self.query(connections, source, at).await;
+        // Members are discovered again if one is unhealthy or the member list has changed.
         if !self.is_current(&members, source) {
             let before = self.known.clone();
             let responses = self.discover(connections, source).await;

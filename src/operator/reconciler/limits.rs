@@ -136,6 +136,7 @@ fn usage(spec: &ClusterSpec, reports: &[pb::ClientUsage]) -> Vec<LimitUsage> {
             ),
             (
                 HISTORY,
+                // Each member derives this limit from its free space, and reports 0 if it has no quota.
                 history_limits.filter(|bytes| *bytes > 0).min(),
                 most(|report| report.history_bytes),
             ),

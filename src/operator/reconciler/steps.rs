@@ -27,6 +27,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         return execute_on_any_cluster(runtime, step).await;
     }
 
+    // `volume` is also called as a check: it refuses a step that was planned for another volume.
     match step {
         Step::CreateMember { name, create } => {
             if runtime.observer().volume(name).is_some() {
@@ -49,6 +50,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             }
             runtime.check_program().await?;
 
+            // A forced restart must end the process, so a resize cannot take its place.
             if *is_forced {
                 runtime.check_restart(&member.name).await?;
             } else if runtime.resize_in_place(&member.name).await? {
@@ -63,6 +65,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         Step::Promote { member } => {
             volume(runtime, member)?;
             let id = known_id(member)?;
+            // etcd would promote a learner that died after it had caught up.
             call(runtime, &member.name).await?.status().await?;
             Ok(leader(runtime).await?.0.promote(id.0).await?)
         }
@@ -358,6 +361,7 @@ async fn recover_quorum<R: MemberRuntime>(
     hash: &str,
 ) -> Result<(), Error> {
     let mut state = volume.state;
+    // An earlier attempt has finished this recovery.
     if state.recovered.as_deref() == Some(hash) {
         return Ok(());
     }

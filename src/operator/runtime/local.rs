@@ -267,7 +267,8 @@ impl MemberRuntime for LocalRuntime {
                 self.store_first_cas(tls, !members.is_empty()).map_err(Error::runtime)?;
                 let running: Vec<Timestamp> = self.observer.start_times();
                 let mut desired = ClusterSpec::clone(&self.observer.desired);
-                // While the engine changes, some members may still run upstream etcd.
+                // While the engine changes, some members may still run upstream etcd. It reads its CAs only at its
+                // start, so a rotation must wait for restarts.
                 if !self.all_run(&template(&desired)) {
                     desired.engine = Engine::Etcd;
                 }

@@ -49,6 +49,7 @@ pub(super) fn normalize(file: &mut Kubeconfig) {
         drop_if_empty(&mut cluster.certificate_authority_data);
         drop_if_empty(&mut cluster.tls_server_name);
         drop_if_empty(&mut cluster.proxy_url);
+        // The placeholder keeps kube from reading `HTTPS_PROXY`.
         cluster.proxy_url.get_or_insert_with(|| NO_PROXY_URL.to_owned());
         // Go's decoder ignores line breaks.
         if let Some(data) = &mut cluster.certificate_authority_data {

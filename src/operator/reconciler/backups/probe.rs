@@ -41,6 +41,7 @@ pub(super) async fn reconcile(
         time_until_due(object, &settings, policy.created, now)
     };
 
+    // The hash includes the time of the last result, so a job becomes obsolete once its result is in the status.
     let last = status.probe.as_ref().map_or("", |last| &last.time);
     let attempt = Attempt {
         purpose: Purpose::Probe,
@@ -85,6 +86,7 @@ pub(super) async fn reconcile(
         None => {
             let (why, pause) = match runtime.obstacle(object, Purpose::Probe).await? {
                 Some(obstacle) => (obstacle.describe().1.to_owned(), REQUEUE_WAITING),
+                // Many policies can be due at once, so the runtime limits their probes.
                 None if !runtime.admit_probe() => return Ok((REQUEUE_WAITING, None)),
                 None => match runtime.start_job(object, &attempt).await? {
                     Admission::Accepted => return Ok((REQUEUE_WAITING, None)),
@@ -155,7 +157,8 @@ fn record(
         (Some(why), None) => (ConditionStatus::Unknown, ConditionReason::StoreUnreachable.name(), why),
     };
 
-    // Without the field, the condition's time is that of the last probe.
+    // An outdated CRD drops `status.probe`. The next probe is then scheduled from the condition's transition time, so
+    // the condition is created again to reset that time.
     if status.probe.is_none() {
         status
             .conditions

@@ -86,6 +86,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         Response::Blocked(why) => (ConditionStatus::Unknown, (ConditionReason::PodBlocked.to_string(), why)),
         Response::Missing(why) => (ConditionStatus::Unknown, (ConditionReason::NoReport.to_string(), why)),
         Response::Report(report) => {
+            // Recent snapshots delay an extra one, but those from before a restore must not.
             let restored = runtime
                 .inputs(object)
                 .filter(|inputs| inputs.restored.is_some())

@@ -55,8 +55,11 @@ impl DataDir {
         // It has the hash in its name, so that the result of an earlier recovery is never read.
         let result = self.file(&format!("recovered-{hash}.json"));
 
+        // An earlier attempt may have crashed after it completed the new directory. That directory is then still
+        // `data.after`, or has already become `data`.
         let has_new_data = is_marked(&done)? || (is_marked(&complete)? && (after.exists() || data.exists()));
         if !has_new_data {
+            // An attempt crashed between the two renames below, and left no new directory for this recovery.
             if !data.exists() && before.exists() {
                 files::rename(&before, &data)?;
             }
@@ -67,6 +70,7 @@ impl DataDir {
         }
 
         if is_marked(&complete)? && after.exists() {
+            // `data` is missing after a crash between these two renames.
             if data.exists() {
                 files::remove(&before)?;
                 files::rename(&data, &before)?;
@@ -108,6 +112,8 @@ impl DataDir {
         let database = self.database();
         let recorded: Option<Recovered> = files::read_json(result)?;
         let mut applied = 0;
+        // Once an attempt has recorded the revisions, the database may have its new identity, and the old log must not
+        // be applied to it.
         if recorded.is_none() {
             applied = self.commit_log(member, ports).await?;
             // On a slow disk, the member may have stopped before its last database commit.

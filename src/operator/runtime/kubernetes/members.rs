@@ -194,6 +194,7 @@ impl Members<'_> {
                 return Ok(first);
             };
 
+            // On a retry, another uid means that the pod is gone. Its successor must not be deleted.
             let same = first.as_ref().is_none_or(|first| first.uid() == pod.uid());
             if !same || pod.metadata.deletion_timestamp.is_some() {
                 return Ok(first.or(Some(pod)));

@@ -64,6 +64,7 @@ impl Settings {
             && cluster.spec.image.is_none()
         {
             // Members of an adopted cluster may run upstream etcd whatever the spec's engine is.
+            // Only upstream's image needs a command, because it has no entry point.
             let engine = if container.command.is_some() {
                 Engine::Etcd
             } else {

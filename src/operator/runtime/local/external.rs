@@ -92,6 +92,7 @@ impl LocalObserver {
         let access = access.transpose()?;
         let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
 
+        // The preconditions of an adoption are checked until the first new member has joined.
         let is_checking = desired.adopts() && own.iter().all(|m| m.id().is_none());
         let source = ExternalCluster {
             checks_tokens: is_checking,

@@ -131,6 +131,7 @@ impl CredentialManager<'_> {
         self.observer.load_client_certificate().await?;
         result?;
         self.state.rotations = rotations;
+        // During a revocation, pods must not wait for the kubelet's periodic update of their Secrets.
         self.refresh_mounted_secrets(&revoked_bundles).await;
         Ok(())
     }

@@ -55,6 +55,7 @@ impl KubernetesBackups<'_> {
             // Users of earlier releases had to write this policy, and may have given it the same name.
             Some(live) if !apply::is_ours(&live, &policy.uid().unwrap_or_default()) => Ok(()),
             Some(live) if !is_desired => apply::delete(&api, &live, None).await,
+            // A policy that the watch does not see may have lost its label, so it is written again.
             Some(live) if exists && live.spec == desired.spec => Ok(()),
             None if !is_desired => Ok(()),
             live => apply::write(&api, &desired, live.as_ref()).await.map(drop),

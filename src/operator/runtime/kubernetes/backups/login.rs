@@ -46,6 +46,7 @@ impl LoginSource {
         let source = match self {
             LoginSource::Operator(name) => SecretVolumeSource {
                 secret_name: Some(name.clone()),
+                // A cluster has no such Secret if certificates identify all of its users.
                 optional: Some(true),
                 ..SecretVolumeSource::default()
             },

@@ -84,6 +84,8 @@ impl KubernetesBackups<'_> {
         let is_recorder = object.spec.continuous.is_some();
         let serving = serving.filter(|member| inputs.voters.contains(&member.name));
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
+        // A recorder is restarted when its origin changes, so its endpoints must not follow the members' health. It
+        // gets all external members, or the client Service.
         let external = if is_recorder {
             status
                 .members

@@ -190,7 +190,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
             arguments.push(format!("--endpoints={}", origin.endpoints.join(",")));
             arguments.extend(origin.login.as_ref().and_then(LoginSource::argument));
             match purpose {
-                // A restore changes the id, and the recorder then starts a new timeline.
+                // A recorder gets no cluster id: a restore changes the id, and the recorder then starts a new timeline.
                 Purpose::Record => arguments.push("--record".into()),
                 _ => {
                     arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));

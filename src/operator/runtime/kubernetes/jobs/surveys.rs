@@ -42,7 +42,8 @@ pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs
         }
     }
 
-    // A plan with a step is confirmed already. If the caches are behind, their next event starts another pass.
+    // A stale observation must not delete a pod, and only a plan with a step has been confirmed already. If the caches
+    // are behind, their next event starts another pass.
     if !unneeded.is_empty() && !matches!(observer.confirm().await, Ok(true)) {
         return Vec::new();
     }

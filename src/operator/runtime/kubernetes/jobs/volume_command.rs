@@ -184,6 +184,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                 Err(Defect { key, cause }) => {
                     return json(&Restored::Unusable(Defect {
                         key,
+                        // The result must fit into the pod's termination message.
                         cause: abridge(&cause, 2500),
                     }));
                 }

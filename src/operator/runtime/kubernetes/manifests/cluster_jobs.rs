@@ -85,6 +85,8 @@ impl Render {
             }
         }
 
+        // Only a survey for a restore may stop a recorder that holds the store's volume. One for the status needs write
+        // access if it stores missing parent links.
         if survey.purpose == Purpose::Status {
             job.mounts.push(mounts::spool());
             job.store = Some(store_access(access, !survey.question.records_links));

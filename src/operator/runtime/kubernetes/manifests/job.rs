@@ -124,6 +124,7 @@ impl JobPod {
         if let Some(access) = &self.store {
             mounts::prefer_recorder_node(&mut spec, &access.store);
         }
+        // A job without a lifetime is a recorder.
         if self.lifetime.is_none() {
             keep_running(&mut spec);
         }

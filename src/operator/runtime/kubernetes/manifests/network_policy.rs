@@ -121,6 +121,7 @@ impl Render {
                     .iter()
                     .any(|client| client.secret.format == *format)
             };
+            // These platforms run their API servers outside of the namespace of their Secret.
             let formats = [SecretFormat::HyperShift, SecretFormat::Kamaji];
             clients.extend(formats.into_iter().filter(is_used).filter_map(api_servers));
         }

@@ -63,6 +63,7 @@ pub(crate) fn remove_move_requirements(pod: &mut PodSpec) {
         .and_then(|affinity| affinity.node_affinity.as_mut());
     if let Some(affinity) = affinity.filter(|_| has_moved) {
         let required = &mut affinity.required_during_scheduling_ignored_during_execution;
+        // `require_zones` has appended its requirement to every term, and has added a term if there was none.
         for term in required
             .iter_mut()
             .flat_map(|required| &mut required.node_selector_terms)

@@ -486,9 +486,12 @@ impl Render {
             all.push(format!("--peer-key-file={TLS}/peer.key"));
             all.push(format!("--peer-trusted-ca-file={TLS}/peer-ca.crt"));
             all.push("--peer-client-cert-auth=true".to_owned());
+            // With the check, a joining member would be rejected until its name is in DNS.
             if self.trusts_peers_alone() {
                 all.push("--peer-skip-client-san-verification=true".to_owned());
             }
+            // etcd compares the names in a peer's certificate with its source address, which NAT between old and new
+            // members changes. This certificate has no names.
             if self.has_peer_client_certificate() {
                 all.push(format!("--peer-client-cert-file={TLS}/{PEER_CLIENT}.crt"));
                 all.push(format!("--peer-client-key-file={TLS}/{PEER_CLIENT}.key"));

@@ -69,6 +69,7 @@ impl Members<'_> {
         desired: &ResourceRequirements,
     ) -> Result<bool, Error> {
         let attempt = (member.to_owned(), desired.clone());
+        // This resize has already timed out, and the restart has been planned again since.
         if self.abandoned_resize.as_ref() == Some(&attempt) {
             return Ok(false);
         }

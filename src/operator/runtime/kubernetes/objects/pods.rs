@@ -153,6 +153,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
         let reason = ended.reason.clone().unwrap_or_default();
         return Process::Exited {
             at: to.unwrap_or(at),
+            // This counts consecutive early exits, whereas the kubelet counts all restarts.
             restarts: if soon { count } else { 1 },
             message: exit_message(&reason, ended.exit_code, &log),
             restarts_automatically: true,

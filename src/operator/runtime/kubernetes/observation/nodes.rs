@@ -166,6 +166,7 @@ impl KubernetesObserver {
         };
         let domains: BTreeSet<&String> = placed().map(|node| node.zone.as_ref().unwrap_or(&node.name)).collect();
         let may_have_to_leave = placed().any(|node| node.scheduling != Scheduling::Allowed);
+        // Other nodes matter only if members share a zone or a node, or if one has to leave its node.
         if domains.len() == placed().count() && !may_have_to_leave {
             return None;
         }
@@ -240,6 +241,7 @@ impl KubernetesObserver {
         let describe = |node: Option<&Node>| describe(name, node, &template, at);
         if self.uses_cached_nodes() {
             let node = describe(self.cached_node(name).as_deref());
+            // `confirm_nodes` compares this state with the API server's before anything is changed.
             self.nodes.unconfirmed.insert(name.to_owned(), node.clone());
             self.nodes
                 .error
@@ -247,6 +249,7 @@ impl KubernetesObserver {
             return node;
         }
 
+        // A recent live read is reused unless the watch cache contradicts it.
         if let Some((node, seen)) = self.nodes.nodes.get(name)
             && clock::since(*seen) < NODE_INTERVAL
             && (!self.watched.nodes.is_synced() || describe(self.cached_node(name).as_deref()) == *node)

@@ -81,6 +81,7 @@ impl KubernetesObserver {
             {
                 self.chores.push(Chore::DeleteClaim(Box::new(claim.clone())));
             }
+            // A salvage pod is needed only while refused data has not been inspected yet.
             if !record
                 .volumes
                 .get(name)

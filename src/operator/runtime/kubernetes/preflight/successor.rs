@@ -70,6 +70,7 @@ impl Preflight<'_> {
                 let expected = self.with_limit_ranges(rendered.clone()).await?;
                 self.check_quotas(live, &expected_pod(live, next, &expected), error)
                     .await?;
+                // The rejected dry run does not show what a new RuntimeClass would add to the pod.
                 let class = |pod: &Pod| pod.spec.as_ref()?.runtime_class_name.clone();
                 if class(next) != class(live) {
                     unknown_class = class(next);
@@ -163,6 +164,7 @@ impl Preflight<'_> {
         let has_matching_node = !candidates.is_empty();
         candidates.retain(|node| scheduling::is_large_enough(node, &next.resources));
 
+        // The search is limited, so the member's current node comes first.
         candidates.sort_by_key(|node| node.name_any() != pods::node_name(live));
         for node in candidates.iter().take(NODES_MAX) {
             if self.has_room(node, live, &next.pod).await? {

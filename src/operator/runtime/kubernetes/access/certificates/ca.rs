@@ -43,6 +43,7 @@ impl CredentialManager<'_> {
             // The CA of an adopted cluster comes with its key.
             let lost = match &settings.first_ca {
                 Some(_) => None,
+                // If the members' Secrets already contain a CA, the Secret with its key was deleted.
                 None => self.trusted_cas(side).await?,
             };
             let ca = match (&settings.first_ca, lost.clone()) {
