@@ -77,8 +77,8 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let age = observed
         .filter(|observed| *observed <= now)
         .map(|observed| now.since(observed));
-    let is_current = status.observed_generation == object.metadata.generation;
-    if let Some(age) = age.filter(|age| *age < interval && is_current) {
+    let is_spec_observed = status.observed_generation == object.metadata.generation;
+    if let Some(age) = age.filter(|age| *age < interval && is_spec_observed) {
         return Ok((Some(interval - age), None));
     }
 

@@ -49,7 +49,7 @@ impl DataDir {
         copies: &Copies,
     ) -> Result<Option<Recovered>, Error> {
         let (data, before, after) = (self.data(), self.file("data.before"), self.file(NEW_DATA));
-        let (complete, done) = (self.file("data.after.mark"), self.file("recovered"));
+        let (after_mark, data_mark) = (self.file("data.after.mark"), self.file("recovered"));
         let is_marked =
             |file: &Path| -> Result<bool, Error> { Ok(files::read(file)?.is_some_and(|text| text == hash.as_bytes())) };
         // It has the hash in its name, so that the result of an earlier recovery is never read.
@@ -57,19 +57,19 @@ impl DataDir {
 
         // An earlier attempt may have crashed after it completed the new directory. That directory is then still
         // `data.after`, or has already become `data`.
-        let has_new_data = is_marked(&done)? || (is_marked(&complete)? && (after.exists() || data.exists()));
+        let has_new_data = is_marked(&data_mark)? || (is_marked(&after_mark)? && (after.exists() || data.exists()));
         if !has_new_data {
             // An attempt crashed between the two renames below, and left no new directory for this recovery.
             if !data.exists() && before.exists() {
                 files::rename(&before, &data)?;
             }
-            files::remove(&complete)?;
+            files::remove(&after_mark)?;
             self.make_room(copies).await?;
             self.create_new_data(member, above_revision, ports, &result).await?;
-            files::write(&complete, hash.as_bytes())?;
+            files::write(&after_mark, hash.as_bytes())?;
         }
 
-        if is_marked(&complete)? && after.exists() {
+        if is_marked(&after_mark)? && after.exists() {
             // `data` is missing after a crash between these two renames.
             if data.exists() {
                 files::remove(&before)?;
@@ -77,9 +77,9 @@ impl DataDir {
             }
             files::rename(&after, &data)?;
         }
-        files::write(&done, hash.as_bytes())?;
+        files::write(&data_mark, hash.as_bytes())?;
 
-        files::remove(&complete)?;
+        files::remove(&after_mark)?;
         files::remove(&before)?;
         Ok(files::read_json(&result)?)
     }
@@ -111,11 +111,11 @@ impl DataDir {
     ) -> Result<(), Error> {
         let database = self.database();
         let recorded: Option<Recovered> = files::read_json(result)?;
-        let mut applied = 0;
+        let mut reported_revision = 0;
         // Once an attempt has recorded the revisions, the database may have its new identity, and the old log must not
         // be applied to it.
         if recorded.is_none() {
-            applied = self.commit_log(member, ports).await?;
+            reported_revision = self.commit_log(member, ports).await?;
             // On a slow disk, the member may have stopped before its last database commit.
             self.replay_log(&database, Some(&database)).await?;
         }
@@ -126,7 +126,7 @@ impl DataDir {
             bump: None,
         };
         let recovered = recorded.unwrap_or(Recovered {
-            revision: revision.max(applied).max(1),
+            revision: revision.max(reported_revision).max(1),
             start_revision: revision.saturating_add(floor.bump_from(revision)),
         });
         files::write_json(result, &recovered)?;

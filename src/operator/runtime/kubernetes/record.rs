@@ -130,11 +130,11 @@ impl Record {
     ) -> Result<(), Failure> {
         let text = JournalRecord::from(journal);
         self.journal = journal.clone();
-        let is_known = self.release.as_ref() == release;
+        let is_same_release = self.release.as_ref() == release;
         if self
             .written
             .as_ref()
-            .is_some_and(|written| is_known && !self.has_relevant_change(written, &text))
+            .is_some_and(|written| is_same_release && !self.has_relevant_change(written, &text))
         {
             return Ok(());
         }

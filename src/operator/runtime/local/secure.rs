@@ -109,7 +109,7 @@ fn ensure_side(
     running: &[Timestamp],
     renewals: &mut Renewals,
 ) -> Result<(), Error> {
-    let rotated = &mut renewals.messages;
+    let messages = &mut renewals.messages;
     match &tls.issuer {
         Issuer::CertManager { .. } => return Err(Error::CertManager { side: side.name }),
         Issuer::Secret { name, clients } => {
@@ -134,7 +134,7 @@ fn ensure_side(
     });
     // All certificates were replaced in the reconciliation in which the current CA started to sign.
     if ca.advance(&title, &policy, now, all_read)? {
-        rotated.push(format!("{} CA: {}", side.name, describe(&ca)));
+        messages.push(format!("{} CA: {}", side.name, describe(&ca)));
     }
     files::write_json(&file, &ca)?;
 
@@ -145,16 +145,16 @@ fn ensure_side(
     for member in members {
         let tls = layout.of(member, "tls");
         let why = leaf(&signer, &tls, side.leaf, member, &names, Usage::Member)?;
-        rotated.extend(why.map(|why| format!("issued a new {} certificate for {member}: {why}", side.name)));
+        messages.extend(why.map(|why| format!("issued a new {} certificate for {member}: {why}", side.name)));
         files::write(&tls.join(side.bundle), bundle.as_bytes())?;
     }
     if side == CLIENT {
         // With etcd's auth the common name is the user (etcd server/auth/store.go, AuthInfoFromTLS): the operator is
         // root, so that it can maintain a cluster that has auth enabled.
         let why = leaf(&signer, &layout.file("pki"), "operator", "root", &[], Usage::Client)?;
-        rotated.extend(why.map(|why| format!("issued a new operator certificate: {why}")));
+        messages.extend(why.map(|why| format!("issued a new operator certificate: {why}")));
         let why = leaf(&signer, &layout.file("tls"), "client", "client", &[], Usage::Client)?;
-        rotated.extend(why.map(|why| format!("issued a new client certificate, tls/client.crt: {why}")));
+        messages.extend(why.map(|why| format!("issued a new client certificate, tls/client.crt: {why}")));
         files::write(&layout.file("pki").join("ca.crt"), bundle.as_bytes())?;
         files::write(&layout.file("tls").join("ca.crt"), bundle.as_bytes())?;
     }

@@ -240,7 +240,7 @@ async fn manage(
 ) -> Ended {
     let mut memory = Memory::default();
     let mut failed: Option<String> = None;
-    let mut serves = false;
+    let mut was_settled = false;
 
     loop {
         let manifests = Arc::clone(&desired.borrow_and_update());
@@ -257,7 +257,7 @@ async fn manage(
             Ok(None) => return Ended::Deleted,
             Ok(Some((pause, settled))) => {
                 failed = None;
-                if settled && !serves {
+                if settled && !was_settled {
                     let env = runtime.layout().file("client.env");
                     let event = Event::normal(
                         EventReason::Settled,
@@ -265,7 +265,7 @@ async fn manage(
                     );
                     runtime.emit(&event).await;
                 }
-                serves = settled;
+                was_settled = settled;
                 pause
             }
             Err(error) => {

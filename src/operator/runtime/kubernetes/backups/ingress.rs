@@ -26,13 +26,13 @@ impl KubernetesBackups<'_> {
     ) -> Result<(), Failure> {
         let cluster = cluster_of(policy).and_then(|key| self.context.clusters.get(&key));
         let is_desired = cluster.is_none_or(|cluster| cluster.spec.network_policy.enabled);
-        let exists = self
+        let is_cached = self
             .context
             .watched
             .versions::<NetworkPolicy>()
             .get(&Key::of(recorder))
             .is_some();
-        if responds && exists == is_desired {
+        if responds && is_cached == is_desired {
             return Ok(());
         }
 
@@ -56,7 +56,7 @@ impl KubernetesBackups<'_> {
             Some(live) if !apply::is_ours(&live, &policy.uid().unwrap_or_default()) => Ok(()),
             Some(live) if !is_desired => apply::delete(&api, &live, None).await,
             // A policy that the watch does not see may have lost its label, so it is written again.
-            Some(live) if exists && live.spec == desired.spec => Ok(()),
+            Some(live) if is_cached && live.spec == desired.spec => Ok(()),
             None if !is_desired => Ok(()),
             live => apply::write(&api, &desired, live.as_ref()).await.map(drop),
         }

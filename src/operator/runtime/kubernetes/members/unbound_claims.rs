@@ -39,13 +39,13 @@ impl Members<'_> {
         let retry = !has_data && untouched.iter().any(|(_, live)| live.is_none());
         let (mut recreated, mut deleted) = (Vec::new(), Vec::new());
         for (name, live) in untouched {
-            let wrong = match &live {
+            let is_unusable = match &live {
                 None => retry,
                 Some(claim) => {
                     is_unbound(claim) && (retry || !self.observer.render.desired.storage.accepts(&classes(claim)))
                 }
             };
-            if wrong {
+            if is_unusable {
                 tracing::info!(claim = name, "recreating an unusable claim");
                 self.stop(name).await?;
                 recreated.push(name);
@@ -66,9 +66,9 @@ impl Members<'_> {
             .map_err(|error| Failure::Other(error.to_string()))?;
         for claim in &deleted {
             // It may have been bound since. Then it stays.
-            let now = claims.get_opt(&claim.name_any()).await?;
-            if let Some(now) = now.filter(|now| now.uid() == claim.uid() && is_unbound(now)) {
-                apply::delete(&claims, &now, None).await?;
+            let live = claims.get_opt(&claim.name_any()).await?;
+            if let Some(live) = live.filter(|live| live.uid() == claim.uid() && is_unbound(live)) {
+                apply::delete(&claims, &live, None).await?;
             }
         }
         Ok(())

@@ -69,7 +69,7 @@ impl KubernetesObserver {
                 && !claims.get(name).is_some_and(is_outdated)
         };
 
-        let mut abandoned = Vec::new();
+        let mut unneeded_salvage_pods = Vec::new();
         for (name, claim) in claims {
             let is_ours = claim.annotations().get(CLUSTER_UID) == Some(&self.render.desired.uid);
             let is_partial = state_of(claim).is_some_and(|state| state.is_partial_restore());
@@ -87,7 +87,7 @@ impl KubernetesObserver {
                 .get(name)
                 .is_some_and(|volume| volume.state.refused.is_some() && volume.state.salvage.is_none())
             {
-                abandoned.push(Names::work_pod(name, "salvage"));
+                unneeded_salvage_pods.push(Names::work_pod(name, "salvage"));
             }
         }
 
@@ -96,9 +96,11 @@ impl KubernetesObserver {
             .filter(|pod| self.is_ours(*pod) && pod.metadata.deletion_timestamp.is_none())
             .collect::<Vec<_>>()
         {
-            let is_restore =
+            let is_abandoned_restore =
                 |member: &String| pod.name_any() == Names::work_pod(member, "restore") && !is_decided(member);
-            if abandoned.contains(&pod.name_any()) || pod.labels().get(MEMBER).is_some_and(is_restore) {
+            if unneeded_salvage_pods.contains(&pod.name_any())
+                || pod.labels().get(MEMBER).is_some_and(is_abandoned_restore)
+            {
                 self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
             }
         }
