@@ -181,6 +181,8 @@ fn recover(context: &Context, sources: &[Source], roots: &[Root]) -> Result<Opti
             .extend(report::missing_entries(context.log, exact.index, newest_index));
         (exact.path, report)
     };
+    // A mixture is needless if the exact state has reached the database's last commit. If that commit is unknown, only
+    // a log with an intact end can show that nothing is missing.
     let is_final = |exact: &Exact| match current {
         Some(root) => exact.index >= root.index,
         None => !context.log.is_end_lost && exact.index >= context.log.commit.max(newest_index),

@@ -576,6 +576,7 @@ impl MemoryFile {
             Change::SetLen(_) => "truncate",
             Change::Preallocate(_) => "preallocate",
         };
+        // A failed call still changes the file. After a power loss, `crash` decides how much of the change survives.
         let mut result = match state.start_operation(call, &|state| state.names.path_of(self.inode))? {
             None => Ok(()),
             Some(Fault::PowerLoss) => Err(power_is_off()),

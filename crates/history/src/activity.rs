@@ -97,6 +97,7 @@ impl Sink for Activity {
 
         let is_namespace = object.is_some_and(|object| object.is_namespace());
         let namespace = object.and_then(|object| object.namespace.or(is_namespace.then_some(object.name)));
+        // Deletions are grouped by namespace, or else by the first path segment with its slashes, such as `/app/`.
         let first_slash = change.key.iter().skip(1).position(|byte| *byte == b'/');
         let next = MassDeletion {
             time,

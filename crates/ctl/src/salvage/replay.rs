@@ -108,6 +108,7 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
         writer.put_all(bucket, table.pairs)?;
     }
 
+    // The last record and the keys' leases are collected as evidence for a tree that is not the current one.
     let mut newest = Change::Bump;
     let mut leased: HashMap<Bytes, i64> = HashMap::new();
     let copied = root.walk_keys(context, |step| {
@@ -134,6 +135,7 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
     let is_copied = copied.break_value().transpose()?.is_none();
     writer.close()?;
 
+    // Unreadable members or records rule out only this tree. The caller can still try an older one.
     let machine = match open_machine(&path) {
         Err(Error::Open(error)) if matches!(*error, OpenError::Members(_) | OpenError::Record { .. }) => None,
         machine => Some(machine?),

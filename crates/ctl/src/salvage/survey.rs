@@ -136,6 +136,8 @@ impl<'a> Survey<'a> {
             }
 
             for (revision, change, _) in leaf.iter().flatten() {
+                // A record in one of the tree's gaps may replace a lost one. Where the tree is intact, a record is a
+                // duplicate or was compacted, and only shows that older records of its key are outdated.
                 let gap = self.gaps.get(self.gaps.partition_point(|gap| gap.1 <= *revision));
                 if gap.is_some_and(|gap| gap.0 < *revision) {
                     self.add(*revision, change, Place::Gap, is_intact);

@@ -215,6 +215,7 @@ fn restore_by(config: &RestoreConfig, transfer: Transfer) -> Result<RestoreSumma
         Err(error) => {
             // Report the original error, even if some files cannot be removed.
             let _ignored = RealDisk.remove_dir_all(&temporary_dir);
+            // `check_directories` refuses a log directory that exists, so this removes no earlier log.
             if let Some(dir) = wal_dir {
                 let _ignored = RealDisk.remove_dir_all(&dir);
             }
@@ -249,6 +250,7 @@ fn build(
     temporary_dir: &Path,
     wal_dir: Option<&Path>,
 ) -> Result<(i64, CatchUp), RestoreError> {
+    // A restore that was interrupted before its final rename has left this directory behind.
     RealDisk
         .remove_dir_all(temporary_dir)
         .map_err(io_error("remove", temporary_dir))?;

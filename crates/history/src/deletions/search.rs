@@ -102,6 +102,7 @@ pub fn find(excerpt: &Excerpt, filter: &Filter, criteria: &Criteria) -> Result<D
         leases: BTreeSet::new(),
     };
 
+    // Parts can overlap, so changes up to this revision are skipped.
     let mut seen = 0;
     for (index, part) in excerpt.parts.iter().enumerate() {
         let continues_previous =
@@ -191,6 +192,8 @@ impl Search<'_> {
         let mut before_namespace = None;
         match self.existing.get(key) {
             Some(previous) if is_encrypted => {
+                // Encryption hides whether this write marks the object as terminating. So the value from before the
+                // deletion of its namespace is remembered, to be restored instead.
                 let namespace = self.namespaces.iter().find(|found| found.contents.matches(key));
                 before_namespace = namespace.map(|namespace| {
                     let known = previous.before_namespace.filter(|(start, _)| *start == namespace.start);
@@ -198,7 +201,8 @@ impl Search<'_> {
                 });
             }
             Some(_) => {}
-            // Nothing can be created in a terminating namespace.
+            // Nothing can be created in a terminating namespace. The write to the encrypted namespace was therefore an
+            // ordinary update.
             None => (self.namespaces).retain(|found| !found.is_encrypted || !found.contents.matches(key)),
         }
         let existing = Existing {
@@ -321,6 +325,7 @@ impl Search<'_> {
         let by_time = self.run_by_time();
         for (key, mut deleted) in std::mem::take(&mut self.current) {
             deleted.start = deleted.start.or(by_time);
+            // `start` identifies the run. A key that an undelete skips can neither select a run nor prolong it.
             if let (Some(start), None) = (deleted.start, deleted.skip) {
                 if self.criteria.revision == Some(self.now.revision) {
                     self.selected = Some(start);
@@ -367,6 +372,7 @@ impl Search<'_> {
 
         let mut runs = BTreeMap::new();
         for (key, deleted) in &self.deleted {
+            // Only a skipped key can be without a run.
             let Some(start) = deleted.start else { continue };
             let skip = (deleted.skip).or(abandoned.contains(&deleted.uid).then_some(Skip::OwnerGone));
             let keys = Vec::new();

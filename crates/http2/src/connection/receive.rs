@@ -234,6 +234,7 @@ impl Connection {
     }
 
     fn open<'a>(&mut self, stream: u32, is_last: bool) -> Option<Event<'a>> {
+        // The final GOAWAY has told the client that later streams are not processed, so they need no reset.
         if self.shutdown == Shutdown::Final {
             return None;
         }

@@ -26,6 +26,7 @@ impl Connection {
         write: impl FnOnce(&mut BytesMut),
         trailers: Fields<'_>,
     ) {
+        // The stream may have been reset while the request was processed.
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
@@ -129,6 +130,7 @@ impl Connection {
             && blocked < self.scheduled.len()
             && let Some(id) = self.scheduled.pop_front()
         {
+            // The stream may have been reset since it was scheduled.
             let Some(stream) = self.streams.get_mut(&id) else {
                 continue;
             };
@@ -140,6 +142,7 @@ impl Connection {
                         self.scheduled.push_back(id);
                         blocked += 1;
                     } else {
+                        // A WINDOW_UPDATE for this stream schedules it again.
                         stream.is_scheduled = false;
                     }
                     continue;

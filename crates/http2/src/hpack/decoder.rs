@@ -66,15 +66,18 @@ impl Decoder {
         while let Some(&first) = input.first() {
             let literal;
             let field = match first {
+                // A field from the table.
                 0x80.. => {
                     let index = integer(&mut input, 7)?;
                     self.table.get(index).ok_or(Error::Index)?
                 }
+                // A literal field that is added to the table.
                 0x40..0x80 => {
                     literal = self.literal(&mut input, 6)?;
                     self.table.insert(literal.clone());
                     &literal
                 }
+                // A table size update, which HPACK allows only before the block's first field.
                 0x20..0x40 => {
                     let size_max = integer(&mut input, 5)?;
                     if !can_resize || size_max > SIZE_DEFAULT {
@@ -83,6 +86,7 @@ impl Decoder {
                     self.table.resize(size_max);
                     continue;
                 }
+                // A literal field that is not added to the table.
                 0..0x20 => {
                     literal = self.literal(&mut input, 4)?;
                     &literal

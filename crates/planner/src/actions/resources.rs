@@ -108,6 +108,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         Ensure::UnboundVolumes,
         Ensure::PeerService,
     ];
+    // The member list may change while a learner waits to join, so its `--initial-cluster` is kept up to date.
     if view.quorate {
         let learners = view.learner_members();
         let joining = learners.filter(|m| m.external_url.is_none() && m.data == Data::Unknown && m.may_run());
@@ -191,6 +192,7 @@ fn percent_encoded(text: &str) -> String {
 /// Flags without dashes that all members have in common, sorted by name. The runtime adds the flags of a single member:
 /// name, directories, URLs, certificates and initial cluster.
 pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
+    // `MemberSettings::apply_to` has replaced the spec's settings with recorded ones, such as the working settings.
     if let Some(stored) = &spec.stored_settings {
         return stored.flags.clone();
     }
@@ -271,6 +273,7 @@ fn enable_corruption_check(spec: &ClusterSpec, flags: &mut Vec<(String, String)>
 /// Hash of all settings that require a restart. It is recorded when a process starts and compared later. The version is
 /// not included: only the image changes the program.
 pub fn template(spec: &ClusterSpec) -> String {
+    // Recorded settings (`MemberSettings::apply_to`) keep the hash with which their members were started.
     if let Some(stored) = &spec.stored_settings {
         return stored.template.clone();
     }

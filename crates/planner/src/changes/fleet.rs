@@ -123,6 +123,8 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
         return Turn::WaitForStage(stage);
     }
 
+    // A witness is a cluster that can show whether the change works. A `Follower` (not the Raft role) cannot, because
+    // it is broken or restarts no members, so it lets the others go first.
     let has_proven =
         |other: &&RolloutStatus| matches!(&other.change, Some((same, RolloutPhase::Proven)) if same == change);
     let proven = known()
@@ -138,6 +140,8 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
         let is_better_witness = *part == RolloutPhase::Follower || (other.is_tolerant && !own.is_tolerant);
         other.stage == own.stage && is_better_witness && (proven == 0 || other.phase() != Some(RolloutPhase::Later))
     };
+    // `comes_first` covers only this stage. Until the change is proven somewhere, a follower waits for later stages
+    // too.
     let lacks_witness =
         *part == RolloutPhase::Follower && unfinished().next().is_some() && !known().any(|other| has_proven(&other));
     // One more cluster may be exposed to the change than have proven it. A cluster that has not been observed yet may

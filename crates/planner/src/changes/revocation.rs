@@ -91,12 +91,15 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     });
     let password_suffices = view.spec.passwords.is_some() && !view.spec.tls.client_cert_auth;
 
+    // `revoked_cas` is `None` until the Secrets and etcd's users are up to date.
     match (revocation.stage, view.state.credentials.revoked_cas) {
         (Stage::EndingConnections | Stage::Done, _) if is_restored && password_suffices => {
             revocation.stage = Stage::ResettingPasswords;
             revocation.restarts.clear();
         }
+        // A CA's Secret was deleted. Its successor trusts the revoked CAs, so the revocation starts again.
         (Stage::Replacing | Stage::LoadingCas, Some(RevokedCas::Forgotten)) => revocation.stage = Stage::Requested,
+        // Upstream etcd reads CAs only at its start, so it needs an extra round of restarts to trust the new ones.
         (Stage::Replacing, Some(RevokedCas::Signing)) if view.spec.engine == Engine::Etcd => {
             (revocation.stage, revocation.restarts) = (Stage::LoadingCas, running);
         }

@@ -49,6 +49,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
     let is_stuck = |member: &&Member| {
         let is_outdated = member.template.as_ref().is_some_and(|own| *own != template) && !member.volume.deleted;
         let candidate = view.update.updates.as_ref().and_then(Updates::active_candidate);
+        // `swaps` counts how often the working settings have failed too, so that the candidate was tried again.
         let went_back_in_vain = candidate.is_some_and(|spec| spec.swaps > 0 && spec.was_taken_from(member));
         let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some() || went_back_in_vain;
         let has_failed = went_back_in_vain || !has_working_settings(view, member);
@@ -265,6 +266,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
         return is_idle;
     }
 
+    // If the spec excludes the node that has the member's volume, the member is replaced instead of restarted.
     let is_excluded = member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded;
     is_idle
         && !is_excluded

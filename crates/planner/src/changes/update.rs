@@ -130,6 +130,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     if is_active && change.settings.template != updates.started().template {
         decision.advance(view, &mut updates, &change);
     }
+    // This is not an `else`, because `advance` may just have started the change.
     if change.settings.template == updates.started().template {
         decision.continue_started(view, &mut updates, &change);
     } else {
@@ -255,6 +256,7 @@ fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
     }
 
     let recorded = MemberSettings::of(&view.spec.with_program(journal.program.as_ref().unwrap_or(selected)));
+    // The record lacks the settings themselves, but may have the hash and restart token of those that last started.
     let started = core::mem::take(&mut updates.working);
     updates.working = match &view.state.running_settings {
         Some(running) if running.template != recorded.template => running.clone(),
@@ -357,6 +359,7 @@ impl Decision {
         self.hold = trial::wait(view, updates, change);
         match self.hold {
             Some(_) => self.trial = Some(Box::new(change.settings.clone())),
+            // A retried trial has passed outside the window. That ends the halt, but the change still has to wait.
             None if closed.is_some() => (updates.probation, updates.pending) = (None, Pending::Waiting { since }),
             None => {
                 self.is_deferred = false;
@@ -407,6 +410,8 @@ impl Decision {
             since: updates.pending.wait(view.now),
             template: change.settings.template.clone(),
         };
+        // A `Follower` is broken or restarts no members, so it cannot prove a change. It gets a probation only in place
+        // of one that has failed.
         if let Some(origin) = change.origin.clone()
             && (updates.has_failed_upgrade() || phase != RolloutPhase::Follower)
         {
@@ -450,6 +455,7 @@ impl Decision {
     /// Completes what the cluster reports to the others, and stops a rollout that has failed.
     fn report(&mut self, view: &ClusterView<'_>, updates: &Updates) {
         let is_trying = matches!(self.hold, Some(Hold::Trying { .. }));
+        // Only a few clusters may restart at once. A rollout that is overdue or has failed gives up its place.
         let is_recent = view.now.since(updates.started_at) < view.spec.progress_deadline;
         self.rollout_status.stage = view.spec.update.stage;
         self.rollout_status.is_tolerant = view.voters().count() > 2;
@@ -482,6 +488,7 @@ impl Decision {
         let phase = probation
             .phase(view)
             .filter(|phase| *phase == RolloutPhase::Failed || !is_obstructed);
+        // A failure halts other clusters, so it is reported even in place of a later change that waits for its turn.
         if self.rollout_status.change.is_none() || phase == Some(RolloutPhase::Failed) {
             self.rollout_status.change = phase.map(|phase| (probation.origin.clone(), phase));
         }

@@ -125,6 +125,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     };
     let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
     let is_recent = |(compacted, at): &(i64, Timestamp)| {
+        // During NOSPACE, a higher revision means that keys were deleted, so another compaction can gain space.
         let throttle = if revision > *compacted {
             NOSPACE_DELETED_THROTTLE
         } else {

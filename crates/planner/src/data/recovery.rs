@@ -129,6 +129,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if view.quorate {
         let request = view.spec.restore.as_ref();
         let has_open_request = request.is_some_and(|request| journal.restored.as_ref() != Some(&request.0));
+        // These objects could not be restored. They are remembered only while a recovery or rollback may choose them.
         if !has_open_request {
             journal.rejected.clear();
         }

@@ -139,6 +139,7 @@ pub(crate) fn schedule(
     if !view.quorate || journal.recovery.is_some() {
         return Some(Schedule::Keep);
     }
+    // The store does not know of the last restore yet, so it is surveyed even if no policy uses it.
     if lacks_link(view, journal, inquiry, store) {
         return Some(Schedule::Retry);
     }

@@ -154,6 +154,7 @@ impl Attempt {
         let votes = |m: &&Member| view.listed_for(m).is_some_and(|listed| !listed.learner);
 
         for member in members.iter().copied().filter(votes).filter(is_suspect) {
+            // A kill by a signal from outside is no evidence against the settings.
             let (at, message) = match (&member.process, &member.last_crash) {
                 (
                     Process::Exited {
@@ -287,6 +288,7 @@ impl Candidate {
             Process::Exited {
                 restarts, message, at, ..
             } => {
+                // A new member exits until its peers accept it, so a learner is judged by time and not by its exits.
                 let is_final = if is_learner {
                     waited(member.volume.created) >= patience
                 } else {

@@ -46,6 +46,8 @@ impl Updates {
             return &self.working;
         };
         let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
+        // The spec excludes the node that has this voter's volume. It starts there with the working settings until it
+        // is replaced, because the quorum may depend on it.
         if !is_learner && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded {
             return &self.working;
         }

@@ -42,6 +42,8 @@ impl Candidate {
         let is_due = self
             .retry_at(view)
             .is_some_and(|at| view.now >= at && closed_window(view, at).is_none());
+        // Both branches clear the failure, which makes the candidate active again: a swap because the working settings
+        // fail too, and a retry because the failure may have had another cause.
         if listed_members(view).any(|member| self.does_no_better(view, member, working, &failure)) {
             self.swaps += 1;
             self.scope = if view.quorate {

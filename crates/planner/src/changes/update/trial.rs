@@ -50,6 +50,7 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
         .flags
         .iter()
         .any(|flag| view.spec.extra_args.contains_key(&flag.0) && !working.flags.contains(flag));
+    // `operator.needs_trial` means that the edit needs support from the node, such as a new RuntimeClass or sysctl.
     let needs_trial = is_rolling_edit && (operator.needs_trial || has_new_flags);
     let tried = match (has_new_image, needs_trial) {
         (false, false) => return None,

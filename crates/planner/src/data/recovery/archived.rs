@@ -115,6 +115,7 @@ pub(super) fn addition(
         }
     };
 
+    // `text` is shown in the plan, `concerns` become part of the recovery hash, and an `objection` requires approval.
     let mut addition = Addition {
         text: stores::remarks(&resolution),
         concerns: stores::concerns(&resolution),
@@ -209,6 +210,7 @@ pub(super) fn compare(
     let plan = format!("continue with {}{}", recovered.name, addition.text);
     let loss_bound = super::proposal::loss_bound(view, journal, false, addition.revision);
     let hash = short_hash(&format!("{}{}", decision.hash, addition.concerns));
+    // The decision covers only the concerns that were known then. Different ones have their own hash to approve.
     let is_accepted = addition.concerns == accepted || view.spec.recovery.acknowledged.contains(&hash);
     if let Some(approval_reason) = addition.objection
         && !is_accepted

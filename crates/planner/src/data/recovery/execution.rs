@@ -87,6 +87,7 @@ fn resume_with_survivor(
     if !has_changed_data && view.state.members.iter().any(is_damaged) {
         return Some(withdraw(journal, decision, "the data of a survivor is damaged"));
     }
+    // The recovery has become impossible, or unnecessary because enough members have returned.
     if survivors.is_empty() || unchanged >= view.quorum() {
         journal.recovery = None;
         journal.quorum_lost_since = Some(view.now);
@@ -104,6 +105,7 @@ fn resume_with_survivor(
         return Some(take(Step::InspectLog { member }, decision));
     }
 
+    // Only one survivor may be changed, so an interrupted recovery continues with the same one.
     survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((changed(m), completeness(journal, listed, m))));
     let (listed, survivor) = survivors.first()?;
     if let Some(updated) = dropped_tail(view, survivor, decision) {
@@ -215,6 +217,7 @@ fn resume_replacement(
     new: &Replacement,
 ) -> Next {
     let restored = view.member(&new.member);
+    // `recovering` is cleared when a member first responds with the restored data.
     let may_serve = |m: &Member| {
         m.volume.recovering.is_none() || matches!(m.process, Process::Running { .. } | Process::Unknown { .. })
     };

@@ -89,6 +89,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         Answer::Refused(refusal) => return refused(refusal.to_string()),
         Answer::Resolved(resolution) => resolution,
     };
+    // The resolver was offered no survivor, so it can only have chosen a backup.
     let Resolution {
         choice: Choice::Backup(restore),
         caveats,
@@ -217,6 +218,7 @@ pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
         None | Some(Stage::Ready(_)) => next,
         Some(Stage::Reading(pending)) => survey::wait(pending),
         Some(Stage::Refused(reason)) => Next::Blocked { reason },
+        // Without approval, `decide` only publishes the plan, so nothing is lost with the copy of the journal.
         Some(Stage::Unapproved(proposal)) => proposal::decide(view, &mut journal.clone(), proposal),
         Some(Stage::BackingUp(request)) => {
             let run = view.state.backups.iter().find(|run| run.name == request.name);

@@ -145,6 +145,7 @@ impl Proposal {
 /// Proposes to continue with the most complete survivor.
 fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Result<Proposal, NoProposal> {
     let mut candidates: Vec<(&ListedMember, &Member)> = loss.survivors();
+    // A survivor whose data differed from that of other members is used only if there is no other.
     let is_suspect =
         |listed: &ListedMember| view.verification.is_undecided() || view.verification.is_damaged(listed.id);
     let has_intact = candidates.iter().any(|(listed, _)| !is_suspect(listed));

@@ -67,6 +67,8 @@ pub(super) fn propose(
         Some(Answer::Refused(refusal)) => Ok(Err(Some(refusal))),
         None => Ok(Err(None)),
     };
+    // Only salvaged data that is an exact state competes with the backups. The stores are also resolved without it, so
+    // that a salvage plan can name the backup as an alternative.
     let exact = salvaged.filter(|found| found.salvage.consistent);
     let survivor = exact.map(|found| Survivor::Salvaged {
         revision: found.content.revision,

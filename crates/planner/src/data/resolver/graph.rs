@@ -329,6 +329,7 @@ impl<'a> Graph<'a> {
                     id,
                     cut: Cut::At(revision),
                 },
+                // Earlier releases did not record every link, so the incarnation's previous branch stands in.
                 (_, Some(id)) => Ancestor { id, cut: Cut::Unknown },
                 (_, None) => return line,
             };
@@ -383,6 +384,7 @@ impl<'a> Graph<'a> {
     /// `inherited` gives the last shared revision of an earlier incarnation, from the link to it and the time of the
     /// restore.
     fn shares_by(&self, head: &Node<'a>, inherited: impl Fn(usize, &Parent, Timestamp) -> i64) -> Vec<Share> {
+        // Follow the parent links. Each incarnation gets the last revision and time that it shares with `head`.
         let mut limits = BTreeMap::from([(head.incarnation, (i64::MAX, Timestamp(u64::MAX)))]);
         let mut open = vec![head.incarnation];
         while let Some(incarnation) = open.pop() {

@@ -130,6 +130,7 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
         }
         (Target::Time(time), _) => {
             owned.retain(|found| found.read.route.snapshot.taken <= time);
+            // A part that extends beyond the time is cut back to the last point that is known to precede it.
             for found in owned.iter_mut().filter(|found| found.part.to > time) {
                 let route = &found.read.route;
                 found.read.route = match last_timed(found.nearest, route, time) {

@@ -12,6 +12,7 @@ impl<'a> Resolver<'a> {
     pub(super) fn latest(&self, survivor: Option<Survivor>) -> Result<Resolution, RefusalCause> {
         let head = self.head()?;
         let line = self.graph.line(head);
+        // Take the newest branch that has a route. An ancestor counts only up to the cut, where its child left it.
         let found = line.iter().enumerate().find_map(|(depth, ancestor)| {
             let offers = self.offers(self.graph.node(ancestor.id)?);
             let offer = offers

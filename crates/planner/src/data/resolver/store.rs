@@ -156,6 +156,7 @@ impl KnownStore {
         let bases: Vec<&StoredBackup> = self.backups.iter().filter(is_base).collect();
         let snapshot = match bases.iter().rfind(|backup| backup.defect.is_none()) {
             Some(backup) => backup.snapshot.clone(),
+            // The window's own base is known to have a defect, and no other snapshot can replace it.
             None if bases.iter().any(|backup| backup.snapshot.backup == window.base) => return None,
             None => Snapshot {
                 backup: window.base.clone(),
