@@ -94,7 +94,7 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
     let has_room = known().filter(|other| other.is_restarting).count() < RESTARTING_MAX;
 
     // An edit of the cluster's own spec needs only room among the clusters that restart.
-    let (change, part) = match &own.change {
+    let (change, own_phase) = match &own.change {
         Some(change) if !own.has_edit => change,
         _ if has_room => return Turn::Edit,
         _ => return Turn::Wait,
@@ -137,18 +137,19 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
 
     // Once a cluster has shown that the change works, the closed window of another one is no reason to wait.
     let comes_first = |other: &RolloutStatus| {
-        let is_better_witness = *part == RolloutPhase::Follower || (other.is_tolerant && !own.is_tolerant);
+        let is_better_witness = *own_phase == RolloutPhase::Follower || (other.is_tolerant && !own.is_tolerant);
         other.stage == own.stage && is_better_witness && (proven == 0 || other.phase() != Some(RolloutPhase::Later))
     };
     // `comes_first` covers only this stage. Until the change is proven somewhere, a follower waits for later stages
     // too.
-    let lacks_witness =
-        *part == RolloutPhase::Follower && unfinished().next().is_some() && !known().any(|other| has_proven(&other));
+    let lacks_witness = *own_phase == RolloutPhase::Follower
+        && unfinished().next().is_some()
+        && !known().any(|other| has_proven(&other));
     // One more cluster may be exposed to the change than have proven it. A cluster that has not been observed yet may
     // be exposed or have failed, so all must be known.
     let is_next = known().count() == others.len() && exposed <= proven && !unfinished().any(comes_first);
 
-    let can_start = has_room && *part != RolloutPhase::Later;
+    let can_start = has_room && *own_phase != RolloutPhase::Later;
     if is_next && can_start && !lacks_witness {
         Turn::Change(change.clone())
     } else {

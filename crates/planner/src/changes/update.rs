@@ -212,8 +212,8 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
     };
     note_request(view, updates, &edited.template);
 
-    let is_inherited = updates.requested.cause == UpdateCause::Release;
-    let is_new_edit = edited.template != updates.started().template && !is_inherited;
+    let is_from_release = updates.requested.cause == UpdateCause::Release;
+    let is_new_edit = edited.template != updates.started().template && !is_from_release;
     // An operator upgrade would carry a failed edit to the members again.
     let has_failed_edit = updates
         .failed_candidate()
@@ -230,7 +230,7 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
     let image = selected.image.clone().filter(|_| has_new_default);
     Change {
         settings: desired,
-        origin: image.or(is_inherited.then(|| updates.requested.release.clone())),
+        origin: image.or(is_from_release.then(|| updates.requested.release.clone())),
     }
 }
 

@@ -387,7 +387,7 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
     }
 
     let mine = || runs.iter().filter(|run| run.policy.as_deref() == Some(&policy.name));
-    let newest_done = mine()
+    let last_tick = mine()
         .filter(|run| !run.is_from_the_future(now))
         .map(|run| run.scheduled)
         .max();
@@ -397,7 +397,7 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
         .iter()
         .copied()
         .chain(immediate)
-        .filter(|tick| *tick >= policy.created && *tick <= now && newest_done.is_none_or(|done| *tick > done))
+        .filter(|tick| *tick >= policy.created && *tick <= now && last_tick.is_none_or(|last| *tick > last))
         .max();
     let Some(tick) = tick else {
         return ScheduleState::Waiting(policy.next_tick);

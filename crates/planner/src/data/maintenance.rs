@@ -133,13 +133,13 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         };
         view.now.since(*at) < throttle
     };
-    let round = journal.compacted.filter(is_recent).map(|(_, at)| at);
+    let compacted_at = journal.compacted.filter(is_recent).map(|(_, at)| at);
     let (fullest, used) = reports(view)
         .map(|(m, a)| (m, percent(a.db_bytes, quota(view.spec, a))))
         .max_by_key(|(m, used)| (*used, m.name.clone()))?;
 
     // Compaction removes only history, never current values. Skip it if it cannot help.
-    let Some(round) = round else {
+    let Some(compacted_at) = compacted_at else {
         if used < DISARM_BELOW_PERCENT || revision < 1 {
             return Some(disarm);
         }
@@ -153,9 +153,9 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         percent(a.db_bytes, quota(view.spec, a)) >= DISARM_BELOW_PERCENT
             && journal.last_defrag(&m.name).is_none_or(|d| {
                 if reclaimable {
-                    d.at < round || view.now.since(d.at) >= NOSPACE_PAUSE
+                    d.at < compacted_at || view.now.since(d.at) >= NOSPACE_PAUSE
                 } else {
-                    d.at < round && has_changed(d, a)
+                    d.at < compacted_at && has_changed(d, a)
                 }
             })
     };
@@ -175,7 +175,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     Some(Next::Wait {
         reason,
         requeue_after: NOSPACE_THROTTLE
-            .saturating_sub(view.now.since(round))
+            .saturating_sub(view.now.since(compacted_at))
             .min(NOSPACE_PAUSE),
     })
 }
