@@ -64,10 +64,9 @@ pub(super) fn client_certificates(facts: &Facts) -> Finding {
 pub(super) fn peer_tls(facts: &Facts) -> Finding {
     let check = "TLS among members, with certificates on both sides";
     let plain = plain(facts.list.iter().flat_map(|member| &member.peer_urls));
-    let open = published_flags(facts).any(|flags| {
-        let off = |name: &str| flags.get(name).is_none_or(|value| value == "false");
-        off("peer-client-cert-auth") && off("peer-auto-tls")
-    });
+    // `--peer-auto-tls` does not count: it encrypts, but accepts any peer.
+    let open =
+        published_flags(facts).any(|flags| flags.get("peer-client-cert-auth").is_none_or(|value| value == "false"));
 
     let (verdict, seen) = if facts.list.is_empty() {
         (Verdict::Unseen, "the member list could not be read".to_owned())

@@ -391,6 +391,14 @@ const FAULTS: &[Fault] = &[
         &[("TLS among", Verdict::Fail, "--peer-client-cert-auth")],
     ),
     (
+        "self-signed peers",
+        |f| {
+            flag(f, "peer-client-cert-auth", "false");
+            flag(f, "peer-auto-tls", "true");
+        },
+        &[("TLS among", Verdict::Fail, "--peer-client-cert-auth")],
+    ),
+    (
         "shared CA",
         |f| f.shares_kubernetes_ca = Some(true),
         &[("PKI", Verdict::Fail, "dedicated CA")],
