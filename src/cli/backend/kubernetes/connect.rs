@@ -133,7 +133,8 @@ async fn connect_external(
         let host = address::host(&endpoint.url).to_owned();
         let runs_there = |pod: &&Pod| pod.status.as_ref().and_then(|status| status.pod_ip.as_ref()) == Some(&host);
         if let Some(pod) = static_pods.iter().find(runs_there) {
-            let forward = forward::open(pods.clone(), pod.name_any(), u16::try_from(CLIENT_PORT)?).await?;
+            // Static pods share their node's network, where another etcd may have the usual port.
+            let forward = forward::open(pods.clone(), pod.name_any(), client_port(&endpoint.url)?).await?;
             endpoint.url = format!("{scheme}://{}", forward.address);
             endpoint.host = Some(host);
             forwards.push(forward);
@@ -141,4 +142,20 @@ async fn connect_external(
     }
 
     Ok(MemberConnections::new(endpoints, access, login, forwards))
+}
+
+fn client_port(url: &str) -> anyhow::Result<u16> {
+    let uri: http::Uri = url.parse().with_context(|| format!("{url} is not a URL"))?;
+    Ok(uri.port_u16().unwrap_or(u16::try_from(CLIENT_PORT)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_external_member_keeps_its_port() {
+        let urls = ["https://10.0.0.1:4002", "https://[fd00::1]:4002/", "https://[fd00::1]"];
+        assert_eq!(urls.map(|url| client_port(url).unwrap()), [4002, 4002, 2379]);
+    }
 }
