@@ -293,6 +293,7 @@ mod tests {
 
     #[tokio::test]
     async fn sweep_replaces_a_panicked_worker() {
+        let (time, _installed) = clock::Manual::install();
         let (_stop, stopped) = watch::channel(false);
         let started = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&started);
