@@ -363,6 +363,8 @@ impl Watcher<'_> {
         };
         let recorder = self.recorder.insert(recorder);
 
+        // A jump of the clock during this attempt invalidates the first probe's time. An earlier jump only starts a
+        // segment with a new clock number.
         must_be_steady(&clock)?;
         if std::mem::replace(&mut self.clock, clock).has_jumped() {
             recorder.set_clock(first.time).map_err(Break::from)?;
@@ -374,6 +376,7 @@ impl Watcher<'_> {
 
         let (mut ticks, mut received, mut known) = (tokio::time::interval(TICK), Instant::now(), Known::default());
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        // A due segment ends only at the next tick, which must still be within the interval.
         let interval = u64::try_from((self.recording.interval() - TICK).as_millis()).unwrap_or(u64::MAX);
         let mut last_probe = first;
         while let Some(recorder) = &mut self.recorder {

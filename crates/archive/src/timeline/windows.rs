@@ -82,6 +82,7 @@ impl Timeline {
                 .last()
                 .filter(|last| last.last >= end.0)
                 .map_or(end, |last| (last.last, last.to));
+            // Segments of different clocks may overlap, so this one may have extended an earlier window instead.
             end.0 = end.0.max(segment.last);
         }
 

@@ -199,6 +199,8 @@ fn was_space_freed_since(last: &Defragmentation, report: &MemberReport, journal:
 /// Compacts before the quota is reached, if automatic compaction is enabled; [`defragment`] then frees the space.
 fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let compacts = view.spec.options.auto_compaction != AutoCompaction::Off;
+    // A member that did not shrink as expected must rest. Near the quota, space that was freed since does not wait:
+    // NOSPACE is disarmed as soon as writes fit, which can be before all members have shrunk.
     let rested = journal
         .compacted
         .is_none_or(|(_, at)| view.now.since(at) >= NEARLY_FULL_THROTTLE);
@@ -301,13 +303,11 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             || ((used(a) >= rule.quota_above_percent || full(a)) && free >= rule.min_reclaim_bytes)
     };
 
-    // With a schedule, the thresholds are checked only at its ticks, unless writes are about to be refused. Without
-    // one, limit the rate for members that did not shrink as expected. Near the quota, space that was freed since does
-    // not wait: NOSPACE is disarmed as soon as writes fit, which can be before all members have shrunk.
     let rested = |d: &Defragmentation, a: &MemberReport| {
         view.now.since(d.at) >= NOSPACE_THROTTLE
             || (used(a) >= rule.quota_above_percent && was_space_freed_since(d, a, journal))
     };
+    // With a schedule, the thresholds are checked only at its ticks, unless writes are about to be refused.
     let due = |m: &Member, a: &MemberReport| {
         requested(m)
             || if rule.scheduled && !full(a) {

@@ -410,7 +410,8 @@ fn split_brain(view: &ClusterView<'_>) -> Option<Reason> {
         .then_some(Reason::SplitBrain { found, expected })
 }
 
-/// There are enough members for a quorum; they are starting or electing a leader.
+/// Reports why there is no quorum yet: enough members are starting or electing a leader, no member list is known, or a
+/// recovery was just dropped.
 fn wait_for_members(view: &ClusterView<'_>, loss: &QuorumLoss<'_>) -> Next {
     if let Some(full) = view.state.members.iter().find(|m| m.disk_full) {
         return Next::Blocked {

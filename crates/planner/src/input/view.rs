@@ -287,8 +287,8 @@ impl<'a> ClusterView<'a> {
         }
 
         let before = core::mem::replace(&mut journal.members, self.known_members());
-        // The end of a silent leader's log is unknown, so the previous record proves more while the voters are the
-        // same.
+        // A recovery compares a survivor's log with the leader's last report. If the leader has not reported, the
+        // previous `last_leader` is therefore kept, unless the voters have changed.
         let voters_before = before.iter().filter(|known| !known.learner).map(|known| known.id);
         let has_same_voters = voters_before.eq(self.voters().map(|listed| listed.id));
         let report = reports(self.state).find(|report| Some(report.member_id) == self.leader);

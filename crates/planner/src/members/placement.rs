@@ -152,7 +152,8 @@ pub(crate) fn judge(view: &ClusterView<'_>) -> Spread {
         let Some(eligible) = &view.state.eligible_nodes else {
             return Spread::Unknown(zone);
         };
-        // A zone that is down still counts. With fewer than three zones, one always holds the quorum.
+        // A zone that is down still counts. With fewer than three zones, one always holds the quorum, so that is
+        // reported only if a move would improve the spread.
         let nodes = eligible.iter().chain(layout.voters.iter().map(|member| &member.node));
         let zones: BTreeSet<&String> = nodes.filter_map(|node| node.zone.as_ref()).collect();
         if zones.len() > 2 || best == Some(Gain::Zone) {

@@ -386,6 +386,7 @@ fn record_failure(
                 format!("attempt {} failed, retrying in {pause} s: {why}", attempt.number),
             )
         }
+        // Only `Take` gets here: `record_check` handles checks, and recorders and probes belong to policies.
         (Purpose::Take | Purpose::Check | Purpose::Record | Purpose::Probe, _) => {
             (status.phase, status.completed_at) = (Some(BackupPhase::Failed), Some(rfc3339(now)));
             Event::warning(EventReason::BackupFailed, why)

@@ -20,6 +20,7 @@ pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs
     let mut missing: Vec<(&SurveyJob, Pod)> = Vec::new();
     if !jobs.is_empty() {
         let stores = observer.cluster_stores();
+        // A job whose store is no longer known gets no pod.
         let pod = |job: &SurveyJob| {
             Some(
                 observer
@@ -42,8 +43,8 @@ pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs
         }
     }
 
-    // A stale observation must not delete a pod, and only a plan with a step has been confirmed already. If the caches
-    // are behind, their next event starts another pass.
+    // A stale observation must not delete a pod, and the reconciler does not confirm a plan that changes nothing else.
+    // If the caches are behind, their next event starts another pass.
     if !unneeded.is_empty() && !matches!(observer.confirm().await, Ok(true)) {
         return Vec::new();
     }
