@@ -23,6 +23,8 @@ use crate::error::Error;
 
 /// Smaller records share their pages. They are read faster in large batches, in the order of the file.
 const OWN_PAGE_BYTES: usize = 1024;
+/// The field number of `KeyValue::key`.
+const KEY_FIELD: u32 = 1;
 
 /// A record that has not been read yet.
 #[derive(Debug, Clone, Copy)]
@@ -87,7 +89,7 @@ impl Rows {
     fn encoded_len(&self, position: usize) -> usize {
         field_len(match self {
             Rows::Records(records) => records[position].bytes as usize,
-            Rows::Keys(keys) => key_only(keys[position].clone()).encoded_len(),
+            Rows::Keys(keys) => field_len(keys[position].key.len()) + numbers(&keys[position]).encoded_len(),
         })
     }
 }
@@ -235,7 +237,7 @@ impl Records {
         match &self.rows {
             Rows::Keys(keys) => {
                 for entry in &keys[batch] {
-                    prost::encoding::message::encode(field, &key_only(entry.clone()), &mut output);
+                    put_key(field, entry, &mut output);
                 }
             }
             // Small records are read in file order, so that each page is read once. That is not the order of the
@@ -272,6 +274,22 @@ impl Records {
         };
         Ok(last.load(&*self.source)?.pop().map(|kv| kv.key))
     }
+}
+
+/// The fields that follow a key. The key is left out, because each clone of it costs two atomic operations.
+fn numbers(entry: &IndexEntry) -> KeyValue {
+    key_only(IndexEntry {
+        key: Bytes::new(),
+        modification: entry.modification,
+    })
+}
+
+fn put_key(field: u32, entry: &IndexEntry, output: &mut Vec<u8>) {
+    let numbers = numbers(entry);
+    put_field_prefix(field, field_len(entry.key.len()) + numbers.encoded_len(), output);
+    put_field_prefix(KEY_FIELD, entry.key.len(), output);
+    output.extend_from_slice(&entry.key);
+    numbers.encode_raw(output);
 }
 
 fn put_record(field: u32, record: Record, content: Bytes, output: &mut impl BufMut) -> Result<(), Error> {
