@@ -227,18 +227,7 @@ async fn random_request(client: &mut Client, random: &mut StdRng) -> Result<(), 
     Ok(())
 }
 
-/// When the longest merge period ends, its segments keep only their last compaction. A restore then has more history
-/// than the cluster had, and so another hash.
-async fn avoid_end_of_merge_period() {
-    let period = archive::timeline::MERGE_PERIOD_MAX;
-    let left = Duration::from_millis(period - jiff::Timestamp::now().as_millisecond().unsigned_abs() % period);
-    if left < Duration::from_secs(300) {
-        tokio::time::sleep(left).await;
-    }
-}
-
 async fn restores_have_the_live_hash(server: Option<PathBuf>) {
-    avoid_end_of_merge_period().await;
     let restores: usize = std::env::var("QUORATE_RESTORES")
         .ok()
         .and_then(|text| text.parse().ok())

@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 const MERGE_PERIODS: [u64; 3] = [MERGE_PERIOD_MAX, 900_000, 60_000];
 /// Readers rely on this limit when they search the deleted segments of any release.
 pub const MERGE_PERIOD_MAX: u64 = 6 * 3_600_000;
+/// A merge over the longest period keeps only its last compaction. It waits this long after the end of the period, so
+/// that a restore of the last minutes always has the hash that the cluster had.
+const LONGEST_MERGE_DELAY: u64 = 900_000;
 const MERGED_BYTES_MAX: u64 = 16 << 20;
 
 impl Timeline {
@@ -20,8 +23,15 @@ impl Timeline {
     pub fn merges(&self, now: u64) -> Vec<(Segment, Vec<Segment>)> {
         // A segment belongs to the longest period around its end that is over. Without one, it is not merged yet.
         let period = |segment: &Segment| {
-            let periods = MERGE_PERIODS.iter().map(|length| (*length, segment.to / length));
-            periods.into_iter().find(|(length, number)| *number < now / length)
+            let mut periods = MERGE_PERIODS.iter().map(|length| (*length, segment.to / length));
+            periods.find(|&(length, number)| {
+                let delay = if length == MERGE_PERIOD_MAX {
+                    LONGEST_MERGE_DELAY
+                } else {
+                    0
+                };
+                number < now.saturating_sub(delay) / length
+            })
         };
 
         // Runs that may still grow are indexed by the revision and time at their end.
@@ -32,7 +42,7 @@ impl Timeline {
                 // The result has only one value for each of these, which must be true of all its parts.
                 let attributes = |part: &Segment| (period(part), part.auth, part.clock, part.kind == Kind::Late);
                 // Recent restores repeat the exact compaction that the cluster had.
-                let is_old = period(segment).is_some_and(|(length, _)| length == MERGE_PERIODS[0]);
+                let is_old = period(segment).is_some_and(|(length, _)| length == MERGE_PERIOD_MAX);
                 attributes(merged) == attributes(segment)
                     && (merged.compacted == segment.compacted || is_old)
                     && merged.bytes.saturating_add(segment.bytes) <= MERGED_BYTES_MAX
@@ -120,4 +130,28 @@ pub fn contained(segments: &[Segment], is_usable: impl Fn(&Segment) -> bool) -> 
         }
     }
     pairs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recent_compactions_outlast_the_end_of_the_longest_period() {
+        let segment = |number: u16| Segment {
+            after: number.into(),
+            last: i64::from(number) + 1,
+            from: MERGE_PERIOD_MAX - 10 + u64::from(number),
+            to: MERGE_PERIOD_MAX - 9 + u64::from(number),
+            compacted: number.into(),
+            ..Segment::default()
+        };
+        let timeline = Timeline {
+            segments: vec![segment(1), segment(2)],
+            ..Timeline::default()
+        };
+
+        assert_eq!(timeline.merges(MERGE_PERIOD_MAX + LONGEST_MERGE_DELAY - 1), []);
+        assert_eq!(timeline.merges(MERGE_PERIOD_MAX + LONGEST_MERGE_DELAY).len(), 1);
+    }
 }
