@@ -12,6 +12,7 @@ use crate::input::view::ClusterView;
 use crate::prelude::*;
 use crate::report::reason::{Occasion, Reason, rounded};
 
+pub(super) const MANUAL: &str = "recovery.mode is Manual";
 /// Why a recovery is not automatic after the journal was lost.
 pub(super) const UNCONFIRMED: &str = "the member list is not confirmed: the operator's journal was lost, and a single \
     member may not know of later changes";
@@ -66,9 +67,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         hash, plan, loss_bound, ..
     } = decision.clone();
 
-    // Only one reason is shown, and one approval overrides all. So a precaution comes first, or the user would approve
-    // without having seen it.
-    match precaution(view).or(approval_reason) {
+    match all_reasons([precaution(view).as_deref(), approval_reason.as_deref()]) {
         Some(approval_reason) if !acknowledged => Next::Blocked {
             reason: Reason::RecoveryRequired {
                 hash,
@@ -200,21 +199,22 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         },
     };
 
-    // Any of these reasons requires approval, so their order decides only which one is shown: the spec, then doubts
-    // about the survivor's data and member list, then the missing members, and last the stores.
-    let approval_reason = if !view.spec.recovery.automatic {
-        Some("recovery.mode is Manual".into())
-    } else if !has_intact {
-        Some(
-            "the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup"
-                .into(),
-        )
-    } else if journal.members.is_empty() {
-        Some(UNCONFIRMED.into())
-    } else {
-        missing_members_objection(view, journal, loss, complete).or(addition.objection)
-    };
+    let spec_reason = (!view.spec.recovery.automatic).then_some(MANUAL);
+    let damage = (!has_intact).then_some(
+        "the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup",
+    );
+    let unconfirmed = journal.members.is_empty().then_some(UNCONFIRMED);
+    // The plan itself describes the missing members and the stores, so these reasons need not always be shown.
+    let approval_reason = all_reasons([spec_reason, damage, unconfirmed])
+        .or_else(|| missing_members_objection(view, journal, loss, complete))
+        .or(addition.objection);
     Ok(Proposal::new(view, hash, from, plan, loss_bound, approval_reason))
+}
+
+/// Joins the reasons that apply. One approval overrides all of them, so none may hide another.
+pub(super) fn all_reasons<const N: usize>(reasons: [Option<&str>; N]) -> Option<String> {
+    let reasons: Vec<&str> = reasons.into_iter().flatten().collect();
+    (!reasons.is_empty()).then(|| reasons.join(", and because "))
 }
 
 /// Returns why the missing members forbid an automatic recovery. `complete` means that the survivor is proven to have

@@ -6,7 +6,7 @@
 //!   store it comes.
 //! - Only the latest state of this very cluster is ever restored without approval.
 
-use super::proposal::{NoProposal, Proposal, UNCONFIRMED, hash};
+use super::proposal::{MANUAL, NoProposal, Proposal, UNCONFIRMED, all_reasons, hash};
 use super::{QuorumLoss, abandoned_survivor, stores};
 use crate::actions::step::{RestoreData, Step};
 use crate::data::backup::Fingerprint;
@@ -252,11 +252,8 @@ fn from_backup(
         );
     }
 
-    // Any of these reasons requires approval, so their order decides only which one is shown.
     let spec = &view.spec.recovery;
-    let approval_reason = if !spec.automatic {
-        Some("recovery.mode is Manual")
-    } else if !loss.alive.is_empty() || !loss.unreachable.is_empty() {
+    let doubt = if !loss.alive.is_empty() || !loss.unreachable.is_empty() {
         Some("not every member is proven lost")
     } else if journal.members.is_empty() {
         Some(UNCONFIRMED)
@@ -267,8 +264,8 @@ fn from_backup(
     } else {
         None
     };
-    let approval_reason = approval_reason
-        .map(str::to_owned)
+    // The plan itself describes the stores, so their objection need not always be shown.
+    let approval_reason = all_reasons([(!spec.automatic).then_some(MANUAL), doubt])
         .or_else(|| stores::objection(view, journal, resolution));
 
     let loss_bound = stores::loss_bound(view, journal, restore, &resolution.caveats);
