@@ -168,7 +168,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         revision_high_water: journal.revision_high_water,
         restored: journal.provenance.clone(),
         restore_request: journal.restored.clone(),
-        version: reports().map(|a| a.version.clone()).min(),
+        version: lowest_version(reports().map(|report| report.version.as_str())),
         db_bytes: fullest.map_or(0, |a| a.db_bytes),
         db_in_use_bytes: reports().map(|a| a.db_in_use_bytes).max().unwrap_or(0),
         volume_bytes: state.members.iter().map(|m| m.volume.size_bytes).max().unwrap_or(0),
@@ -379,4 +379,21 @@ pub(crate) fn percent(part: u64, whole: u64) -> u32 {
     (u128::from(part) * 100)
         .checked_div(u128::from(whole))
         .map_or(0, |p| u32::try_from(p).unwrap_or(u32::MAX))
+}
+
+fn lowest_version<'a>(versions: impl Iterator<Item = &'a str>) -> Option<String> {
+    let numbers = |version: &&str| -> Vec<Option<u32>> { version.split('.').map(|part| part.parse().ok()).collect() };
+    versions.min_by_key(numbers).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_by_their_numbers() {
+        for [higher, lower] in [["3.6.10", "3.6.9"], ["3.7.0", "3.7.0-rc.1"], ["3.7.0", "3.6.12"]] {
+            assert_eq!(lowest_version([higher, lower].into_iter()).as_deref(), Some(lower));
+        }
+    }
 }
