@@ -170,7 +170,9 @@ impl Published {
     ) -> Result<(), kube::Error> {
         const REASON: ConditionReason = ConditionReason::SpecRefused;
         let mut status = object.status.clone().unwrap_or_default();
-        if (status.plan.as_ref()).is_some_and(|plan| plan.blocked_by.as_deref() == Some(why)) {
+        let is_reported = (status.plan.as_ref()).is_some_and(|plan| plan.blocked_by.as_deref() == Some(why));
+        // GitOps tools ignore a status of an earlier generation, and would wait instead of showing the refusal.
+        if is_reported && status.observed_generation == object.metadata.generation {
             return Ok(());
         }
 
