@@ -6,6 +6,7 @@ use super::observe;
 use super::runtime::{Error, Observer};
 use crate::api::status::ConditionType;
 use crate::planner::forecast::{End, ExpectedStep, forecast};
+use crate::planner::state::{ClusterState, Member, Process};
 use crate::planner::{BackgroundTask, Reason, Step, backup, estimate, plan};
 use serde::Serialize;
 
@@ -62,7 +63,7 @@ pub struct PlannedStep {
 /// The plan for the cluster of `observer`, from its current state to the desired one.
 pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error> {
     // Boxed, because the commands that call this are deeply nested futures.
-    let mut state = Box::pin(observe(observer)).await?;
+    let mut state = Box::pin(observe_and_confirm(observer)).await?;
     Box::pin(CredentialTracker::default().observe(observer, Rotations::default(), &mut state)).await;
     let (spec, now) = (observer.desired(), observer.now());
     let current = plan(&spec, &state, now);
@@ -142,6 +143,17 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         background,
         problems: state.problems.clone(),
     })
+}
+
+/// The forecast assumes that unhealthy members stay so. One late response on a new connection is no evidence for that,
+/// and could be shown as a lost quorum, so such an observation is repeated.
+async fn observe_and_confirm(observer: &mut impl Observer) -> Result<ClusterState, Error> {
+    let state = observe(observer).await?;
+    let is_doubtful = |member: &Member| matches!(member.process, Process::Running { .. }) && !member.healthy();
+    if state.members.iter().any(is_doubtful) {
+        return observe(observer).await;
+    }
+    Ok(state)
 }
 
 fn planned(expected: &ExpectedStep) -> PlannedStep {
