@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
+use disk::{Disk as _, RealDisk};
 use proto::etcdserverpb as pb;
 
 use super::client::CallError;
@@ -110,6 +111,15 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
 
     let (from, to) = (part.0.display().to_string(), path.display().to_string());
     std::fs::rename(&part.0, &path).map_err(|error| failed(format!("could not rename {from} to {to} ({error})")))?;
+    // Without this, a power cut could undo the rename. A user who may write to a directory need not be allowed to open
+    // it, so a failure does not fail the command.
+    if let Err(error) = RealDisk.sync_dir(path.parent().unwrap_or(&path)) {
+        info(
+            None,
+            "could not fsync the directory",
+            &[("error", Json::text(error.to_string()))],
+        );
+    }
     info(None, "saved", &[("path", Json::text(to.clone()))]);
 
     let mut out = format!("Snapshot saved at {to}\n");
