@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ctl::database;
@@ -14,7 +14,7 @@ use state_machine::mvcc::CompactionStatus;
 use state_machine::quota::Quota;
 use state_machine::schema;
 use state_machine::{Action, AuthInfo, Config, StateMachine};
-use test_support::{Etcd, output_text};
+use test_support::{Etcd, output_text, wait_for};
 
 type Contents = BTreeMap<(String, Vec<u8>), Vec<u8>>;
 
@@ -36,6 +36,15 @@ fn contents(path: &Path) -> Contents {
         }
     }
     all
+}
+
+/// Returns the data directory. etcd writes its storage version from a background loop, while we write it at once.
+fn stop_when_versioned(etcd: Etcd) -> PathBuf {
+    let log = etcd.data_dir.with_extension("log");
+    wait_for("etcd writes its storage version", || {
+        std::fs::read_to_string(&log).is_ok_and(|log| log.contains("updated storage version"))
+    });
+    etcd.stop()
 }
 
 /// Applies the log in a data directory to a new state machine and compares the databases.
@@ -129,7 +138,7 @@ fn replayed_log_results_in_the_same_database() {
     let hash = etcd.hash_kv();
     let members = etcd.json(&["member", "list"]);
     let ttl = etcd.json(&["lease", "timetolive", &other, "--keys"]);
-    let data_dir = etcd.stop();
+    let data_dir = stop_when_versioned(etcd);
 
     let (machine, _) = replay_and_compare(&data_dir, Config::default());
     let (ours, _) = machine.reader().hash_kv(0).unwrap();
@@ -201,7 +210,7 @@ fn users_and_roles_match_etcd() {
         let output = etcd.ctl_output(&["--user=root:r", "user", "list"]);
         String::from_utf8(output.stdout).unwrap()
     };
-    let data_dir = etcd.stop();
+    let data_dir = stop_when_versioned(etcd);
     let (machine, actions) = replay_and_compare(&data_dir, Config::default());
     assert!(actions.contains(&Action::AuthChanged));
     assert!(machine.auth().is_enabled());
@@ -239,7 +248,7 @@ fn quota_and_alarm_match_etcd() {
     let refused = (0..200).filter(|key| is_refused(*key)).take(3).count();
     assert!(refused == 3 && etcd.ctl(&["alarm", "list"]).contains("NOSPACE"));
     etcd.ctl(&["del", "large0"]);
-    let data_dir = etcd.stop();
+    let data_dir = stop_when_versioned(etcd);
     let config = Config {
         quota: Quota::Bytes(300_000),
         ..Config::default()
