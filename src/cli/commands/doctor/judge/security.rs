@@ -320,6 +320,7 @@ fn last_verified_backup(facts: &Facts, active: Option<&Policy>) -> (Verdict, Str
                 "{} ({}), last verified backup {name} {age} ago ({:?})",
                 policy.name, policy.schedule, policy.verify
             );
+            // The guide recommends daily backups, whatever the schedule is. An extra hour lets the next one finish.
             (pass_if(hours <= 25), seen)
         }
     }
