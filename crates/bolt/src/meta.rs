@@ -75,6 +75,7 @@ impl Meta {
         if meta.high_water > u64::MAX / 2 / u64::from(meta.page_size) {
             return Err(format!("invalid high-water mark {}", meta.high_water));
         }
+        // Every commit increments the id, which must not overflow.
         if meta.txid > u64::MAX / 2 {
             return Err(format!("invalid transaction id {}", meta.txid));
         }

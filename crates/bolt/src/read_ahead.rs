@@ -126,14 +126,16 @@ impl ReadAhead {
         following: impl Iterator<Item = Link> + Clone,
         order: Order,
     ) -> Result<Page, Error> {
+        // A link without a digest does not record how many pages it spans, so the largest span so far is assumed.
         let guessed_span = self.largest_span.clamp(1, GUESSED_SPAN_MAX);
         let ranges = || shared.ranges(iter::once(link).chain(following.clone()), high_water, guessed_span);
         let upcoming = || requests(ranges(), order, REQUEST_BYTES);
 
-        // Gaps are never worth copying from the page cache, so a piece is formed as in key order.
-        // A piece is the buffer of one read. None is needed if it would hold only this page.
+        // A piece holds the neighbouring pages of one read. If the current piece lacks this page, read a new one,
+        // unless it would hold only this page.
         let mut data = self.find(link.id, shared.page_size);
         if data.is_none()
+            // `Order::File` would include large gaps, which are not worth copying from the system's page cache.
             && let Some(piece) = requests(ranges(), Order::Key, self.visited_bytes.min(REQUEST_BYTES)).next()
             && ranges().next().is_some_and(|own| own != piece)
         {
@@ -147,7 +149,8 @@ impl ReadAhead {
         let intact = data.filter(|data| link.digest.is_none_or(|digest| digest.matches(data)));
         let page = match intact.and_then(|data| Page::parse(link, data).ok()) {
             Some(page) => page,
-            // A damaged or unreadable page is also read alone, which reports and records the right page.
+            // Read the page alone. This also retries the failures that were ignored above, so that an error is reported
+            // and recorded for the page that causes it.
             None => shared.scan_page(link, high_water, &mut upcoming())?,
         };
 

@@ -176,9 +176,11 @@ impl<F: File> DamagedFile<F> {
         visit: &mut Visitor<'_, B>,
     ) -> ControlFlow<B> {
         let within = |key: &[u8]| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high);
-        // A branch stores the first key of each child. A reused page rarely starts with the same one.
+        // A freed page may have been reused. It then rarely starts with `low`, the first key that its parent recorded.
+        // A live page cannot have been reused.
         let starts = |key: &[u8]| pages == Pages::Live || low.is_none_or(|low| key == low);
 
+        // The depth limit ends a cycle of damaged links.
         let run = self.run(link.id).filter(|_| depth <= MAX_DEPTH);
         if let (Some(digest), Some((_, data))) = (link.digest, &run)
             && !digest.matches(data)

@@ -136,6 +136,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         let mut rest = changes;
         let (mut changed, mut any_shrunk) = (false, false);
         for index in 0..page.count() {
+            // A child gets the changes below the next child's first key. The last child gets all that remain.
             let count = if index + 1 < page.count() {
                 rest.partition_point(|change| change.key[..] < *page.key(index + 1))
             } else {
@@ -168,6 +169,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             return Ok(None);
         }
         let items = self.write_children(slots, fill)?;
+        // A branch shrinks when children that shrank are merged or removed. Its parent may then merge it too.
         let shrunk = any_shrunk && items.len() < page.count();
         Ok(Some(NodeEdit {
             node: Node::Branch(items),

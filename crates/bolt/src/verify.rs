@@ -115,6 +115,7 @@ impl<D: Disk> Shared<D> {
         }
 
         let file_pages = self.file_len.load(Ordering::Relaxed) / self.page_size as u64;
+        // The read must stay within both the database and the file, which is shorter if it was truncated.
         let span = span.min(high_water.min(file_pages).saturating_sub(id)).max(1);
         let mut data = vec![0; span as usize * self.page_size];
         self.fill(id, &mut data, self.offset(id), upcoming)?;
@@ -122,6 +123,7 @@ impl<D: Disk> Shared<D> {
         let header = Header::read(&data);
         let end = id + 1 + u64::from(header.overflow);
         // Check the length before allocating memory: a corrupt count can mean 16 TiB.
+        // The count is meaningless in a header with the wrong id. Without overflow pages, the caller checks the id.
         if header.overflow > 0 && (header.id != id || end > high_water.min(file_pages)) {
             let reason = format!(
                 "invalid number of overflow pages: {} in a database of {high_water} pages",

@@ -587,6 +587,7 @@ fn read_short_flags(
         let after = &left[short.len_utf8()..];
 
         let value;
+        // These are pflag's forms: `-f=value`, `-f`, `-fvalue` and `-f value`. A trailing `=` is not a separator.
         if let Some(given) = after.strip_prefix('=').filter(|given| !given.is_empty()) {
             value = given.to_owned();
             left = "";

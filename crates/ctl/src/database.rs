@@ -154,6 +154,7 @@ fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error
         RealDisk.remove(new_path).map_err(io_error("remove", new_path))?;
     }
     let options = Options {
+        // Space reserved for later commits would make the defragmented file larger.
         growth_bytes: 0,
         page_size: old.page_size(),
         ..Options::default()

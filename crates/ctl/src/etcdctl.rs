@@ -198,6 +198,7 @@ impl Session {
             return Err(Exit::arguments(text));
         }
 
+        // A negative size becomes 0, which selects the client's default limit.
         let size = |name: &str| usize::try_from(call.int(name)).unwrap_or_default();
         let config = Config {
             endpoints: call.list("endpoints"),

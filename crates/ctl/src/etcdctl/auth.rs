@@ -286,6 +286,7 @@ fn permission_range(call: &Invocation, arguments: &[Vec<u8>]) -> Result<(Bytes, 
     Ok((key, end.clone().into()))
 }
 
+/// Runs a `role` subcommand. As in etcdctl, the calls have no deadline: `--command-timeout` does not apply.
 pub(super) async fn role(run: &mut Session, command: &str) -> Result<(), Exit> {
     let name = run.call.argument(0);
     match command {

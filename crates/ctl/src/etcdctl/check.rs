@@ -155,6 +155,7 @@ async fn defragment(run: &mut Session) -> Result<(), Exit> {
 
 pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
     let load = load(run)?;
+    // These are etcdctl's workloads for `--load` s, m, l and xl.
     let rate: u64 = [150, 1000, 8000, 15000][load];
     let clients = [50, 200, 500, 1000][load];
     let prefix = run.call.text("prefix");
@@ -197,6 +198,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
         tokio::select! {
             next = writers.join_next() => match next {
                 Some(Ok(part)) => report.add(part),
+                // A writer fails only if it panics. Failed requests are part of its report.
                 Some(Err(_)) => {}
                 None => break false,
             },
@@ -220,6 +222,7 @@ pub(super) async fn perf(run: &mut Session) -> Result<(), Exit> {
 }
 
 /// Prints the verdicts of `check perf`, which has attempted `rate` writes per second for `elapsed` seconds.
+/// The thresholds are etcdctl's.
 fn judge_performance(report: &Report, rate: u64, elapsed: f64) -> Result<(), Exit> {
     report.show_errors();
     let mut good = report.errors.is_empty();
@@ -270,6 +273,7 @@ async fn memory(client: &Client, when: &str) -> Result<f64, Exit> {
 
 pub(super) async fn datascale(run: &mut Session) -> Result<(), Exit> {
     let load = load(run)?;
+    // These are etcdctl's workloads for `--load` s, m, l and xl.
     let pairs: u64 = [10_000, 100_000, 1_000_000, 3_000_000][load];
     let clients = [50, 200, 500, 1000][load];
     let prefix = run.call.text("prefix");
@@ -311,6 +315,7 @@ pub(super) async fn datascale(run: &mut Session) -> Result<(), Exit> {
 
     let mut report = Report::default();
     while let Some(part) = writers.join_next().await {
+        // A writer fails only if it panics. Failed requests are part of its report.
         report.add(part.unwrap_or_default());
     }
     let after = memory(&first, "after").await?;

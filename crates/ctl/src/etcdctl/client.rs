@@ -130,6 +130,7 @@ impl Client {
             return Err(ConfigError::Connection(CallError::Other(text.into())));
         }
         let (send, receive) = (config.request_bytes_max, config.response_bytes_max);
+        // A receive limit of 0 means that none was set.
         if receive > 0 && send > receive {
             let text =
                 format!("gRPC message recv limit ({receive} bytes) must be greater than send limit ({send} bytes)");
@@ -228,6 +229,7 @@ impl Client {
 
             first = (first + 1) % count;
             let again = Instant::now() + REDIAL_WAIT;
+            // If no further round fits, still wait for the deadline, because callers report that it was exceeded.
             if let Some(deadline) = deadline
                 && deadline <= again
             {

@@ -68,6 +68,7 @@ pub(super) fn range_request(call: &Invocation) -> Result<pb::RangeRequest, Exit>
     let (sort_order, sort_target) = sorting(call)?;
     check_revision_filters(call)?;
 
+    // As in etcdctl, a negative revision is treated as unset, which is 0.
     let bound = |name: &str| call.int(name).max(0);
     let (key, range_end) = range(call, key_of(call, 0), key_of(call, 1));
     Ok(pb::RangeRequest {
@@ -145,6 +146,7 @@ pub(super) async fn get(run: &mut Session) -> Result<(), Exit> {
             let Some(mut chunk) = chunk.range_response else {
                 continue;
             };
+            // A chunk that leaves the header, `more` or `count` unset must not reset them.
             whole.header = chunk.header.or(whole.header);
             whole.kvs.append(&mut chunk.kvs);
             whole.more |= chunk.more;
@@ -157,6 +159,7 @@ pub(super) async fn get(run: &mut Session) -> Result<(), Exit> {
             .await?
     };
 
+    // As in etcdctl, the format is checked only after the call, whose error therefore takes precedence.
     if run.call.bool("count-only") && printer.format != Format::Fields {
         return Err(Exit::arguments("--count-only is only for `--write-out=fields`"));
     }

@@ -19,6 +19,8 @@ fn id_of(text: &str) -> Result<i64, Exit> {
     parse_int(text, 16).map_err(|reason| Exit::arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex")))
 }
 
+/// Runs a `lease` subcommand. As in etcdctl, only `grant` and `revoke` use `--command-timeout`, and a failed
+/// `timetolive` or `list` call always exits with `BAD_CONNECTION`.
 pub(super) async fn lease(run: &mut Session, command: &str) -> Result<(), Exit> {
     let has_one_argument = run.call.arguments.len() == 1;
     let argument = run.call.argument(0);

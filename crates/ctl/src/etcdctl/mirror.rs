@@ -77,6 +77,7 @@ pub(super) async fn make_mirror(run: &mut Session) -> Result<(), Exit> {
     // The watch starts after this revision. As in etcdctl, a `--rev` above 1 skips the copy of the existing keys.
     let start = (call.int("rev") - 1).max(0);
 
+    // Like etcdctl, report progress by printing the number of mirrored writes every 30 seconds.
     let total = Arc::new(AtomicU64::new(0));
     let shown = total.clone();
     tokio::spawn(async move {

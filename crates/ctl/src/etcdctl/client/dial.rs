@@ -241,6 +241,7 @@ async fn connect(endpoint: &str, options: &DialOptions) -> Result<Connection, St
     } = open(&target, options, b"h2").await?;
 
     let scheme = if secure { "https" } else { "http" };
+    // A Unix socket's path may not form a valid URI. The origin is only sent in requests, so a placeholder will do.
     let origin: Uri = format!("{scheme}://{}", target.authority)
         .parse()
         .unwrap_or_else(|_| Uri::from_static("http://localhost"));

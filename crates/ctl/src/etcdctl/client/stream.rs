@@ -110,6 +110,7 @@ impl Client {
             Ok(response) => Ok(response.into_inner()),
             Err(status) => {
                 let failure = CallError::of(status, None);
+                // A retry must dial again, so that it can reach another endpoint.
                 if failure.code() == Some(Code::Unavailable) {
                     self.drop_connection(index);
                 }
@@ -241,6 +242,7 @@ impl WatchStream {
                 return Ok(None);
             }
 
+            // `open` retries until there is a stream.
             self.open().await?;
             let Some(stream) = &mut self.stream else { continue };
             let mut response = match stream.message().await {
@@ -253,6 +255,7 @@ impl WatchStream {
                 }
                 Err(status) => {
                     let failure = CallError::of(status, None);
+                    // Drop the connection, so that the watch can resume at another endpoint.
                     if failure.code() == Some(Code::Unavailable) {
                         self.client.current().take();
                     }
@@ -275,8 +278,9 @@ impl WatchStream {
                 return Ok(Some(response));
             }
             if response.created {
+                // Revision 0 means "from now on". Pin it, or a stream that breaks before its first event would miss the
+                // changes until it is reopened.
                 if self.next == 0 {
-                    // Start after this revision, even if the stream breaks before the first event.
                     self.next = response.header.as_ref().map_or(0, |header| header.revision + 1);
                 }
                 continue;
