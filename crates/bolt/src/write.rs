@@ -231,13 +231,16 @@ impl<'db, D: Disk> WriteTx<'db, D> {
             let changes: Vec<Change> = overlay.map(|(key, value)| Change { key, flags: 0, value }).collect();
             let tree = edit.base.as_ref().map(BucketHeader::tree);
             let sequence = edit.base.as_ref().map_or(0, |base| base.sequence);
-            let new = commit.update(tree.as_ref(), &changes, edit.fill, true)?;
+            let may_inline = true;
+            let new = commit.update(tree.as_ref(), &changes, edit.fill, may_inline)?;
             headers.extend(header(&new, sequence).map(|value| header_change(Some(value))));
         }
 
         // The root tree comes last, because it contains the new bucket headers.
         let fill = commit.shared.options.fill_percent;
-        let root = match commit.update(Some(&Root::Page(base.root)), &headers, fill, false)? {
+        // The meta page refers to the root by its page id, so the result must never be `Inline`.
+        let may_inline = false;
+        let root = match commit.update(Some(&Root::Page(base.root)), &headers, fill, may_inline)? {
             NewRoot::Page(link) => link,
             NewRoot::Unchanged | NewRoot::Inline(_) => base.root,
         };

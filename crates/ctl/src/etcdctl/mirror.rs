@@ -74,9 +74,6 @@ pub(super) async fn make_mirror(run: &mut Session) -> Result<(), Exit> {
     }
     let prefixes = Prefixes::new(call.text("prefix"), to, no_prefix);
 
-    // The watch starts after this revision. As in etcdctl, a `--rev` above 1 skips the copy of the existing keys.
-    let start = (call.int("rev") - 1).max(0);
-
     // Like etcdctl, report progress by printing the number of mirrored writes every 30 seconds.
     let total = Arc::new(AtomicU64::new(0));
     let shown = total.clone();
@@ -88,11 +85,12 @@ pub(super) async fn make_mirror(run: &mut Session) -> Result<(), Exit> {
     });
 
     let max_ops = usize::try_from(call.uint("max-txn-ops")).unwrap_or(usize::MAX).max(1);
-    let at = match start {
+    // As in etcdctl, a `--rev` above 1 skips the copy of the existing keys, and the watch starts at that revision.
+    let watch_after = match (call.int("rev") - 1).max(0) {
         0 => copy_existing(&source, &destination, &prefixes, &total).await?,
-        start => start,
+        revision => revision,
     };
-    copy_changes(&source, &destination, &prefixes, at + 1, max_ops, &total).await?;
+    copy_changes(&source, &destination, &prefixes, watch_after + 1, max_ops, &total).await?;
     Err(Exit::new(ERROR, "the watch on the source was closed"))
 }
 
@@ -181,17 +179,18 @@ async fn copy_changes(
         }
 
         let mut ops: Vec<pb::RequestOp> = Vec::new();
-        let mut last = 0;
+        let mut previous_revision = 0;
         for event in response.events {
             let kv: KeyValue = event.kv.clone().unwrap_or_default();
-            let ends_transaction = kv.mod_revision > last || ops.len() == max_ops;
+            let ends_transaction = kv.mod_revision > previous_revision || ops.len() == max_ops;
             if !ops.is_empty() && ends_transaction {
                 commit(to, std::mem::take(&mut ops)).await?;
             }
-            last = kv.mod_revision;
+            previous_revision = kv.mod_revision;
             let key = prefixes.map(&kv.key);
+            let no_lease = 0;
             ops.push(op(match event.r#type() {
-                EventType::Put => Request::RequestPut(put_key(&key, &kv.value, 0)),
+                EventType::Put => Request::RequestPut(put_key(&key, &kv.value, no_lease)),
                 EventType::Delete => Request::RequestDeleteRange(pb::DeleteRangeRequest {
                     key: key.into(),
                     ..Default::default()
