@@ -156,6 +156,7 @@ async fn run_until_stopped(config: Config) -> ExitCode {
 
     let ended = tokio::select! {
         ended = server.ended() => {
+            // A member may learn of its removal while its run loop still runs. In all other cases the loop has ended.
             if matches!(ended, ExitReason::Removed) {
                 server.stop().await;
             }
@@ -182,6 +183,7 @@ async fn run_until_stopped(config: Config) -> ExitCode {
         ExitReason::Failed(error) => {
             let damage = error.damage();
             let remedy = match error {
+                // Recent writes are only in the log, so a copy of the database file alone would lack them.
                 replica::Fatal::Uncommitted { .. } => Some(format!(
                     "to copy the data, take the whole data directory with its log, or run `{salvage}`"
                 )),

@@ -58,12 +58,14 @@ pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<Command
     let mut parsed = CommandLine::default();
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
+        // The flags end at the first positional argument. A single `-` counts as one.
         let Some(body) = argument.strip_prefix('-').filter(|body| !body.is_empty()) else {
             parsed.positional.push(argument.clone());
             parsed.positional.extend(arguments.cloned());
             break;
         };
         let body = body.strip_prefix('-').unwrap_or(body);
+        // `--` ends the flags too, but is not an argument itself.
         if body.is_empty() {
             parsed.positional.extend(arguments.cloned());
             break;

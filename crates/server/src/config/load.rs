@@ -107,6 +107,8 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
         }
     }
 
+    // Whoever sets one of these variables expects authentication, which Bitnami's image would enable and this server
+    // does not. It is recorded even with a configuration file, so that the start can report this.
     let is_set = |variable: &&str| {
         environment
             .iter()
@@ -138,6 +140,7 @@ fn apply_environment(
         if ROOT_PASSWORD_VARIABLES.contains(&name.as_str()) {
             continue;
         }
+        // This variable would otherwise be taken for the `--version` flag.
         if name == "ETCD_VERSION" {
             notices.push(Notice::warning(
                 "cannot set special environment variable",
@@ -198,6 +201,8 @@ fn apply_flag_dependent_defaults(config: &mut Config, set: &BTreeSet<&'static st
 
 /// Defaults that depend on other settings, and minimum values.
 fn apply_derived_defaults(config: &mut Config, notices: &mut Vec<Notice>) {
+    // The default initial cluster lists only a member named "default", so a member with another name would not find
+    // itself in it.
     if config.name != "default" && config.initial_cluster == DEFAULT_INITIAL_CLUSTER {
         let name = if config.name.is_empty() {
             "default"

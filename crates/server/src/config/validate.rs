@@ -16,6 +16,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
     check_urls(config, notices)?;
     check_bootstrap(config)?;
     check_timing(config)?;
+    // Loading clears the default of this list if only --listen-client-urls is set.
     if config.advertise_client_urls.is_empty() {
         return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
     }

@@ -158,6 +158,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
     }
     let current = client.wait_for_turn(&prefix, &key, leader.rev).await?;
     guard.disarm();
+    // `None` means that the key was deleted during the wait, as when its lease has ended.
     current.ok_or_else(|| Error::Internal(EXPIRED.into()))?;
 
     // As in etcd, this is the header of the first transaction even if a value was proclaimed afterwards.
@@ -208,6 +209,7 @@ async fn observe(
         let (revision, leader) = match first.kvs.into_iter().next() {
             Some(leader) => (current, leader),
             None => {
+                // There is no candidate, so the next key that is created becomes the leader.
                 let mut watcher = client.watch(prefix.clone(), prefix_end(prefix).into(), current).await?;
                 loop {
                     let (_, events) = watcher.next().await?;
@@ -220,6 +222,8 @@ async fn observe(
 
         let key = leader.key.clone();
         send(header(revision), leader).await?;
+
+        // Each later write to the key proclaims a value, and its deletion ends this leadership.
         let mut watcher = client.watch(key, Bytes::new(), revision + 1).await?;
         'leader: loop {
             let (revision, events) = watcher.next().await?;

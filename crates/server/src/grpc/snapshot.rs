@@ -78,6 +78,7 @@ fn transfer(
             blob,
             version: version.clone(),
         };
+        // The channel is unbounded: without this wait, the database would pile up in memory for a slow client.
         tokio::runtime::Handle::current().block_on(flow.drain_to(READ_BYTES));
         call.sent();
         frames.send(Ok(flow.frame(encoded::message(&response)))).is_ok()
@@ -89,6 +90,7 @@ fn transfer(
             tracing::info!(total_bytes, took = ?started.elapsed(), "successfully sent database snapshot to client");
             Code::Ok
         }
+        // The client has disconnected.
         Ok(false) => Code::Cancelled,
         Err(error) => {
             tracing::warn!(error, "failed to send database snapshot to client");

@@ -62,6 +62,7 @@ async fn serve(api: &Api, request: Request<Streaming<WatchRequest>>) -> Result<G
     let (call, _) = api.stream(Method::Watch, &metadata).await?;
     let member = api.member.clone();
     let options = StreamOptions {
+        // Without jitter, streams that were opened together would all report progress at once.
         progress_interval: with_jitter(member.config.watch_progress_interval()),
         ..StreamOptions::default()
     };

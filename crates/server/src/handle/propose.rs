@@ -83,9 +83,12 @@ impl Handle {
         let Some(response) = self.reply_in_time(command).await else {
             return Err(self.time_out_write(started));
         };
+        // The run loop has replied, so there is nothing left to cancel.
         cancel.id = None;
         let response = response.inspect_err(|error| self.count_failed_proposal(error))?;
 
+        // A physical compaction returns only once the old revisions are removed from the database. That depends on no
+        // other member, and has no timeout, as in etcd.
         if let Some(revision) = compact_revision {
             self.request_without_timeout(|reply| Command::WaitCompacted { revision, reply })
                 .await?;

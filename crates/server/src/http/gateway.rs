@@ -83,6 +83,7 @@ impl Gateway {
             return Ok(error(&Status::not_found("Not Found"), StatusCode::NOT_FOUND));
         };
         if *request.method() != Method::POST {
+            // The HTTP status is 501, not 405, because it follows from the gRPC code.
             let status = Status::unimplemented("Method Not Allowed");
             return Ok(error(&status, StatusCode::NOT_IMPLEMENTED));
         }

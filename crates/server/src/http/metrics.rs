@@ -41,6 +41,7 @@ pub(super) fn scrape(member: &Member) -> String {
         (peer, active)
     });
     let status = Status {
+        // The run loop publishes its status only after each round, so the revision there may be stale.
         revision: member.kv.current_revision(),
         ..member.handle.status()
     };

@@ -127,6 +127,8 @@ where
             refusal = refusal::changed(&mut refuses) => refusal,
         };
 
+        // Both refusals ask the client to use another connection. Only `Everything` also ends the keep-alive streams
+        // that this task serves.
         match connection.refusal {
             Refusal::Nothing => continue,
             Refusal::AllButRenewals { .. } => connection.http.shut_down(),
@@ -142,6 +144,7 @@ where
         }
     };
 
+    // A client that does not close its side in time is disconnected, which is not an error.
     tokio::time::timeout(options.grace_period, close(connection.into_stream()))
         .await
         .ok();
@@ -344,7 +347,8 @@ where
 
     fn on_event(&mut self, event: Event<'_>) {
         match event {
-            // Clients retry a refused stream on another connection.
+            // While its disk hangs or its removal is near, the member refuses requests that need log entries beyond
+            // those it has applied. Clients retry a refused stream on another connection.
             Event::Request { stream, .. }
                 if matches!(self.refusal, Refusal::AllButRenewals { .. })
                     && self.refusal.covers(refusal::needed_index(self.http.request())) =>
@@ -360,6 +364,7 @@ where
                     self.start_task(stream, is_last);
                 }
             }
+            // `requests` holds the streams that have a task. Any other stream is left to `calls`.
             Event::Data { stream, data, is_last } => match (self.requests.get(&stream), &mut self.calls) {
                 (Some(request), _) => {
                     if let Some(body) = &request.body {
@@ -442,7 +447,8 @@ where
                 return Ok(());
             };
 
-            // The timer is moved only when it is too late: deadlines move with each call.
+            // Deadlines move with each call. To avoid a reset each time, a running timer is reset only if it would fire
+            // too late. Firing early is harmless: the ack is sent sooner, and the other steps below check the time.
             let next = tokio::time::Instant::from_std(next);
             if next < self.timer.deadline() || self.timer.is_elapsed() {
                 self.timer.as_mut().reset(next);

@@ -217,12 +217,14 @@ async fn accept_loop<F, C>(
     C: Future<Output = io::Result<()>> + Send + 'static,
 {
     let accepts = listener.accepts;
+    // Without a server certificate, the TLS settings are only for connections to other members.
     let tls = tls.filter(|tls| accepts != Accepts::Plaintext && tls.can_serve());
     let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
     let serve_connection = Arc::new(serve_connection);
     let mut connections = JoinSet::new();
 
     loop {
+        // The set keeps finished tasks until they are joined.
         while connections.try_join_next().is_some() {}
         let Ok(permit) = permits.clone().acquire_owned().await else {
             break;
@@ -244,11 +246,13 @@ async fn accept_loop<F, C>(
         let (traffic, stop) = (traffic.clone(), stop.clone());
         connections.spawn(async move {
             let _permit = permit;
+            // `handshake` logs why it rejects a client.
             let Some((stream, connection)) = connection::handshake(stream, remote, tls.as_deref(), accepts).await
             else {
                 return;
             };
             let stream = ClientStream::new(stream, traffic);
+            // When memory is short, this token disconnects a client that does not read its responses.
             let disconnect = connection.disconnect.clone();
             if let Some(Err(error)) = disconnect
                 .run_until_cancelled(serve_connection(stream, connection, stop))

@@ -181,6 +181,7 @@ pub(super) fn log_entry(
             );
         }
         (Operation::Txn(txn), Some(Response::Txn(result))) => log_txn(origin, txn, result, revision(&result.header)),
+        // Without a response, no branch of a transaction is known to have run, so the changes of both are logged.
         _ => operation.for_each(&mut |op| log_change(origin, op, None, None, outcome)),
     }
 }
@@ -262,6 +263,7 @@ fn other_change(request: &InternalRaftRequest) -> Option<Line<'_>> {
     });
 
     if let Some(grant) = &request.auth_role_grant_permission {
+        // The state machine rejects a grant without a permission, so it changes nothing.
         let permission = grant.perm.as_ref()?;
         return Some(Line {
             role: Some(&grant.name),

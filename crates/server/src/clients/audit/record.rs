@@ -79,9 +79,11 @@ impl Origin {
         let outcome = match (call.error, call.code) {
             (Some(error), _) => Outcome::of_error(error),
             (None, Code::Ok) => Outcome::Applied,
+            // The proposal of a cancelled call may still be applied.
             (None, Code::Cancelled) => Outcome::Unknown,
             (None, code) => Outcome::Rejected(code.description().to_owned()),
         };
+        // Use the same names as the lines that are written for deletions and reads.
         let operation = match call.method {
             Method::DeleteRange => "Delete",
             Method::RangeStream => "Range",

@@ -80,6 +80,7 @@ async fn send_chunks(
             stage: Stage::Streaming,
         };
         let (mut chunk, rest) = member.list(order, move || chunks.clone().read(&kv.view())).await?;
+        // Only the last chunk has a header.
         if rest.is_none() {
             member.fill_header(chunk.listing.header_mut());
         }

@@ -109,6 +109,7 @@ pub(super) fn of_delivery(delivery: Delivery, header: ResponseHeader, fragment_b
             created: true,
             ..head(watch_id, revision)
         },
+        // `created` marks the response to a create request, even a failed one. The ID -1 stands for no watcher.
         Delivery::Refused { reason, revision } => WatchResponse {
             created: true,
             canceled: true,

@@ -133,6 +133,7 @@ impl Transcoder {
             return Ok(false);
         }
 
+        // A field cannot be larger than what is left of its message.
         message.bytes = message.bytes.checked_sub(head + len).ok_or_else(malformed)?;
         let last = message.last_field.replace(field.clone());
         self.write_name(last, &field);
@@ -147,7 +148,8 @@ impl Transcoder {
                 self.write("\"");
                 self.value_bytes = len;
             }
-            // The value is cut out of a message that has only this field.
+            // Convert a message that has only this field, and cut the value out of the result, which is
+            // `{"name":value}` or `{"name":[value]}`.
             _ => {
                 let text = json::write(self.unread.split_to(head + len).freeze(), field.parent_message())?;
                 let brackets = usize::from(field.is_list());
