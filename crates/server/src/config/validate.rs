@@ -314,23 +314,27 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<Auto
 }
 
 fn check_tls(config: &Config) -> Result<(), String> {
+    const UNSET: u8 = 0;
+    const TLS_1_2: u8 = 2;
+    const TLS_1_3: u8 = 3;
+
     let version = |flag: &str, text: &str| match text {
-        "" => Ok(0),
-        "TLS1.2" => Ok(2),
-        "TLS1.3" => Ok(3),
+        "" => Ok(UNSET),
+        "TLS1.2" => Ok(TLS_1_2),
+        "TLS1.3" => Ok(TLS_1_3),
         other => Err(format!(
             "unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3) in --{flag}"
         )),
     };
     let min = version("tls-min-version", &config.tls_min_version)?;
     let max = version("tls-max-version", &config.tls_max_version)?;
-    if max != 0 && min > max {
+    if max != UNSET && min > max {
         return Err(format!(
             "min version ({}) is greater than max version ({}): --tls-min-version must not exceed --tls-max-version",
             config.tls_min_version, config.tls_max_version
         ));
     }
-    if min == 3 && !config.cipher_suites.is_empty() {
+    if min == TLS_1_3 && !config.cipher_suites.is_empty() {
         return Err("cipher suites cannot be configured when only TLS1.3 is enabled: drop --cipher-suites".into());
     }
 
@@ -359,7 +363,7 @@ fn check_tls(config: &Config) -> Result<(), String> {
         }
     }
 
-    for (flag, urls, files, cert) in [
+    for (flag, urls, files, side) in [
         ("listen-client-urls", &config.listen_client_urls, &config.client_tls, ""),
         (
             "listen-client-http-urls",
@@ -379,12 +383,12 @@ fn check_tls(config: &Config) -> Result<(), String> {
             && files.is_empty()
             && !files.auto
         {
-            let required = format!("TLS key/cert (--{cert}cert-file, --{cert}key-file) must be provided for");
+            let required = format!("TLS key/cert (--{side}cert-file, --{side}key-file) must be provided for");
             return Err(match flag {
                 "listen-metrics-urls" => {
                     format!("client {required} metrics secure url {url} in --{flag} (or set --auto-tls)")
                 }
-                _ => format!("{required} url {url} with HTTPS scheme in --{flag} (or set --{cert}auto-tls)"),
+                _ => format!("{required} url {url} with HTTPS scheme in --{flag} (or set --{side}auto-tls)"),
             });
         }
     }

@@ -123,38 +123,46 @@ impl Transcoder {
 
     /// Converts the next field, or only its start if it is large. Returns `false` if more input is needed.
     fn start_field(&mut self) -> Result<bool, Status> {
-        let (Some(message), Some((number, head, len))) = (self.open.last_mut(), field_head(&self.unread)) else {
+        let (Some(message), Some((number, head_len, content_len))) = (self.open.last_mut(), field_head(&self.unread))
+        else {
             return Ok(false);
         };
         let malformed = || Status::internal(format!("failed to marshal: unexpected field {number}"));
         let field = message.descriptor.get_field(number).ok_or_else(malformed)?;
-        let is_streamed = len > WHOLE_BYTES_MAX && matches!(field.kind(), Kind::Message(_) | Kind::Bytes);
-        if !is_streamed && self.unread.len() < head + len {
+        let is_streamed = content_len > WHOLE_BYTES_MAX && matches!(field.kind(), Kind::Message(_) | Kind::Bytes);
+        if !is_streamed && self.unread.len() < head_len + content_len {
             return Ok(false);
         }
 
         // A field cannot be larger than what is left of its message.
-        message.bytes = message.bytes.checked_sub(head + len).ok_or_else(malformed)?;
+        message.bytes = message
+            .bytes
+            .checked_sub(head_len + content_len)
+            .ok_or_else(malformed)?;
         let last = message.last_field.replace(field.clone());
         self.write_name(last, &field);
 
         match field.kind() {
             Kind::Message(descriptor) => {
-                self.unread.advance(head);
-                self.write_message(descriptor, len)?;
+                self.unread.advance(head_len);
+                self.write_message(descriptor, content_len)?;
             }
             _ if is_streamed => {
-                self.unread.advance(head);
+                self.unread.advance(head_len);
                 self.write("\"");
-                self.value_bytes = len;
+                self.value_bytes = content_len;
             }
             // Convert a message that has only this field, and cut the value out of the result, which is
             // `{"name":value}` or `{"name":[value]}`.
             _ => {
-                let text = json::write(self.unread.split_to(head + len).freeze(), field.parent_message())?;
+                let text = json::write(
+                    self.unread.split_to(head_len + content_len).freeze(),
+                    field.parent_message(),
+                )?;
                 let brackets = usize::from(field.is_list());
-                let value = "{\"\":".len() + field.name().len() + brackets..text.len() - "}".len() - brackets;
-                self.write(text.get(value).ok_or_else(malformed)?);
+                let start = "{\"\":".len() + field.name().len() + brackets;
+                let end = text.len() - "}".len() - brackets;
+                self.write(text.get(start..end).ok_or_else(malformed)?);
             }
         }
         Ok(true)
