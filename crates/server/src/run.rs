@@ -144,6 +144,7 @@ pub fn start(
         let mut reason = ended.unwrap_or_else(ExitReason::Failed);
         stopping.set();
         let closed = match reason {
+            // Closing would commit to the database, but an entry may be applied only partly.
             ExitReason::Failed(_) => {
                 run_loop.resign();
                 Ok(())
@@ -160,6 +161,7 @@ pub fn start(
         // are closed.
         drop(run_loop);
         watches.stop();
+        // A thread that misses the deadline is not an error: a restart finds everything that was acknowledged.
         let deadline = Instant::now() + CLOSE_TIMEOUT;
         let log_closed = threads::join_until(log.thread, deadline).unwrap_or(Ok(()));
         threads::join_until(database.thread, deadline);
@@ -358,6 +360,7 @@ impl RunLoop {
         self.elect_early(now)?;
         if now.duration_since(self.last_sweep) > SWEEP_INTERVAL {
             self.last_sweep = now;
+            // A proposal may be applied after its request has timed out, so the audit log waits longer for the result.
             self.waiters.remove_closed(2 * self.shared.limits.request_timeout);
         }
 

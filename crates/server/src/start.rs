@@ -122,7 +122,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let pacer = Arc::new(DiskPacer::generous());
     replica_config.state.backend.file.pacer = Some(pacer.clone());
 
-    // These files are opened first, because opening the replica may change the log.
+    // A start that fails on one of these files must leave the log unchanged, and opening the replica may change it.
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
     let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
     let clients = Clients::open(&config, &replica_config.member_dir(), &metrics).map_err(StartError::AuditLog)?;
@@ -139,6 +139,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let state = replica.state();
     let (kv, leases, watches) = (state.reader(), state.leases().clone(), state.store().watch_hub());
     let auth = Authentication::new(&config, state.auth().clone(), tokens);
+    // A new member has no data to compare.
     if is_initialized && config.features.initial_corrupt_check {
         let members = replica.members();
         let check = corruption::check_before_start(kv.clone(), transport.client(), &members);

@@ -115,6 +115,7 @@ impl Tls {
             self_signed::load_or_generate(&dir, &hosts, config.self_signed_cert_validity, &mut files)?;
         }
 
+        // `is_empty` means that there is no server certificate. A CA alone is still used to connect to other members.
         if files.is_empty() && files.trusted_ca_file.is_empty() {
             // An invalid cipher suite is an error even where it has no effect, as in etcd.
             cipher::provider(&config.cipher_suites)?;

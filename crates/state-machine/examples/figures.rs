@@ -119,6 +119,7 @@ fn main() {
         write.put(key(i).into(), vec![b'x'; 256].into(), 0);
         i += 1;
         write.end();
+        // Consume the events as clients would, so that the watchers do not fall behind.
         if i % 64 == 0 {
             streams.iter().for_each(|stream| while stream.pop().is_some() {});
         }

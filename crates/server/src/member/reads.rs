@@ -224,6 +224,7 @@ impl Member {
         let took = started.elapsed();
         self.warn_if_txn_slow(took, &request, &result);
         self.observe_request("ReadonlyTxn", took, result.is_ok());
+        // The permissions that were checked above may have been revoked during the read.
         self.check_auth_revision(auth_info.revision)?;
 
         let mut reply = result?;

@@ -1,4 +1,5 @@
-//! `grpc_server_*` (go-grpc-prometheus): one set of counters per method, all present from the start.
+//! `grpc_server_*` (go-grpc-prometheus): one set of counters per method. They are present from the start, except
+//! that those of Lock, Election and our own service appear at the first call.
 
 use std::time::Duration;
 

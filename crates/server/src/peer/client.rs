@@ -170,6 +170,7 @@ impl PeerClient {
             .map_err(io::Error::other)?;
 
         let headers = request.headers_mut();
+        // The address of a unix socket is a path, which is not a valid host.
         let host = if parsed.scheme.is_unix() {
             dial::server_name(&parsed)
         } else {
@@ -185,6 +186,7 @@ impl PeerClient {
         set_header(headers, SERVER_VERSION_HEADER, VERSION)?;
         set_header(headers, MIN_CLUSTER_VERSION_HEADER, MIN_CLUSTER_VERSION)?;
         set_header(headers, CLUSTER_ID_HEADER, &format!("{:x}", identity.cluster_id))?;
+        // The incarnation names this member's data directory. It is 0 until `with_identity` sets it.
         if identity.incarnation.name != 0 {
             set_header(headers, INCARNATION_HEADER, &incarnations::format(identity.incarnation))?;
         }

@@ -211,6 +211,7 @@ impl Decoder {
             return self.wait_for(9);
         }
         let count = u64::from_be_bytes(input[1..9].try_into().unwrap_or_default());
+        // Every entry takes more than one byte, so this many cannot fit in a frame.
         if count > FRAME_BYTES_MAX {
             return Err(CodecError::TooLarge(count));
         }

@@ -63,6 +63,7 @@ pub(super) async fn open(url: &Url, proxies: &Proxies, timeout: Duration) -> io:
     }
 
     let mut connector = HttpConnector::new();
+    // The connector must accept https URLs too. The caller adds TLS.
     connector.enforce_http(false);
     // The timeout is divided among the addresses of a family.
     connector.set_connect_timeout(Some(timeout));
@@ -73,6 +74,7 @@ pub(super) async fn open(url: &Url, proxies: &Proxies, timeout: Duration) -> io:
             .call(target)
             .await
             .map_err(|error| failed(&url.address, &error))?,
+        // A proxy forwards plaintext requests itself. Only TLS needs a tunnel to the peer.
         Some(proxy) if url.scheme == Scheme::Http => {
             let to = format!("proxy {}", proxy.uri());
             connector

@@ -153,7 +153,8 @@ impl Link {
                     state.statistics.snapshot_sent(started.elapsed());
                     state.report_snapshot(true);
                 }
-                // The peer stays active. Otherwise its hung disk would make the leader reject its replacement.
+                // The peer is not marked as inactive. If only its disk hangs, the leader would then count too few
+                // connected voters, and refuse to add the member that replaces it.
                 Err(error) => {
                     tracing::warn!(index, to, %error, "failed to send database snapshot");
                     state.use_next_url();

@@ -79,7 +79,8 @@ impl Transport {
             "/raft/probing" => Ok(response::probing()),
             "/members" => {
                 expect(Method::GET)?;
-                // The sender may not use its data directory yet.
+                // A joining member learns here whether it is known with another data directory, and so has lost its
+                // data. Its incarnation is not saved, because it may not have created that directory yet.
                 if let Some((from, incarnation)) = self.sender_to_check(request.headers())? {
                     self.incarnations().check(from, incarnation).map_err(mismatch)?;
                 }

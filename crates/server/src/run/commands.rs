@@ -16,7 +16,8 @@ impl RunLoop {
                 reply,
                 ticket,
             } => {
-                // Cleaning up after a client needs no result, and a follower can forward it without its disk.
+                // While the disk hangs, a client would wait in vain for its result. Proposals that clean up after a
+                // client are still accepted: nobody awaits them, and a follower can forward them without its disk.
                 let error = if self.replica.is_stalled() && proposal.is_awaited {
                     Error::Timeout
                 } else if self.replica.is_overloaded() {
@@ -25,6 +26,7 @@ impl RunLoop {
                     self.waiters.add_proposal(proposal.id, reply, ticket);
                     return self.feed(Input::Propose(proposal));
                 };
+                // Dropping the ticket would record an unknown result in the audit log, but nothing was proposed.
                 if let Some(ticket) = ticket {
                     ticket.withdraw();
                 }

@@ -195,7 +195,8 @@ pub(super) fn start_database_writer(
                 commands.send(Command::DatabaseFull(fatal.to_string())).ok();
             };
             let result = stopping.retry_without_space(|| job.run(), report);
-            // The member stops, and space may have been freed since the last attempt.
+            // There is no result if the member stops while the disk is full. Try once more, because space may have been
+            // freed since the last attempt.
             let result = result.unwrap_or_else(|| job.run());
 
             if is_commit {

@@ -33,6 +33,8 @@ pub(super) fn has_own_data(config: &Config) -> Result<bool, StartError> {
 pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Result<replica::Config, StartError> {
     let mut replica_config = replica_config::translate(config).map_err(StartError::Bootstrap)?;
     check_data_dir(config)?;
+    // `translate` chose a random incarnation, which identifies the data directory. A directory that has one keeps it,
+    // even without data, so that is the one that peers must check.
     if let Some(stored) = stored_incarnation(&RealDisk, &replica_config)? {
         replica_config.incarnation = stored.name;
     }
@@ -73,8 +75,7 @@ pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Resu
     }
 
     let joined = join(client, own_urls, &others).await?;
-    // The incarnation identifies this data directory. If a peer knows the member with another one, the member has lost
-    // its data.
+    // If a peer knows the member with another incarnation, the member has lost its data.
     let incarnation = Incarnation {
         name: replica_config.incarnation,
         adopted: false,
@@ -140,6 +141,7 @@ async fn check_not_bootstrapped(config: &Config, client: &PeerClient, others: &[
     let client = client.with_timeout(LOST_DATA_CHECK_TIMEOUT);
     let own_urls = url_strings(&config.initial_advertise_peer_urls);
     for urls in others {
+        // In a new cluster, the other members may not have started yet.
         let Ok((_, members)) = client.fetch_members(&url_strings(urls)).await else {
             continue;
         };

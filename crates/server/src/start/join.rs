@@ -40,6 +40,7 @@ pub(super) async fn join(client: &PeerClient, own: &[Url], others: &[&Vec<Url>])
         // No single peer decides: one that is partitioned, or whose disk hangs, returns a stale member list.
         let mut requests: FuturesUnordered<_> = peers.iter().map(|urls| client.fetch_members(urls)).collect();
         let (mut matches, mut mismatch, mut failure) = (Vec::new(), None, None);
+        // Each request has its own timeout. Once a list matches, slow peers delay the start only briefly.
         let mut patience = Duration::MAX;
         while let Ok(Some(response)) = timeout(patience, requests.next()).await {
             match response {

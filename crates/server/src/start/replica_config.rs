@@ -31,8 +31,8 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         state.backend.batch_ops_max = limit;
     }
 
-    // The entries for slow followers are in memory, and so are those since the last snapshot during a start. With
-    // large values, they alone would exceed the limit.
+    // Log entries are kept in memory for slow followers, and a start loads all entries since the last snapshot. With
+    // large values, a limit on their number would not keep them within the container's memory.
     let log_bytes = crate::memory::cgroup::limit().map_or(u64::MAX, |limit| limit / 8);
     let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(replica::Config {

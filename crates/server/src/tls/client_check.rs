@@ -53,6 +53,7 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
         return Ok(());
     }
 
+    // A wildcard cannot be resolved. Only the reverse lookup below can match it.
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
         if let Ok(mut found) = tokio::net::lookup_host((name.as_str(), 0)).await
             && found.any(|address| address.ip().to_canonical() == from)

@@ -133,6 +133,7 @@ impl<D: Disk> StateMachine<D> {
                 auth_revision: table.revision(),
             })),
             Request::AuthUserAdd(add) => {
+                // The options are taken from the entry, because decoding has dropped their unknown fields.
                 let result = table.user_add(add, encoded_user_options(&entry.data), sink);
                 respond!(AuthUserAdd(AuthUserAddResponse), result)
             }

@@ -105,10 +105,12 @@ impl<D: Disk> StateMachine<D> {
             .write(&mut self.backend)
             .resume(std::mem::take(&mut change.write));
 
+        // A resumed write includes the changes of earlier steps, which have been applied to the leases already.
         let before = write.changes().len();
         let response = match &mut change.request {
             Kind::Put(put) => Some(Response::Put(txn::put(&mut write, put, lease_exists, budget)?)),
             Kind::Planned(execution) => execution.advance(&mut write, lease_exists, budget)?,
+            // `Empty` only signals that the lease's keys are deleted. `remove_lease` below returns the real response.
             Kind::Revoke(revocation) => revocation
                 .advance(&mut write, &self.leases, self.config.member_id, budget)?
                 .then_some(Response::Empty),

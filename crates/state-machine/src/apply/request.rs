@@ -111,6 +111,7 @@ impl DecodedRequest {
             // Up to etcd 3.5, members published their attributes in a bare v2 request.
             Err(error) => match read_bare(data) {
                 Some(request) => return request,
+                // Unlike our decoder, etcd accepts mistyped fields and deeply nested messages.
                 None => read_leniently(data).ok_or(EntryError::Undecodable(error))?,
             },
         };
@@ -125,6 +126,8 @@ impl DecodedRequest {
 
         let request = match Request::pick(message) {
             Some(request) => request,
+            // Decoding skips field 2, which holds an embedded v2 request or the method of a bare one. Either kind can
+            // therefore look like a message without a request.
             None => match v2::embedded(data).or_else(|| v2::bare(data).map(|(_, request)| request)) {
                 Some(request) => request?,
                 None => return Err(EntryError::UnknownRequest),

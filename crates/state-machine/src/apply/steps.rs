@@ -72,6 +72,7 @@ impl<D: Disk> StateMachine<D> {
         let mut applying = match self.applying.take() {
             Some(applying) => applying,
             None if self.should_apply(entry)? => self.start_entry(entry, now, responds)?,
+            // The entry has been applied already.
             None => {
                 return Ok(ApplyStep {
                     outcome: Some(ApplyOutcome::empty(entry)),
@@ -82,6 +83,7 @@ impl<D: Disk> StateMachine<D> {
         };
         debug_assert_eq!(applying.outcome.index, entry.index);
 
+        // After a prefetch, one read is allowed to block, because not every file system reports what it has cached.
         let mut budget = Budget::for_entry(self.config.step_work, applying.is_prefetched);
         if let Some(change) = &mut applying.change {
             applying.outcome.result = self.change_keys(change, entry.term, &mut budget).transpose();
@@ -117,7 +119,8 @@ impl<D: Disk> StateMachine<D> {
         now: Uptime,
         responds: impl FnOnce(u64) -> bool,
     ) -> Result<Applying, ApplyError> {
-        // Exclude what compactions wrote since the last entry.
+        // The simulator compares members by the hash of each entry's writes. Reset it to exclude what compactions wrote
+        // since the last entry.
         self.backend.take_writes_hash();
 
         let mut applying = Applying {
@@ -126,6 +129,7 @@ impl<D: Disk> StateMachine<D> {
             fits_quota: true,
             is_prefetched: false,
         };
+        // Raft appends an empty entry when a leader is elected.
         if entry.data.is_empty() {
             return Ok(applying);
         }
@@ -134,6 +138,7 @@ impl<D: Disk> StateMachine<D> {
         let outcome = &mut applying.outcome;
         (outcome.id, outcome.kind) = (decoded.id, decoded.request.kind());
         let request = decoded.request;
+        // A password in clear text stops the member, because each member would hash it with a different salt.
         auth::check_passwords(&request).map_err(|reason| self.entry_error(entry, reason))?;
 
         let caller = AuthInfo {

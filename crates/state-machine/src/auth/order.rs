@@ -176,10 +176,13 @@ impl<T, F: Fn(&T, &T) -> Ordering> Sorter<'_, T, F> {
             if at == to {
                 return true;
             }
+            // As in Go, a short range is only checked, not repaired.
             if to - from < NINTHER_MIN {
                 return false;
             }
 
+            // Swap the pair, then shift the smaller element left and the greater one right. The left shift cannot pass
+            // `from`, because no element before the range is greater than one in it.
             self.items.swap(at, at - 1);
             if at - from >= 2 {
                 let mut back = at - 1;

@@ -63,12 +63,14 @@ pub(super) async fn post(
     let url = state.url().ok_or_else(|| io::Error::other("the peer has no URL"))?;
     let client = &state.shared.client;
     let (mut connection, task) = client.connect_with_task(&url).await?;
+    // If the peer has stopped reading, only aborting the task closes the connection.
     let _task = AbortOnDropHandle::new(task);
 
     let Some(body) = body() else { return Ok(()) };
     let (body, stall) = progress::track(body, synced_bytes, client.stall_timeout());
     let mut request = client.request(Method::POST, &url, path, body)?;
     set_header(request.headers_mut(), "content-type", content_type)?;
+    // Name the data directory that the peer is known to have, so that it rejects the request if it has lost its data.
     state
         .shared
         .incarnations

@@ -56,6 +56,7 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
     let path = format!("/raft/stream/{}/{:x}", kind.path(), client.identity().member_id);
     let mut request = client.request(Method::GET, &url, &path, full_body(""))?;
     set_header(request.headers_mut(), TO_HEADER, &format!("{:x}", state.peer_id))?;
+    // Name the data directory that the peer is known to have, so that it rejects the request if it has lost its data.
     state
         .shared
         .incarnations
@@ -66,7 +67,7 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
         StatusCode::OK => Ok(response.into_body()),
         StatusCode::GONE => {
             (state.shared.on_removed)();
-            // The answer will not change soon.
+            // This member was removed. The pause delays the next attempt, which would get the same response.
             sleep(READ_TIMEOUT).await;
             Err(super::removed_error())
         }
@@ -74,6 +75,8 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
             let body = timeout(READ_TIMEOUT, response.into_body().collect()).await?;
             let body = body.map(|body| body.to_bytes()).unwrap_or_default();
             let text = String::from_utf8_lossy(&body).trim().to_owned();
+            // A mismatch means that one of the two members has lost its data. Dialling again cannot fix that, so it is
+            // logged as an error.
             if status == StatusCode::PRECONDITION_FAILED && incarnations::is_mismatch(&text) {
                 state.shared.incarnations.log_rejection(state.peer_id, &text);
             }

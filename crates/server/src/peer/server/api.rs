@@ -88,6 +88,7 @@ impl Transport {
                 Numbers { numbers }.encode_to_vec()
             })
         } else {
+            // The remaining path is `/leases/internal`.
             let request = LeaseInternalRequest::decode(body).map_err(malformed)?;
             let response = handler.lease_time_to_live(request).await;
             response.map(|response| response.encode_to_vec())

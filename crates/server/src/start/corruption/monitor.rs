@@ -109,6 +109,7 @@ async fn check_compactions(member: &Member, progress: &mut CompactionProgress) -
             return checked;
         }
         let followers = fetch_hashes(member, own.revision, member.handle.limits().request_timeout).await;
+        // Unreachable followers are listed too, so an empty list means that the leader is the only member.
         if followers.is_empty() {
             return checked;
         }
@@ -137,8 +138,8 @@ async fn check_compactions(member: &Member, progress: &mut CompactionProgress) -
                 );
                 continue;
             }
-            // etcd raises the alarm for the whole cluster immediately. By the next check the corrupt member can usually
-            // be determined.
+            // The missing hash usually decides which member is corrupt, so the alarm is postponed, but only by one
+            // check. etcd raises it for the whole cluster immediately.
             Comparison::NoMajority { complete: false } if !progress.is_undecided => {
                 tracing::warn!(
                     revision = own.revision,
