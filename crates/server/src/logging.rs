@@ -88,7 +88,8 @@ pub fn init(config: &Config) -> Result<(), String> {
         "error" | "dpanic" | "panic" | "fatal" => LevelFilter::ERROR,
         _ => LevelFilter::INFO,
     };
-    let filter = Targets::new().with_default(level.min(LevelFilter::WARN));
+    let dependency_level = level.min(LevelFilter::WARN);
+    let filter = Targets::new().with_default(dependency_level);
     let filter = OWN_CRATES
         .iter()
         .fold(filter, |filter, target| filter.with_target(*target, level));

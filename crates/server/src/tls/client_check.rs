@@ -52,6 +52,9 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
     if (names.is_empty() && addresses.is_empty()) || addresses.contains(&from) {
         return Ok(());
     }
+    if names.is_empty() {
+        return Err(format!("x509: certificate is valid for {addresses:?}, not {from}"));
+    }
 
     // A wildcard cannot be resolved. Only the reverse lookup below can match it.
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
@@ -62,11 +65,7 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
         }
     }
 
-    let registered = if names.is_empty() {
-        Vec::new()
-    } else {
-        reverse_lookup::names(from).await
-    };
+    let registered = reverse_lookup::names(from).await;
     if registered
         .iter()
         .any(|registered| names.iter().any(|name| matches(name, registered)))
@@ -74,14 +73,10 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
         return Ok(());
     }
 
-    if names.is_empty() {
-        Err(format!("x509: certificate is valid for {addresses:?}, not {from}"))
-    } else {
-        Err(format!(
-            "tls: {:?} does not match any of DNSNames {names:?}",
-            from.to_string()
-        ))
-    }
+    Err(format!(
+        "tls: {:?} does not match any of DNSNames {names:?}",
+        from.to_string()
+    ))
 }
 
 /// Like etcd, lets a wildcard stand for any number of labels.

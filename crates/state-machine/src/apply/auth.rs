@@ -98,7 +98,7 @@ impl<D: Disk> StateMachine<D> {
             return None;
         }
 
-        let applied = self.applied().index;
+        let token_suffix = self.applied().index;
         let header = || Some(self.header(entry.term));
         let auth = self.auth.clone();
         let mut table = auth.write();
@@ -115,7 +115,7 @@ impl<D: Disk> StateMachine<D> {
 
         let result = match request {
             Request::Authenticate(request) => table
-                .authenticate(&request.name, &request.simple_token, applied, now)
+                .authenticate(&request.name, &request.simple_token, token_suffix, now)
                 .map(|token| {
                     Response::Authenticate(pb::AuthenticateResponse {
                         header: header(),
