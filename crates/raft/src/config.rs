@@ -134,6 +134,7 @@ impl Config {
         if self.max_committed_size_per_ready == 0 {
             self.max_committed_size_per_ready = self.max_size_per_msg;
         }
+        // `max_size_per_msg` may be 0 too, and a limit of 0 would leave no room to apply entries.
         if self.max_committed_size_per_ready == 0 {
             self.max_committed_size_per_ready = NO_LIMIT;
         }

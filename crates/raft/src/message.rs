@@ -80,6 +80,7 @@ pub(crate) fn check(kind: MessageType, message: &Message, id: u64) -> Result<(),
         return Err(Error::invalid(kind, from, "it has no term"));
     }
 
+    // Terms and indexes are incremented later, which must not overflow.
     let snapshot = message.snapshot.as_ref().map(snapshot_id).unwrap_or_default();
     let highest = message.term.max(message.index).max(snapshot.term).max(snapshot.index);
     if highest > MAX_POSITION {

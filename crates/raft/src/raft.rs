@@ -226,6 +226,7 @@ impl<S: Storage> Raft<S> {
 
     /// Queues a message, and sets its sender and term where needed.
     fn send(&mut self, mut m: Message) {
+        // The type is always valid: this node has built the message, or `step` has checked it.
         let Ok(kind) = kind_of(&m) else { return };
         if m.from == NONE {
             m.from = self.id;

@@ -161,9 +161,11 @@ impl<S: Storage> RawNode<S> {
 
         if self.async_storage_writes {
             let needs_write = !ready.entries.is_empty() || ready.hard_state.is_some() || ready.snapshot.is_some();
+            // Responses pass through the storage thread even with nothing to write, because they may acknowledge an
+            // earlier write that is still in progress.
             if needs_write || !after_append.is_empty() {
-                // The node must see its own append response before the entries become stable, while their terms are
-                // still in memory.
+                // `append_response` comes last, because it marks the entries as stable. The node must see its own
+                // `MsgAppResp` before that, while their terms are still in memory.
                 let responses = after_append.into_iter().chain(append_response).collect();
                 ready.messages.push(storage_append(raft.id, &ready, responses));
             }

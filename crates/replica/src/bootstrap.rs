@@ -228,6 +228,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     let forced_out = if config.force_new_cluster {
         Some(other_members(&state, &contents.entries, me)?)
     } else {
+        // A database that has lost promotions lists voters as learners, so this member might commit alone.
         check_learners(conf_state(&state).learners, &newest, config.state.learners_max)?;
         None
     };
@@ -235,6 +236,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     // A directory without a name, such as one that etcd wrote, gets one now. Peers accept the new name for the same
     // member, unless the data is a restored snapshot.
     let incarnation = incarnation(disk, config, !is_restored(&newest, applied, &contents.entries))?;
+    // The database has reached `snapshot`, so received databases up to and including that index are obsolete.
     snapshotter.remove_leftovers(snapshot + 1)?;
 
     wal.set_segment_bytes(config.segment_bytes);

@@ -52,6 +52,8 @@ impl Compactor {
                 current - keep
             }
             AutoCompaction::Periodic(period) => {
+                // `period` is the history to keep. As in etcd, compactions are at most an hour apart, and the revision
+                // is sampled ten times per interval.
                 let interval = period.min(HOUR);
                 let step = interval / 10;
                 self.next_sample = now + step.max(Duration::from_millis(1));
@@ -64,6 +66,7 @@ impl Compactor {
                     self.samples.pop_front();
                 }
 
+                // The first compaction waits a whole period, because no sample is old enough before that.
                 let wait = if self.succeeded { interval } else { period };
                 if now.saturating_sub(self.last_success) < wait {
                     return None;
@@ -72,6 +75,7 @@ impl Compactor {
             }
         };
 
+        // The revision is not positive while the history is shorter than what must be kept.
         if !is_leader || revision <= 0 || revision == self.last_revision {
             return None;
         }

@@ -204,12 +204,14 @@ impl<D: Disk> DatabaseJob<D> {
             }
             JobKind::Compact { job, observer } => {
                 observer.iter().for_each(|observer| observer.started(Work::Compact));
+                // Running consumes the job, so a second call has no result.
                 let job = job.lock().take();
                 let result = job.map(CompactJob::run).transpose();
                 observer.iter().for_each(|observer| observer.finished(Work::Compact));
                 JobResult::Compacted(result?.map(Box::new))
             }
-            // The file is unchanged. If it is damaged, the next tick stops the member.
+            // A failed step is not fatal, because it leaves the file unchanged. If the file is damaged, the next tick
+            // stops the member.
             JobKind::Defragment(step) => JobResult::Defragmented(step()),
         };
 

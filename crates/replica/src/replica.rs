@@ -152,6 +152,7 @@ impl<D: Disk> Replica<D> {
         };
 
         let snapshot_index = log.first_index() - 1;
+        // Renewals wait for unapplied entries that concern their lease, including those from before the restart.
         let mut lease_entries = LeaseEntries::new(state.leases().clone());
         let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX);
         lease_entries.append(&entries.map_err(raft::Error::from)?);

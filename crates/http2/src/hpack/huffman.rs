@@ -97,7 +97,8 @@ pub fn decode(encoded: &[u8], decoded: &mut Vec<u8>) -> Result<(), Error> {
             return Ok(());
         }
 
-        // After the end, strings are padded with ones.
+        // The window is the next 32 bits, which is enough for the longest code. After the end of the input, it is
+        // padded with ones, as strings are.
         let window = if available >= 32 {
             (buffer >> (available - 32)) as u32
         } else {
@@ -105,6 +106,7 @@ pub fn decode(encoded: &[u8], decoded: &mut Vec<u8>) -> Result<(), Error> {
             (buffer << missing) as u32 | ((1_u64 << missing) - 1) as u32
         };
 
+        // Each row covers the codes of one length, shortest first.
         let row = ROWS.iter().find(|row| u64::from(window) < row.end);
         let row = row.ok_or(Error::Huffman)?;
         if row.bits > available {

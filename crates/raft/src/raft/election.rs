@@ -219,6 +219,7 @@ impl<S: Storage> Raft<S> {
     /// promoted.
     pub(super) fn handle_vote_request(&mut self, kind: MessageType, m: &Message) -> Result<(), Error> {
         let pre_vote = kind == MessageType::MsgPreVote;
+        // Simultaneous pre-candidates would split the vote, so a lower-ranked one gets no response.
         if pre_vote && self.rank_pre_candidates && !self.yield_to_rival(m)? {
             return Ok(());
         }
@@ -249,6 +250,7 @@ impl<S: Storage> Raft<S> {
             // candidate would ignore a response with a lower term.
             reply.term = m.term;
             self.send(reply);
+            // A pre-vote is not binding, so it is not recorded.
             if !pre_vote {
                 self.election_elapsed = 0;
                 self.vote = m.from;

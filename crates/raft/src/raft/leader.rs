@@ -73,6 +73,7 @@ impl<S: Storage> Raft<S> {
             // This leader was removed.
             return Err(Error::ProposalDropped);
         }
+        // The successor needs the whole log, so new entries would delay the transfer.
         if self.lead_transferee != NONE {
             debug!(
                 self.logger,
@@ -183,7 +184,8 @@ impl<S: Storage> Raft<S> {
         );
 
         // If the leader's term at the hint is higher than the follower's, the logs cannot match there. Skipping those
-        // indexes takes one probe per term instead of one per index.
+        // indexes takes one probe per term instead of one per index. A follower that does not know its term at the hint
+        // sends 0.
         let next_probe = if m.log_term > 0 {
             self.log.find_conflict_by_term(m.reject_hint, m.log_term).0
         } else {
@@ -226,7 +228,8 @@ impl<S: Storage> Raft<S> {
 
         match progress.state {
             ProgressState::Probe => progress.become_replicate(),
-            // The follower may have applied a different snapshot: the log can continue from there anyway.
+            // The log still has the follower's next entry, so replication can resume, even if the follower has applied
+            // a different snapshot than the pending one.
             ProgressState::Snapshot if progress.matched + 1 >= first => {
                 debug!(
                     self.logger,

@@ -39,12 +39,13 @@ impl<S: Storage> Raft<S> {
             index: last.index,
             id: self.id,
         });
+        // The sender competes with this node, or with the candidate for which this node has withdrawn.
         let Some(preferred) = own.or(self.rivals.preferred) else {
             return Ok(true);
         };
 
-        // Each rival is ranked only once. Otherwise a preferred candidate that cannot reach a quorum would block the
-        // others forever.
+        // A rival is a voter that campaigns for the same term as this node. Each is ranked only once. Otherwise a
+        // preferred candidate that cannot reach a quorum would block the others forever.
         let is_rival = request.term == self.term + 1 && self.tracker.config.voters.contains(request.from);
         if !is_rival || !self.rivals.ranked.insert(request.from) {
             return Ok(true);

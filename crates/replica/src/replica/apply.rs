@@ -47,6 +47,7 @@ impl<D: Disk> Replica<D> {
         // then, and could no longer tell a member that it has already removed.
         let withheld = self.withheld_change();
         while let Some(task) = self.apply_queue.front_mut() {
+            // The responses report to raft that all entries of the task are applied.
             if task.entries.len() == 0 {
                 let responses = std::mem::take(&mut task.responses);
                 self.apply_queue.pop_front();
@@ -72,6 +73,7 @@ impl<D: Disk> Replica<D> {
                 0 => work += self.apply_normal(&entry, budget == usize::MAX, now)?,
                 _ => self.apply_conf_change(&entry)?,
             }
+            // A long entry stays in the queue until its last step.
             if !self.state.is_applying() {
                 self.apply_queue[0].entries.next();
                 self.snapshots.applied_bytes += entry.data.len() as u64;

@@ -65,18 +65,21 @@ impl<D: Disk> Replica<D> {
     /// Runs on every tick.
     pub(super) fn hand_over_if_stalled(&mut self, now: Uptime) -> Result<(), Fatal> {
         let timeout = self.config.election_ticks;
-        // The marks stop half an election timeout into a stall. Earlier entries prove nothing about a follower, whose
-        // disk may have stopped a moment later.
+        // A follower shows that its log works by storing the entry at a mark. The marks follow the last index until
+        // half an election timeout into a stall. Earlier entries prove nothing about a follower, whose disk may have
+        // stopped a moment later.
         if self.stalls.log.ticks <= timeout / 2 {
             self.handover.log_mark = self.last_index();
         }
         if self.stalls.quorum.ticks <= timeout / 2 {
             self.handover.quorum_mark = self.last_index();
         }
+        // The backoff between transfers is reset once the database makes progress.
         if self.stalls.apply.ticks == 0 && !self.is_database_commit_overdue() {
             (self.handover.database_transfers, self.handover.database_pause) = (0, 0);
         }
 
+        // After stepping down, this member does not campaign for this many ticks, or until there is a new leader.
         self.handover.abstention = match self.leader() {
             raft::NONE => self.handover.abstention.saturating_sub(1),
             _ => 0,

@@ -28,8 +28,8 @@ impl<D: Disk> Replica<D> {
         // Raft leaves the hard state empty if it has not changed.
         let same_vote = hard_state == HardState::default() || (hard_state.term, hard_state.vote) == self.last_vote;
         if same_vote && entries.is_empty() && received.is_none() {
-            // A commit index need not be durable, unless it commits a membership change: it is written with the next
-            // job or tick.
+            // At most the commit index has changed. It need not be durable, so it is written with the next job or tick.
+            // If it commits a membership change, `sync_committed_change` creates that job at once.
             if hard_state != HardState::default() {
                 self.deferred_commit = Some(hard_state);
             }

@@ -117,6 +117,7 @@ impl<D: Disk> Replica<D> {
             self.reads.confirm(&read.request_ctx, read.index);
             self.evidence.confirmations.confirm(&read.request_ctx, read.index);
         }
+        // A snapshot may contain any proposal in flight, so retrying one could apply it twice.
         if ready.snapshot.is_some() {
             self.proposals.observe_snapshot();
         }
@@ -128,6 +129,7 @@ impl<D: Disk> Replica<D> {
             match message.to {
                 raft::LOCAL_APPEND_THREAD => self.persist(message)?,
                 raft::LOCAL_APPLY_THREAD => self.apply_queue.push_back(ApplyTask::new(message)),
+                // A snapshot is sent with the database, which must be committed first.
                 _ if message.r#type() == MessageType::MsgSnap => self.snapshots.to_send.push(message),
                 _ if message.r#type() == MessageType::MsgVote && !mutant::planted(Bug::RequestVotesBeforeSync) => {
                     vote_requests.push(message)

@@ -124,6 +124,8 @@ impl<D: Disk> Replica<D> {
         }
 
         let needs_snapshot = record || self.snapshots.requested || !self.snapshots.to_send.is_empty();
+        // A defragmentation follows a commit, so that it reclaims what was deleted before the request. A finished
+        // compaction is reported only once a commit has made it durable.
         let defragments = self.snapshots.defragmentation == Defragmentation::Requested;
         let is_awaited = needs_snapshot || defragments || !self.background.finished_compactions.is_empty();
         if !is_awaited && !self.is_commit_due(now) {
@@ -243,7 +245,8 @@ impl<D: Disk> Replica<D> {
                 continue;
             }
 
-            // Raft continues after the index that it has requested, which may be older than the database.
+            // Raft continues after the index that it has requested, which may be older than the database. The transfer
+            // therefore keeps the log from that index in memory.
             let requested = message.snapshot.replace(snapshot.clone()).as_ref().map_or(0, index_of);
             let bytes = log_bytes(self.raft.storage(), requested, self.snapshots.memory_index);
             self.transfers.started(message.to, requested, bytes);
@@ -280,11 +283,13 @@ impl<D: Disk> Replica<D> {
     /// Drops entries from memory that are more than `catch_up_entries` or `catch_up_bytes` old.
     pub(super) fn compact_memory_log(&mut self, now: Uptime) -> Result<(), Fatal> {
         let applied = self.applied();
-        // As in etcd, a `.snap` file is an occasion as well.
+        // As in etcd, the log is compacted at least as often as `snapshot_count` causes a `.snap` file.
         let interval = self
             .config
             .memory_interval
             .min(self.config.snapshot_count.saturating_add(1));
+        // `memory_index` is the applied index at the previous compaction. Large entries end the interval early, so that
+        // the log does not grow far beyond `catch_up_bytes`.
         let new_bytes = log_bytes(self.raft.storage(), self.snapshots.memory_index, applied);
         if applied < self.snapshots.memory_index + interval && new_bytes <= self.config.catch_up_bytes / 4 {
             return Ok(());
@@ -292,7 +297,8 @@ impl<D: Disk> Replica<D> {
 
         self.snapshots.memory_index = applied;
         let conf_state = self.raft.conf_state();
-        // Beyond this size, another snapshot is cheaper than the entries.
+        // The receiver of a snapshot needs the entries after it, so those are retained. Beyond this size, another
+        // snapshot is cheaper than the entries.
         let bytes_max = if mutant::planted(Bug::KeepLogForStalledTransfer) {
             u64::MAX
         } else {
@@ -300,10 +306,10 @@ impl<D: Disk> Replica<D> {
         };
         let retained = self.transfers.retain_log(new_bytes, bytes_max, now);
 
-        // Before it campaigns, raft reads the entries that it does not know to be applied.
         let keep_from = applied
             .saturating_sub(self.config.catch_up_entries)
             .max(self.raft.storage().last_beyond(applied, self.config.catch_up_bytes))
+            // Before it campaigns, raft reads the entries that it does not know to be applied.
             .min(self.raft.applied())
             .min(retained.unwrap_or(u64::MAX));
         let storage = self.raft.storage_mut();

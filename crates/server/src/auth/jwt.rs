@@ -135,6 +135,7 @@ impl Jwt {
 
         let name = option("sign-method").unwrap_or_default();
         let algorithm = match (name, algorithm(name)) {
+            // etcd accepts ES512, but ring lacks its curve, P-521.
             ("ES512", _) => {
                 return Err("--auth-token: sign-method ES512 is not supported by this server: use ES384".into());
             }
@@ -302,6 +303,7 @@ fn signer(algorithm: Algorithm, file: &[u8]) -> Result<Signer, String> {
         Algorithm::Ec(kind, _, curve) => {
             let wrapped;
             let der = match pem.label.as_str() {
+                // ring reads EC keys only in PKCS #8.
                 "EC PRIVATE KEY" => {
                     wrapped = to_pkcs8(curve, der);
                     &wrapped
@@ -313,6 +315,7 @@ fn signer(algorithm: Algorithm, file: &[u8]) -> Result<Signer, String> {
         }
         // HMAC does not get here, because `keys` handles it first.
         Algorithm::Hmac(_) | Algorithm::Ed => {
+            // Unlike `from_pkcs8`, this also accepts PKCS #8 v1, which has no public key to check.
             let pair = sig::Ed25519KeyPair::from_pkcs8_maybe_unchecked(der);
             Signer::Ed(Box::new(pair.map_err(rejected)?))
         }

@@ -118,6 +118,7 @@ impl AuditLog {
         loop {
             let is_idle = |buffer: &mut Buffer| buffer.lines.is_empty() && !buffer.is_closing;
             self.changed.wait_while(&mut self.lock(), is_idle);
+            // Lines that arrive during this pause share one write.
             std::thread::sleep(WRITE_INTERVAL);
 
             let mut buffer = self.lock();
@@ -126,6 +127,7 @@ impl AuditLog {
             let is_last = buffer.is_closing;
             drop(buffer);
 
+            // This length excludes the line that marks the gap, which must not be counted as lost if the write fails.
             let buffered_bytes = lines.len();
             if missing > 0 {
                 Line::dropped(missing).write(None, &mut lines);
@@ -145,6 +147,7 @@ impl AuditLog {
             }
 
             lines.clear();
+            // The buffer is reused, but does not keep the memory of a burst.
             lines.shrink_to(BUFFER_BYTES_MAX / 32);
             if is_last {
                 self.lock().is_closed = true;
