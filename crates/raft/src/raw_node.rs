@@ -134,7 +134,7 @@ impl<S: Storage> RawNode<S> {
         let applies_unstable = self.applies_unstable();
         let raft = &mut self.raft;
         let committed_entries = raft.log.next_committed_entries(applies_unstable)?;
-        let last = if raft.log.has_unstable_entries() {
+        let last_unstable = if raft.log.has_unstable_entries() {
             Some(raft.log.last_entry_id()?)
         } else {
             None
@@ -156,8 +156,8 @@ impl<S: Storage> RawNode<S> {
         };
 
         let after_append = std::mem::take(&mut raft.msgs_after_append);
-        let append_response = (last.is_some() || ready.snapshot.is_some())
-            .then(|| storage_append_response(raft.id, raft.term, last, ready.snapshot.clone()));
+        let append_response = (last_unstable.is_some() || ready.snapshot.is_some())
+            .then(|| storage_append_response(raft.id, raft.term, last_unstable, ready.snapshot.clone()));
 
         if self.async_storage_writes {
             let needs_write = !ready.entries.is_empty() || ready.hard_state.is_some() || ready.snapshot.is_some();

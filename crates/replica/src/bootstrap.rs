@@ -143,7 +143,8 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         check_empty(disk, &wal_dir)?;
     }
 
-    let incarnation = incarnation(disk, config, false)?;
+    let adopts_existing_data = false;
+    let incarnation = incarnation(disk, config, adopts_existing_data)?;
     if let Some(parent) = wal_dir.parent() {
         disk.create_dir_all(parent).map_err(OpenError::io("creating", parent))?;
     }

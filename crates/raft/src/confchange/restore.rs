@@ -23,7 +23,7 @@ pub fn restore(
         }
     };
     let outgoing = conf_state.voters_outgoing.iter();
-    let incoming: Vec<ConfChangeSingle> = outgoing
+    let changes: Vec<ConfChangeSingle> = outgoing
         .clone()
         .map(single(ConfChangeType::ConfChangeRemoveNode))
         .chain(conf_state.voters.iter().map(single(ConfChangeType::ConfChangeAddNode)))
@@ -41,10 +41,12 @@ pub fn restore(
         )
         .collect();
 
-    let one_by_one: Vec<ConfChangeSingle> = if conf_state.voters_outgoing.is_empty() {
-        incoming.clone()
-    } else {
+    // A simple change may alter only one voter, so the first members are added one by one.
+    let is_joint = !conf_state.voters_outgoing.is_empty();
+    let one_by_one: Vec<ConfChangeSingle> = if is_joint {
         outgoing.map(single(ConfChangeType::ConfChangeAddNode)).collect()
+    } else {
+        changes.clone()
     };
     for change in &one_by_one {
         let changed = Changer {
@@ -55,12 +57,12 @@ pub fn restore(
         (tracker.config, tracker.progress) = changed;
     }
 
-    if !conf_state.voters_outgoing.is_empty() {
+    if is_joint {
         let changed = Changer {
             tracker: &tracker,
             last_index,
         }
-        .enter_joint(conf_state.auto_leave, &incoming)?;
+        .enter_joint(conf_state.auto_leave, &changes)?;
         (tracker.config, tracker.progress) = changed;
     }
     Ok((tracker.config, tracker.progress))

@@ -42,6 +42,7 @@ impl<D: Disk> Replica<D> {
     /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes
     /// several calls. `usize::MAX` applies all of them in any case.
     pub(super) fn apply_entries(&mut self, budget: usize, now: Uptime) -> Result<(), Fatal> {
+        let applies_all = budget == usize::MAX;
         let (mut left, mut work) = (budget, 0);
         // A leader applies a membership change only once its commit index is durable. It announces the commit only
         // then, and could no longer tell a member that it has already removed.
@@ -58,19 +59,19 @@ impl<D: Disk> Replica<D> {
             }
 
             // The database cannot commit a partly applied entry, so that one continues even if the database is full.
-            let continues = self.state.is_applying();
+            let was_partly_applied = self.state.is_applying();
             let is_withheld = withheld == Some(task.entries.as_slice()[0].index);
             let must_wait = is_withheld
                 || self.is_prefetching
                 || work >= ROUND_WORK
-                || (!continues && self.state.backend().is_full());
-            if budget != usize::MAX && (left == 0 || must_wait) {
+                || (!was_partly_applied && self.state.backend().is_full());
+            if !applies_all && (left == 0 || must_wait) {
                 break;
             }
 
             let entry = task.entries.as_slice()[0].clone();
             match entry.r#type {
-                0 => work += self.apply_normal(&entry, budget == usize::MAX, now)?,
+                0 => work += self.apply_normal(&entry, applies_all, now)?,
                 _ => self.apply_conf_change(&entry)?,
             }
             // A long entry stays in the queue until its last step.
@@ -80,7 +81,7 @@ impl<D: Disk> Replica<D> {
             }
 
             // The last step of a long entry ends the round too, so that a commit can start before the next one.
-            left = if continues || self.state.is_applying() {
+            left = if was_partly_applied || self.state.is_applying() {
                 0
             } else {
                 left.saturating_sub(1)

@@ -85,17 +85,17 @@ impl<D: Disk> Replica<D> {
             _ => 0,
         };
 
-        let yielding = std::mem::take(&mut self.handover.yielding);
+        let yielding_ticks = std::mem::take(&mut self.handover.yielding);
         if !self.is_leader() || mutant::planted(Bug::LeadWithHangingDisk) {
             return Ok(());
         }
 
         if self.must_yield(now) {
-            self.handover.yielding = yielding + 1;
-            if yielding == 0 {
+            self.handover.yielding = yielding_ticks + 1;
+            if yielding_ticks == 0 {
                 let best = self.successors(now).max_by_key(|(_, progress)| progress.matched);
                 self.transfer_to(best.map(|(id, _)| id))?;
-            } else if yielding > timeout {
+            } else if yielding_ticks > timeout {
                 // The transfer has failed for an election timeout, so the others get to campaign first.
                 self.raft.step_down();
                 self.handover.abstention = ABSTENTION * timeout;

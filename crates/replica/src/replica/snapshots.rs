@@ -247,9 +247,9 @@ impl<D: Disk> Replica<D> {
 
             // Raft continues after the index that it has requested, which may be older than the database. The transfer
             // therefore keeps the log from that index in memory.
-            let requested = message.snapshot.replace(snapshot.clone()).as_ref().map_or(0, index_of);
-            let bytes = log_bytes(self.raft.storage(), requested, self.snapshots.memory_index);
-            self.transfers.started(message.to, requested, bytes);
+            let requested_index = message.snapshot.replace(snapshot.clone()).as_ref().map_or(0, index_of);
+            let bytes = log_bytes(self.raft.storage(), requested_index, self.snapshots.memory_index);
+            self.transfers.started(message.to, requested_index, bytes);
             if mutant::planted(Bug::MislabelSnapshotIndex) {
                 message.snapshot = Some(self.snapshot_of_state());
             }
