@@ -101,7 +101,8 @@ impl Membership {
             let id = parse_id(key).ok_or_else(|| unreadable("members", key, "the key is not a hex id".into()))?;
             let mut member: Member =
                 serde_json::from_slice(value).map_err(|error| unreadable("members", key, error.to_string()))?;
-            // etcd uses the id in the value; if the two differ, the file is corrupt.
+            // etcd uses the id in the value; if it differs from the key, the file is corrupt. A value without an id
+            // decodes as 0 and gets the key's id.
             if member.id != id && member.id != 0 {
                 return Err(unreadable(
                     "members",
@@ -199,6 +200,8 @@ impl Membership {
             ConfChangeType::ConfChangeAddNode | ConfChangeType::ConfChangeAddLearnerNode => {
                 let context: ChangeContext = parse_context(change)?;
                 let as_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
+                // In raft, promoting a learner is the same change as adding a voter. Only the context distinguishes
+                // them.
                 let checked = if context.is_promote {
                     self.check_promotion(node_id)
                 } else {

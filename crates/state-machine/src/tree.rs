@@ -273,6 +273,8 @@ fn child_for<S: Summary>(children: &Sorted<Child<S>>, key: &[u8]) -> usize {
         .unwrap_or_else(|next: usize| next.saturating_sub(1))
 }
 
+/// If the key exists, `change` edits its value in place and its result is ignored. Otherwise it returns the entry to
+/// insert, if any. The caller must add the new right sibling of a node that was split.
 fn upsert_in<S: Summary, K: AsRef<[u8]>>(
     node: &mut Arc<Node<S>>,
     key: K,
@@ -301,6 +303,7 @@ fn upsert_in<S: Summary, K: AsRef<[u8]>>(
             if let Some(entry) = change(key, None) {
                 result.new = S::of(&entry.1);
                 entries.insert(at, entry);
+                // A split after an append leaves the left node full, because ascending keys would never refill it.
                 let appended = at + 1 == entries.len();
                 result.split = node.split(appended);
             }

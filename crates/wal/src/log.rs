@@ -150,11 +150,13 @@ impl<D: Disk> Wal<D> {
         };
 
         wal.write_header();
+        // A log is always opened at a recorded snapshot, so a new one needs a record for index 0.
         wal.encoder.message(&mut wal.pending, Kind::Snapshot, &zero_snapshot());
         for entry in entries {
             wal.encoder.message(&mut wal.pending, Kind::Entry, entry);
             wal.last_entry = entry.index;
         }
+        // An empty hard state has no term, and would be read as a corrupt record.
         if *hard_state != HardState::default() {
             wal.encoder.message(&mut wal.pending, Kind::State, hard_state);
             wal.state = *hard_state;
@@ -183,6 +185,7 @@ impl<D: Disk> Wal<D> {
         Wal::resume(LockedLog::read(disk, dir, start)?)
     }
 
+    /// Prepares a log that has been read for appending. Returns [`Error::Torn`] if it needs a repair first.
     pub(crate) fn resume(log: LockedLog<'_, D>) -> Result<(Wal<D>, Contents), Error> {
         let LockedLog {
             disk,
@@ -194,7 +197,7 @@ impl<D: Disk> Wal<D> {
 
         for name in disk.list(dir).map_err(Error::io("listing", dir))? {
             if name.ends_with(".tmp") {
-                // The previous run preallocated this segment.
+                // The previous run preallocated this segment. Locking it fails if that process still uses it.
                 let path = dir.join(name);
                 let file = disk.open(&path, Open::Write).map_err(Error::io("opening", &path))?;
                 lock(&file, &path)?;
@@ -216,7 +219,8 @@ impl<D: Disk> Wal<D> {
         if !mutant::planted(Bug::KeepBytesAfterTornWalTail) {
             keep_space(tail, scan.end, tail.file.zero(scan.end, len))?;
         }
-        // Otherwise another crash could restore those bytes after the start of a new record and make it look complete.
+        // Without this sync, another crash could restore those bytes after the start of a new record and make it look
+        // complete.
         tail.file.sync_data().map_err(Error::io("syncing", &tail.path))?;
 
         let mut wal = Wal {

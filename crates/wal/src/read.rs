@@ -70,7 +70,8 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
 
         let undecodable =
             |decoder: &Decoder<F>, error| decoder.corrupt(record.offset, format!("{:?}: {error}", record.kind));
-        // The checksum covers the data of a record but not its type. These rules detect a corrupted type.
+        // The checksum covers the data of a record but not its type, so each record must be plausible for its type.
+        // Metadata comes first in every segment and nowhere else. Entries and hard states are checked below.
         if record.first != (record.kind == Kind::Metadata) {
             return Err(decoder.corrupt(record.offset, format!("unexpected {:?} record", record.kind)));
         }
@@ -92,7 +93,8 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
                     entries.truncate(position as usize);
                     entries.push(entry);
                 } else {
-                    // It overwrites all later entries. They would otherwise follow a snapshot of a later term.
+                    // This entry is not kept, but it still overwrites all entries with a higher index. Those stale
+                    // entries would otherwise follow the snapshot at `start`, which has a later term.
                     entries.clear();
                 }
             }

@@ -209,8 +209,8 @@ impl<'a, F: File> Decoder<'a, F> {
             };
 
             if padding != padding_byte(body) {
-                // In the last segment, an incomplete length field marks a write that was cut short. Anywhere else it is
-                // corrupt.
+                // The field's last byte encodes the padding, and does not match the length. If only zeros follow in the
+                // last segment, the write was cut short. Otherwise the field is corrupt.
                 return Err(if self.is_last() && self.is_zero_from(start + FRAME_HEADER)? {
                     Error::Torn {
                         path: self.path().clone(),
@@ -223,8 +223,8 @@ impl<'a, F: File> Decoder<'a, F> {
 
             let size = body.next_multiple_of(8);
             if size > self.len - start - FRAME_HEADER {
-                // A crash leaves a length field complete or zero. A length beyond the end of the file means that the
-                // file was truncated.
+                // Either the file was truncated or the length is corrupt. Only a truncated last segment can be
+                // repaired.
                 if self.is_last() && !self.is_length_corrupt(start, body)? {
                     return Err(Error::Torn {
                         path: self.path().clone(),
@@ -238,6 +238,7 @@ impl<'a, F: File> Decoder<'a, F> {
             let parsed = proto::walpb::Record::decode(frame.slice(..body as usize));
             let problem = match parsed {
                 Ok(record) => match Kind::from_number(record.r#type) {
+                    // Every segment has exactly one checksum record, at its start.
                     Some(kind) if (kind == Kind::Crc) != (start == 0) => "misplaced checksum record".to_owned(),
                     // The first segment that is read has no earlier checksum to continue.
                     Some(Kind::Crc) if self.crc != 0 && record.crc != self.crc => {
@@ -268,8 +269,9 @@ impl<'a, F: File> Decoder<'a, F> {
                 Err(error) => format!("invalid record: {error}"),
             };
 
-            // A repair truncates the log at a torn record. Treating corruption as a torn write would therefore drop the
-            // acknowledged entries after it.
+            // The record is torn only if zeros show that a sector or its last bytes were never written. A corrupt
+            // length can make an intact record look like that. A repair truncates the log at a torn record, so
+            // mistaking corruption for one would drop the acknowledged entries after it.
             let end = start + FRAME_HEADER + body;
             let torn = self.is_last()
                 && (has_unwritten_sector(&frame, start + FRAME_HEADER)

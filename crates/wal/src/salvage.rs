@@ -176,6 +176,7 @@ impl<D: Disk> DamagedLog<D> {
 
             let content = record.data.unwrap_or_default();
             let is_valid = match (kind, crc.replace(record.crc)) {
+                // A segment starts with its only checksum record, which repeats the previous segment's final checksum.
                 (Kind::Crc, previous) => at == 0 && previous.is_none_or(|previous| previous == record.crc),
                 (_, Some(previous)) => at > 0 && crc32c::crc32c_append(previous, &content) == record.crc,
                 // The first record after damage cannot be verified. It only provides the running checksum.
@@ -205,11 +206,13 @@ impl<D: Disk> DamagedLog<D> {
         match kind {
             Kind::Entry => {
                 let len = content.len() as u32;
+                // No real log reaches index 2^62. The limit keeps arithmetic on indexes from overflowing.
                 let entry = Entry::decode(content)
                     .ok()
                     .filter(|entry| is_valid(entry) && entry.index < 1 << 62)?;
-                // Committed entries are never written again. Behind damage, such a record is part of a value that
-                // contains a log.
+                // After damage, no run is open, and the search for a frame may have ended inside a client's value that
+                // contains a log. An index that is already committed reveals this: such entries are never written
+                // again.
                 if !self.is_open && self.runs.last().is_some_and(|run| entry.index <= run.commit) {
                     return None;
                 }

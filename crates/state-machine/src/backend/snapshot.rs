@@ -132,12 +132,13 @@ impl<D: Disk> Snapshot<D> {
         mut add: impl FnMut(&mut S, Bytes, Bytes) -> Result<(), Error>,
         mut consume: impl FnMut(S),
     ) -> Result<(), Error> {
-        // An uncommitted value belongs to no leaf, so the sweep ends at the first one. Records are only appended.
+        // The sweep reads only the file and would miss uncommitted values, so it ends at the first one. New records are
+        // appended, so this still covers nearly all of them.
         let tables = || self.frozen.iter().chain([&self.active]);
         let first_puts = tables().filter_map(|table| table.iter_from(b"").find(|(_, value)| value.is_some()));
         let end = first_puts.map(|(key, _)| &key[..]).chain(to).min();
         let first_change = tables().filter_map(|table| Some(table.iter_from(b"").next()?.0)).min();
-        // Below `end`, every uncommitted change is a deletion.
+        // Below `end`, every uncommitted change is a deletion. Keys before the first change need no lookup.
         let is_deleted = |key: &Bytes| first_change.is_some_and(|first| key >= first) && self.pending(key).is_some();
 
         let mut rest: Option<&[u8]> = Some(b"");

@@ -287,14 +287,17 @@ impl Lessor {
         } else if !is_confirmed && now >= leadership.trusted_until {
             Renewal::ConfirmLeadershipFirst
         } else if self.config.checkpoint && lease.remaining_ttl > 0 {
+            // Otherwise the next leader would restart the lease with the checkpoint's shorter TTL.
             Renewal::ClearCheckpointFirst
         } else {
             Renewal::Renewed { ttl: lease.ttl }
         };
 
+        // Until this leader is promoted to primary, its leases have no expiry to extend.
         let Some(expiry) = lease.expiry else {
             return renewal;
         };
+        // An expired lease is not revived, because its revocation may already be on its way.
         if expiry <= now {
             return unapplied.map_or(Renewal::Expired, Renewal::ApplyFirst);
         }
@@ -371,7 +374,8 @@ impl Lessor {
                 continue;
             }
 
-            // Subtract the time between the start of the window and the expiry.
+            // The window's n-th lease should expire n / `per_second` seconds after the window's start, so it is delayed
+            // by the time that it lacks. This formula and the window's new end are those of etcd's `Promote`.
             let delay = second
                 .mul_f64(leases_in_window as f64 / per_second as f64)
                 .saturating_sub(remaining.saturating_sub(window_start));

@@ -188,6 +188,8 @@ impl<D: Disk> Store<D> {
             Bytes::from_static(FINISHED_COMPACT),
             Revision::start_of(revision).encode(),
         );
+        // The hash of a compaction that was resumed after a restart lacks the records deleted before. It would differ
+        // from the other members' hashes, so it is not kept.
         if let Phase::Records(_, hasher) = &piece.compaction.phase
             && piece.compaction.hash_complete
         {
@@ -228,6 +230,7 @@ impl<D: Disk> CompactJob<D> {
                 {
                     Some(next) => *from = next,
                     None => {
+                        // The whole index is compacted. The next steps drop the records that it has not kept.
                         let mut keep = std::mem::take(kept);
                         keep.sort_unstable();
                         let hasher = KvHasher::new(self.compaction.previous, revision, keep);

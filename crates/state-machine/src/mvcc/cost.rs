@@ -76,7 +76,7 @@ impl<D: Disk> ReadView<D> {
         };
 
         if request.count_only {
-            // Only the current number of keys is stored in the branches of the index.
+            // The index stores the current number of keys, so only a count at an earlier revision visits any.
             let keys = if is_past { keys } else { 0 };
             return ReadCost {
                 returned_bytes: 0,
@@ -86,6 +86,8 @@ impl<D: Disk> ReadView<D> {
             };
         }
 
+        // A limit of 0 means all keys. A sort or a revision filter selects the whole range, even if it returns only a
+        // few keys.
         let at_most = |limit: usize| if limit == 0 { keys } else { limit.min(keys) };
         let selected = at_most(fetch_limit(request));
         let returned = at_most(usize::try_from(request.limit).unwrap_or(0));

@@ -130,6 +130,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 created: kv.create_revision,
                 version: kv.version,
                 tombstone: false,
+                // The index treats 0 as an unknown size.
                 bytes: u32::try_from(bytes).unwrap_or(0),
                 lease,
                 size: StoredSize::of_record(bytes),
@@ -174,6 +175,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             self.backend.put_message(Bucket::Key, &revision.encode_tombstone(), &kv);
 
             let size = StoredSize::of_record(kv.encoded_len());
+            // As in etcd, the stored tombstone contains only the key. The watch event also needs the revision.
             kv.mod_revision = revision.main;
             let deletion = Modification {
                 revision,

@@ -114,8 +114,9 @@ struct Writes<'a> {
 }
 
 impl<'a> Writes<'a> {
-    /// Collects the writes of a branch, including nested transactions.
+    /// Collects the writes of a branch, including nested transactions. Fails if a key is put twice, or put and deleted.
     fn of(ops: &'a [RequestOp]) -> Result<Writes<'a>, Error> {
+        // Only adding a put checks for conflicts, so the branch's deletions are added first and its puts last.
         let mut writes = Writes::default();
         for op in ops {
             if let Some(Request::RequestDeleteRange(delete)) = &op.request {

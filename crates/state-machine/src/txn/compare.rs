@@ -25,7 +25,7 @@ pub(super) fn evaluate<D: Disk>(
     budget: &mut Budget,
 ) -> Result<Option<bool>, Error> {
     let range = KeyRange::new(&compare.key, &compare.range_end);
-    // Kubernetes guards every write with such a compare, so it does not allocate.
+    // Kubernetes guards every write with a compare of one key's revision. The index answers it without allocating.
     if let KeyRange::Key(key) = range
         && !needs_records(compare)
     {
@@ -37,6 +37,7 @@ pub(super) fn evaluate<D: Disk>(
         let (key, end) = (compare.key.clone(), compare.range_end.clone());
         match budget.read(view, move |view, work| view.page(KeyRange::new(&key, &end), true, work))? {
             Some(page) => page,
+            // The read would wait for the disk. The compare is retried after a prefetch.
             None => return Ok(None),
         }
     } else {
@@ -61,7 +62,8 @@ pub(super) fn evaluate<D: Disk>(
 
 fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
     let union = compare.target_union.as_ref();
-    // A union of another type counts as missing, and therefore as zero.
+    // Like etcd, this accepts malformed compares: an operand that is missing or does not match the target counts as
+    // zero, an unknown target as equal, and an unknown operator as true.
     let order = match CompareTarget::try_from(compare.target) {
         Ok(CompareTarget::Value) => {
             let wanted = match union {

@@ -68,6 +68,7 @@ impl Execution {
         leases: LeaseExists<'_>,
         budget: &mut Budget,
     ) -> Result<Option<apply::Response>, Error> {
+        // Planning stops early only if the budget is spent, so the loop below never executes an incomplete plan.
         if !self.plan.is_complete() {
             self.plan.advance(&write.view(), leases, budget)?;
         }
@@ -83,6 +84,7 @@ impl Execution {
                         succeeded,
                         responses: Vec::with_capacity(operations),
                     };
+                    // The following steps fill in the response. Without operations, it is already complete.
                     if operations > 0 {
                         self.open.push(OpenTxn { response, operations });
                         continue;
@@ -90,6 +92,7 @@ impl Execution {
                     Some(Response::ResponseTxn(response))
                 }
                 Step::Range(range) => Some(Response::ResponseRange(self.read(write, range, budget)?)),
+                // An unfinished put or deletion returns `None`, and has queued itself as the next step.
                 Step::Put(put) => match self.put(write, put, budget)? {
                     Some(response) => Some(Response::ResponsePut(response)),
                     None => continue,
@@ -101,6 +104,7 @@ impl Execution {
                 Step::Nothing => None,
             };
 
+            // Only the last step yields the response to the whole request.
             if let Some(mut response) = self.add_response(response) {
                 if let Response::ResponseTxn(txn) = &mut response {
                     txn.header = header(write.revision());
@@ -157,7 +161,8 @@ impl Execution {
     ) -> Result<Option<PutResponse>, Error> {
         let returns_previous = request.prev_kv && self.responds;
         if request.ignore_value || request.ignore_lease {
-            // The metrics count one range for a put.
+            // The metrics must count only one range for a put. Unlike `view`, `read` counts one, and so does the read
+            // of `prev_kv` below.
             let view = if returns_previous { write.view() } else { write.read() };
             let key = request.key.clone();
             let Some(previous) = budget.read(&view, move |view, _| view.get(&key))? else {
@@ -165,8 +170,8 @@ impl Execution {
                 return Ok(None);
             };
 
-            // The key existed before the transaction. If that has deleted it, which servers reject, the defaults are
-            // empty.
+            // The plan has checked that the key exists, so it is missing only if this transaction has deleted it.
+            // Servers reject such requests before proposing them; one that is in the log anyway gets empty defaults.
             let previous = previous.unwrap_or_default();
             budget.spend(cost::work(0, previous.value.len() as u64));
             if request.ignore_value {

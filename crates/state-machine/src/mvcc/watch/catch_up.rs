@@ -103,8 +103,8 @@ pub(super) fn deliver_revision<D: Disk>(
     }
 }
 
-/// Cancels the watchers whose events of the first revision cannot fit in memory. Reading them would end the member,
-/// and then each member to which the client connects.
+/// Reads one window and delivers it to the group. Cancels the watchers whose events of the first revision cannot fit in
+/// memory: reading them would crash this member, and then each member to which the client connects.
 fn read_and_deliver<D: Disk>(
     shared: &Shared<D>,
     view: &ReadView<D>,
@@ -118,7 +118,8 @@ fn read_and_deliver<D: Disk>(
         return Ok(());
     }
 
-    // Watchers of other keys, or without previous values, may need less. They get their turn in the next steps.
+    // The first revision is too large for the whole group, but some watchers may need less. Before cancelling any,
+    // retry with those that need the same events as the first watcher. The others get their turn in the next steps.
     let Some((_, first)) = group.first() else { return Ok(()) };
     let is_alike = |other: &Watcher| (other.next, &other.keys, other.prev_kv) == (from, &first.keys, first.prev_kv);
     let alike: Group = group.iter().filter(|(_, other)| is_alike(other)).cloned().collect();

@@ -221,6 +221,7 @@ impl Watchers {
             reason: reason.into(),
             revision: current,
         };
+        // Like etcd, report a negative revision as compacted.
         if request.start_revision < 0 {
             return stream.queue.push_control(refuse(&Error::Compacted.message()));
         }
@@ -233,12 +234,14 @@ impl Watchers {
         };
         let keys = match request.range_end.as_ref() {
             [] => Keys::One(Bytes::copy_from_slice(key)),
+            // In etcd's API, a single zero byte means that the range has no end.
             [0] => Keys::Range(Bytes::copy_from_slice(key), None),
             end if key >= end => return stream.queue.push_control(refuse("mvcc: watcher range is empty")),
             end => Keys::Range(Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(end))),
         };
 
         let watch_id = match request.watch_id {
+            // The client leaves the choice to the server, but may have chosen the ids of other watchers itself.
             0 => {
                 while stream.has(stream.next_id) {
                     stream.next_id += 1;
@@ -254,6 +257,7 @@ impl Watchers {
         };
 
         let start = request.start_revision;
+        // A watcher that starts now (revision 0) or in the future has no history to catch up on.
         let synced = start == 0 || start > current;
         let filtered = |filter: FilterType| request.filters.contains(&(filter as i32));
         self.next_serial += 1;

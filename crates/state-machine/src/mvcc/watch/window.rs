@@ -82,6 +82,7 @@ impl Window {
             }
         }
 
+        // The range is empty if the watchers start at a revision that has not been dispatched yet.
         if from <= end {
             match indexed_changes(view, group, from) {
                 Some(changes) => reader.look_up(&changes)?,
@@ -199,6 +200,7 @@ impl<D: Disk> Reader<'_, D> {
         let kv = decode_record(revision, record)?;
         if self.watched.matches(&kv.key) {
             let kv = KeyValue {
+                // The record of a deletion contains only the key.
                 mod_revision: revision.main,
                 ..copy_of(kv)
             };
