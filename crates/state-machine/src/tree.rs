@@ -434,7 +434,8 @@ fn walk_in<S: Summary>(
                 let from = from.filter(|from| i == start && *from > child.first.as_ref());
                 let upper = children.get(i + 1).map(|next| next.first.as_ref()).or(upper);
                 let inside = from.is_none() && to.is_none_or(|to| upper.is_some_and(|upper| upper <= to));
-                if inside && visitor.subtree(&child.summary) {
+                let is_summary_enough = inside && visitor.subtree(&child.summary);
+                if is_summary_enough {
                     continue;
                 }
                 walk_in(&child.node, from, to, upper, visitor)?;

@@ -103,9 +103,11 @@ impl<D: Disk> DamagedLog<D> {
                 log.damaged(0);
             }
             let end = log.scan(&data, &mut crc);
+            let is_empty_or_foreign = end == 0;
             // The last segment ends with preallocated space. Without it, the file was truncated or later ones are
             // missing.
-            if end == 0 || (number + 1 == names.len() && end == data.len()) {
+            let is_tail_missing = number + 1 == names.len() && end == data.len();
+            if is_empty_or_foreign || is_tail_missing {
                 log.damaged(end);
             }
         }
@@ -191,7 +193,8 @@ impl<D: Disk> DamagedLog<D> {
                 return 0;
             }
 
-            if !is_valid || self.add(kind, body_end - content.len(), content).is_none() {
+            let is_added = is_valid && self.add(kind, body_end - content.len(), content).is_some();
+            if !is_added {
                 self.damaged(at);
             }
             at = body_end.next_multiple_of(HEADER);

@@ -106,11 +106,12 @@ impl<D: Disk> ReadView<D> {
         } else {
             0
         };
+        // At an earlier revision, the keys of the whole range are counted whatever the limit is.
+        let counting_bytes = if is_past { keys as u64 / PAST_KEYS_PER_BYTE } else { 0 };
         ReadCost {
             memory_bytes: kept * (bytes_per_key(request) + sorted_value_bytes),
             returned_bytes: returned as u64 * if request.keys_only { KEY_BYTES } else { record_bytes },
-            scanned_bytes: selected as u64 * scanned_per_key
-                + if is_past { keys as u64 / PAST_KEYS_PER_BYTE } else { 0 },
+            scanned_bytes: selected as u64 * scanned_per_key + counting_bytes,
             keys: if is_past { keys } else { selected },
         }
     }
