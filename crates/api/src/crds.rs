@@ -39,8 +39,11 @@ fn for_kubectl(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
 
 /// Applies the rules of [`for_kubectl`] to the field at `path` and to all fields below it.
 fn normalize(schema: &mut JSONSchemaProps, path: &str) {
+    // The API server drops an explicit null from a field that is not nullable, so `has()` in a rule implies a value.
     schema.nullable = None;
-    // Before 1.36, Kubernetes does not enforce the format. Every version rejects an integer with more than 64 bits.
+
+    // Before 1.36, Kubernetes does not enforce the format, so `int32` needs explicit bounds. `int64` needs none,
+    // because every version rejects an integer with more than 64 bits.
     if schema.format.as_deref() == Some("int32") {
         schema.minimum.get_or_insert(i32::MIN.into());
         schema.maximum.get_or_insert(i32::MAX.into());
@@ -56,6 +59,7 @@ fn normalize(schema: &mut JSONSchemaProps, path: &str) {
         values.extend(spelling::others(path).map(|other| JSON(other.into())));
     }
 
+    // `kubectl explain` wraps lines itself. It does not show defaults, so the description must name the default once.
     if let Some(text) = &mut schema.description {
         let paragraphs: Vec<String> = text
             .split("\n\n")

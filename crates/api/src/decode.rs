@@ -92,7 +92,8 @@ fn decode<K: Resource + DeserializeOwned>(mut value: Value) -> serde_json::Resul
                 problem: format!("cannot be decoded ({cause}): correct or remove it"),
             });
         } else if !is_spec_replaced && value["metadata"]["name"].is_string() {
-            // Our kinds require a spec. This is the smallest one that both can decode.
+            // No field can be dropped, but the name shows that this is a Kubernetes object. It may lack the spec that
+            // both of our kinds require, so retry once with the smallest spec that both can decode.
             value["spec"] = json!({ "destination": {} });
             is_spec_replaced = true;
             errors.push(FieldError {

@@ -700,6 +700,7 @@ impl From<&RecoveryDecision> for RecoveryRecord {
             salvage,
             token: new.map(|new| new.token.clone()),
             expected,
+            // The restore plan in `ResolverRecord` already names the final revision.
             target: None,
             basis: d.input_hash.clone(),
             hung: d.hung.clone(),
@@ -719,6 +720,9 @@ impl From<&RecoveryRecord> for RecoveryDecision {
             member,
             expected: t.expected.as_deref().and_then(Fingerprint::decode).unwrap_or_default(),
         });
+
+        // The record has no field for the kind of recovery. A replacement is recognized by its token and its source of
+        // data, and `survivor` then names the new member.
         let from = match &t.token {
             Some(token) if t.backup.is_some() || salvage.is_some() => RecoverySource::Replacement(Replacement {
                 data: salvage,

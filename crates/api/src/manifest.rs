@@ -324,6 +324,7 @@ impl Part<'_> {
         match (value.get("spec"), schema) {
             (Some(spec), Some(schema)) => walk(spec, schema, "spec", &mut found),
             (None, _) => found.push(("spec".into(), "is required; for the defaults, use spec: {}".into())),
+            // `SCHEMAS` is generated from the CRDs, which have a spec for both kinds that are checked here.
             (Some(_), None) => {}
         }
 
@@ -355,6 +356,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
 
     let mut wrong = |problem: String| found.push((path.to_string(), problem));
     if schema.get("x-kubernetes-int-or-string").is_some() {
+        // These fields are sizes, so a number must not be negative.
         if !(value.is_u64() || value.is_string()) {
             wrong("is neither a number nor a string: use e.g. 8Gi".into());
         }
@@ -551,6 +553,7 @@ fn line_of(text: &str, field: &str) -> usize {
             let mut items = (from..lines.len()).filter(|n| lines[*n].trim_start().starts_with('-'));
             if let Some(line) = items.nth(index) {
                 best = line;
+                // The first key of a list item is on the line of its dash, so the search includes that line.
                 from = line;
             }
         }

@@ -407,6 +407,7 @@ impl From<&Plan> for EtcdClusterStatus {
             restore_request: status.restore_request.clone(),
             disputed_members: status.disputed_members.iter().map(ToString::to_string).collect(),
             journal: Some(JournalRecord {
+                // This part of the journal is stored only in the cluster's record.
                 resolver: ResolverRecord::default(),
                 ..JournalRecord::from(&plan.journal)
             }),

@@ -106,6 +106,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
         for index in 0..page.count() {
             let child = ahead.child(self.shared, self.base.high_water, page, index)?;
             let bounds = Bounds {
+                // Lookups also descend into the first child for keys that are less than its own key.
                 from: if index == 0 { bounds.from } else { page.key(index) },
                 to: (index + 1 < page.count()).then(|| page.key(index + 1)).or(bounds.to),
             };

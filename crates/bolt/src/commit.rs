@@ -300,6 +300,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         let mut images = images.into_iter().peekable();
         let mut buffer = Vec::new();
         while let Some(first) = images.peek() {
+            // The pacer limits the unsynced data, which would delay the syncs of the log (decision 0031).
             if self.is_sync_due {
                 self.shared.sync("sync")?;
             }

@@ -280,7 +280,8 @@ impl<D: Disk> CommitBuilder<'_, D> {
         }
         progress.moved_pages = walk.moved;
 
-        // The root tree is small, so it moves whenever it is written, and at the end of the walk.
+        // The root tree holds the bucket headers, so storing a changed header moves its pages too. If no header has
+        // changed, the last step of the walk compacts that tree. It is small and needs no budget.
         let fill = self.shared.options.fill_percent;
         let mut new_root = self.base.root;
         if let NewRoot::Page(link) = self.update(Some(&Root::Page(self.base.root)), &headers, fill, false)? {
@@ -423,19 +424,21 @@ impl<D: Disk> CommitBuilder<'_, D> {
         let page_size = self.shared.page_size;
         let (mut used, mut pages) = (0, 0);
         for next in index..page.count().min(index + MAX_MERGED_LEAVES) {
-            // Large values only form pairs, so a third leaf would be read in vain.
+            // At most two values share a leaf of more than `MAX_PACKED_PAGES`, so a third leaf would be read in vain.
             if leaves.len() >= 2 && pages > MAX_PACKED_PAGES {
                 break;
             }
 
             walk.reads_left = walk.reads_left.saturating_sub(1);
 
-            // For a larger leaf, the saved page is not worth reading two values to get one.
+            // A lookup reads a whole leaf. If larger leaves were merged, it would have to read a second large value,
+            // which is not worth the saved page.
             let may_merge = |link: &Link| span(link) <= MAX_SHARED_PAGES;
             if !may_merge(&page.child(next)) {
                 break;
             }
             let leaf = self.page_before(page.child(next), page.children_from(next + 1).filter(may_merge))?;
+            // The walk assumes that all leaves are as deep as the first one, so in an uneven tree this may be a branch.
             if leaf.kind != Kind::Leaf {
                 break;
             }
@@ -443,7 +446,7 @@ impl<D: Disk> CommitBuilder<'_, D> {
             pages += leaf.span();
             leaves.push(leaf);
 
-            // Sizes rule out most merges cheaply. Only then compute the actual split.
+            // A merge must save at least one page. The sizes rule out most merges without computing the split.
             if used > (pages as usize - 1) * page_size {
                 continue;
             }

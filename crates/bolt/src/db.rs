@@ -354,6 +354,7 @@ fn is_uninitialized<F: File>(file: &F, len: u64, path: &Path, page_size: usize) 
 /// Returns the newest valid meta page.
 fn newest_meta<F: File>(file: &F, path: &Path, page_size: usize) -> Result<Meta, Error> {
     let read = |offset: u64| {
+        // The smallest page size is enough for all fields of a meta page.
         let mut data = vec![0; 512];
         let n = file.read_at(&mut data, offset).map_err(|source| Error::Io {
             verb: "read",
@@ -370,6 +371,7 @@ fn newest_meta<F: File>(file: &F, path: &Path, page_size: usize) -> Result<Meta,
         // If the first page is corrupt, the page size is unknown, so try all possible positions of the second.
         Err(_) => {
             let mut second = read(page_size as u64)?;
+            // Page sizes are powers of two from 512 to 65536. The second page starts at an offset equal to its size.
             for shift in 9..=16 {
                 second = match second {
                     Ok(meta) => Ok(meta),
@@ -387,6 +389,7 @@ fn newest_meta<F: File>(file: &F, path: &Path, page_size: usize) -> Result<Meta,
     };
 
     match (first, second) {
+        // A file's page size never changes, so a second meta page with another size is invalid.
         (Ok(first), Ok(second)) if second.txid > first.txid && second.page_size == first.page_size => Ok(second),
         (Ok(first), _) => Ok(first),
         (Err(_), Ok(second)) if !mutant::planted(Bug::RequireFirstMetaPage) => Ok(second),

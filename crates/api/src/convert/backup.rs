@@ -152,6 +152,8 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
         suspended: spec.suspend.unwrap_or(false),
         verifies: spec.verify != Verify::None,
         continuous: super::continuous(object),
+        // `Restorable` has the result of the last test of the store. The planner's surveys read only names and
+        // manifests, so they would not notice that the snapshots are unreadable.
         read_failure: object
             .condition(ConditionType::Restorable)
             .filter(|test| test.reason == crate::status::ConditionReason::ReadFailed)
@@ -201,6 +203,7 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         verified: status.verified.is_some(),
         members_differed: entry(DISPUTED_BY).is_some(),
         stored: fingerprint(object).unwrap_or_default(),
+        // The artifact's own count includes old revisions, so the number of keys that clients see is preferred.
         keys: entry("liveKeys")
             .and_then(|keys| keys.parse().ok())
             .or(object.artifact().map(|stored| stored.keys.unsigned_abs()))

@@ -77,6 +77,7 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
                 .password
                 .as_ref()
                 .map(|password| password_source(password.secret_ref.as_ref())),
+            // Only the planner sets this, during an update of the access settings.
             keeps_named_certificate: false,
             requires_password: client
                 .password
@@ -297,6 +298,7 @@ fn external_address(text: &str) -> Option<ExternalAddress> {
         let plain = |c: char| c.is_ascii_alphanumeric() || c == '-';
         (1..=63).contains(&label.len()) && label.chars().all(plain) && !label.starts_with('-') && !label.ends_with('-')
     };
+    // Without the test for a letter, a malformed IPv4 address would pass as a DNS name.
     let is_name = host.len() <= 253 && host.split('.').all(label) && host.contains(|c: char| c.is_ascii_alphabetic());
     is_name.then(|| ExternalAddress {
         host: host.to_ascii_lowercase(),

@@ -53,7 +53,8 @@ pub fn cluster_spec<'a>(
         .map(plan::RestoreRequest);
 
     result.update.window = window(&mut check, &cluster.spec.update_strategy, now);
-    // A cluster without a valid stage label is updated last.
+    // A cluster without a valid stage label is updated last. The API server cannot check the label, so an invalid one
+    // does not invalidate the spec: the Kubernetes runtime reports it.
     result.update.stage = update_stage(cluster).ok().flatten().unwrap_or(u32::MAX);
     result.created = lineage_start(cluster);
     result.recovery.acknowledged.extend(annotation(RECOVER_ANNOTATION));
@@ -372,6 +373,7 @@ fn client_service(check: &mut Checker, service: &spec::ServiceSettings) -> plan:
             .into()
         }),
         external_addresses: external_addresses(check, &service.external_addresses),
+        // `adopt` fills this in from `spec.bootstrap.adopt.services`.
         adopted: Vec::new(),
     }
 }
@@ -500,6 +502,8 @@ fn recovery(check: &mut Checker, recovery: &spec::Recovery) -> plan::Recovery {
     }
 }
 
+/// Leaves the defragmentation schedule to [`schedule_problem`], which validates it, and to [`defrag_tick`], which
+/// evaluates it with its window.
 fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Maintenance {
     let defrag = &maintenance.defrag;
     let path = "spec.maintenance.defrag";
@@ -545,6 +549,7 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
         },
         nospace_auto: maintenance.alarms.nospace == spec::NoSpacePolicy::Auto,
         corrupt_replace: maintenance.alarms.corrupt == spec::CorruptPolicy::Replace,
+        // An interval of `0s` disables the comparisons.
         compare_interval: Some(compare_interval).filter(|interval| !interval.is_zero()),
     }
 }

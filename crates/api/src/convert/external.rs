@@ -58,6 +58,8 @@ pub(super) fn external(check: &mut Checker, spec: &EtcdClusterSpec, converted: &
 
     // Any etcd may run there, so the leadership is transferred before its leader is defragmented.
     converted.engine = plan::Engine::Etcd;
+
+    // The operator does not run the members, so it neither replaces them nor issues their certificates.
     converted.maintenance.corrupt_replace = false;
     converted.tls = plan::Tls {
         client: None,
@@ -131,6 +133,9 @@ pub(super) fn adopt(check: &mut Checker, spec: &EtcdClusterSpec, converted: &mut
 fn ca_bundle(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
     let path = |field: &str| format!("spec.bootstrap.adopt.{field}");
     let (client, peer) = (adopt.ca_secret_ref.as_ref(), adopt.peer_ca_secret_ref.as_ref());
+
+    // New members can join only if the old ones accept their peer certificates. To issue those, the operator needs the
+    // old peer CA, which is in `caSecretRef` unless `peerCASecretRef` names another one.
     let issues_peer_certificates = (tls.peer.as_ref()).is_some_and(|side| side.issuer == plan::Issuer::SelfSigned);
     check.require(
         client.is_some() || peer.is_some() || !issues_peer_certificates,
@@ -154,6 +159,7 @@ fn ca_bundle(check: &mut Checker, adopt: &Adopt, tls: &mut plan::Tls) {
         (AdoptedCa::Peer, &mut tls.peer, peer.or(client)),
     ] {
         let rotates = adopt.rotate_cas.contains(&kind);
+        // Only with `SelfSigned` does the operator sign certificates itself, so no other issuer can adopt a CA.
         let side = side.as_mut().filter(|side| side.issuer == plan::Issuer::SelfSigned);
         match side.zip(secret) {
             Some((side, secret)) => (side.first_ca, side.rotates_first_ca) = (Some(secret.name.clone()), rotates),

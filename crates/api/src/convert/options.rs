@@ -84,6 +84,8 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
         "spec.options.heartbeatInterval",
         "must be at least 1ms; 100ms suits one data center",
     );
+
+    // A member refuses to start with an election timeout outside these two bounds.
     check.require(e <= 50_000, "spec.options.electionTimeout", "may be at most 50s");
     let problem = format!(
         "must be at least 5 times options.heartbeatInterval ({}): use {}ms or more",
@@ -122,6 +124,7 @@ pub(super) fn options(check: &mut Checker, spec: &spec::EtcdClusterSpec) -> plan
     plan::Options {
         quota_bytes,
         auto_compaction: auto_compaction(check, options),
+        // `Periodic` is the default mode, so it does not show that the user has made a choice.
         compaction_is_explicit: options.auto_compaction_retention.is_some()
             || options.auto_compaction_mode != AutoCompactionMode::Periodic,
         snapshot_count,

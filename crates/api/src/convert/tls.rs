@@ -97,6 +97,7 @@ fn tls_side(check: &mut Checker, path: &str, side: &spec::TlsSide) -> plan::TlsS
         renew_before,
         ca_validity,
         ca_renew_before,
+        // The conversion of `spec.bootstrap.adopt` sets these two fields if it takes over a CA.
         first_ca: None,
         rotates_first_ca: false,
     }
