@@ -246,12 +246,12 @@ impl Part<'_> {
         let (api_version, kind) = (text("apiVersion"), text("kind"));
         if !KINDS.contains(&kind.as_str()) {
             let name = value.pointer("/metadata/name").and_then(Value::as_str);
-            // A kind whose name resembles one of ours is a typing mistake, not another object.
+            let has_type = !kind.is_empty() && !api_version.is_empty();
+            // A kind that resembles one of ours, or is in our API group, is a typing mistake and not another object.
+            let is_typo = !hint(&kind, &KINDS).is_empty() || api_version.starts_with("quorate.dev/");
             if let Some(name) = name
-                && hint(&kind, &KINDS).is_empty()
-                && !kind.is_empty()
-                && !api_version.is_empty()
-                && !api_version.starts_with("quorate.dev/")
+                && has_type
+                && !is_typo
             {
                 return Ok(Document::Other(format!("{kind} {name}")));
             }
@@ -457,7 +457,7 @@ fn object(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, St
     };
 
     let others = schema.get("additionalProperties");
-    let open = schema
+    let allows_unknown_fields = schema
         .get("x-kubernetes-preserve-unknown-fields")
         .and_then(Value::as_bool)
         .unwrap_or(false);
@@ -465,14 +465,15 @@ fn object(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, St
         let below = format!("{path}.{key}");
         match (properties.and_then(|p| p.get(key)), others) {
             (Some(schema), _) | (None, Some(schema)) => walk(inner, schema, &below, found),
-            (None, None) if open => {}
+            (None, None) if allows_unknown_fields => {}
             (None, None) => {
                 let known: Vec<&str> = properties
                     .into_iter()
                     .flat_map(|p| p.keys())
                     .map(String::as_str)
                     .collect();
-                let list = if known.len() <= 12 && !known.is_empty() {
+                let fits_in_message = known.len() <= 12;
+                let list = if fits_in_message && !known.is_empty() {
                     format!("; known: {}", known.join(", "))
                 } else {
                     String::new()
@@ -542,7 +543,7 @@ fn line_of(text: &str, field: &str) -> usize {
             let trimmed = lines[*n].trim_start().trim_start_matches("- ").trim_start();
             let depth = lines[*n].len() - trimmed.len();
             let named = trimmed.strip_prefix(key).is_some_and(|rest| rest.starts_with(':'));
-            named && indent.is_none_or(|parent| depth > parent) && (indent.is_some() || depth == 0)
+            named && indent.map_or(depth == 0, |parent| depth > parent)
         });
         let Some(line) = found else { return best };
         best = line;

@@ -123,9 +123,13 @@ impl<D: Disk> Db<D> {
             Stage::Merge | Stage::Move { .. } | Stage::Slide { .. } => {
                 let commit = CommitBuilder::new(&self.shared, &mut writer, base);
                 let remaining = commit.compact(&compaction, budget_pages.max(1), &mut progress)?;
-                let high_water = self.shared.state().meta.high_water;
-                remaining
-                    .or_else(|| Some(compaction.after_walk(base.high_water, move_limit(high_water, &writer.freelist))))
+                let new_high_water = self.shared.state().meta.high_water;
+                remaining.or_else(|| {
+                    // The walk is complete. `Trim` measures how far the file has shrunk from the mark before this
+                    // commit, whereas the limit for further moves must include the pages just written.
+                    let limit = move_limit(new_high_water, &writer.freelist);
+                    Some(compaction.after_walk(base.high_water, limit))
+                })
             }
             Stage::Trim { high_water } => {
                 // The old pages of the previous step are free by now, so this commit lowers the high-water mark.
@@ -283,8 +287,9 @@ impl<D: Disk> CommitBuilder<'_, D> {
         // The root tree holds the bucket headers, so storing a changed header moves its pages too. If no header has
         // changed, the last step of the walk compacts that tree. It is small and needs no budget.
         let fill = self.shared.options.fill_percent;
+        let may_inline = false;
         let mut new_root = self.base.root;
-        if let NewRoot::Page(link) = self.update(Some(&Root::Page(self.base.root)), &headers, fill, false)? {
+        if let NewRoot::Page(link) = self.update(Some(&Root::Page(self.base.root)), &headers, fill, may_inline)? {
             new_root = link;
         } else if remaining.is_none() {
             (walk.from, walk.writes_left, walk.reads_left) = (Bytes::new(), u64::MAX, u64::MAX);

@@ -12,16 +12,15 @@ pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool)
     let restores = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.restore.is_some());
     let adopts = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.adopt.is_some());
 
-    // Once the cluster exists, `bootstrap` may be removed unless it adopts. An optional restore may be added or edited,
-    // because it concerns the next cluster that is created from this manifest.
+    // Once the cluster exists, `bootstrap.new` and `bootstrap.restore` have done their work and may be removed.
+    let removes_bootstrap = new.bootstrap.is_none() && !adopts(old);
+    // An optional restore may be added, or replace another restore, because it concerns the next cluster that is
+    // created from this manifest.
     let restore = new.bootstrap.as_ref().and_then(|b| b.restore.as_ref());
-    let is_harmless = created
-        && match (&old.bootstrap, &new.bootstrap) {
-            (_, None) => !adopts(old),
-            (old, Some(_)) => restore.is_some_and(|r| r.optional) && old.as_ref().is_none_or(|b| b.restore.is_some()),
-        };
+    let sets_optional_restore = restore.is_some_and(|r| r.optional) && (old.bootstrap.is_none() || restores(old));
+    let is_harmless = created && (removes_bootstrap || sets_optional_restore);
 
-    // An adoption stays editable, because users steer it through fields such as `goal`.
+    // An adoption stays in the spec and is editable, because users steer it through fields such as `goal`.
     check.require(
         !created || is_harmless || old.bootstrap == new.bootstrap || (adopts(old) && adopts(new)),
         "spec.bootstrap",

@@ -117,8 +117,8 @@ impl From<Updates> for UpdatesRecord {
         // Earlier releases do not read `settings`, so the target and the settings before it are also stored in the
         // fields that they know.
         let target = updates.target().clone();
-        let before = Some(&updates.working).filter(|working| **working != target);
-        let before = before.or(updates.previous.as_ref().map(|previous| &previous.settings));
+        let being_replaced = Some(&updates.working).filter(|working| **working != target);
+        let before = being_replaced.or(updates.previous.as_ref().map(|previous| &previous.settings));
         let (pending_since, admitted) = match updates.pending {
             Pending::Nothing => (None, None),
             Pending::Waiting { since } => (Some(since), None),
