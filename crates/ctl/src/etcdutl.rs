@@ -98,6 +98,7 @@ fn check_exists(path: &Path) -> Result<(), Exit> {
 }
 
 fn run(call: &Invocation) -> Result<(), Exit> {
+    // The timeout limits the wait for the database's file lock. Zero means no limit.
     let timeout = call.duration("timeout");
     let timeout = (!timeout.is_zero()).then_some(timeout);
     match call.path.as_slice() {
@@ -155,6 +156,7 @@ fn run(call: &Invocation) -> Result<(), Exit> {
             format.status(&snapshot::status(&path(call, 0), timeout)?)?;
             warn_if_stale(&path(call, 0))?;
         }
+        // The only remaining command is `snapshot restore`.
         _ => restore(call)?,
     }
     Ok(())
@@ -188,6 +190,8 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
         let text = "snapshot restore requires exactly one argument";
         return Err(Exit::new(BAD_ARGUMENTS, text));
     }
+    // Each flag requires the other: watchers must see the skipped revisions as compacted, or they could confuse the new
+    // history with the old one.
     let bump_revision = call.uint("bump-revision");
     if (bump_revision > 0) != call.bool("mark-compacted") {
         let text = "--mark-compacted required if --revision-bump > 0";
@@ -196,6 +200,7 @@ fn restore(call: &Invocation) -> Result<(), Exit> {
 
     let some = |text: String| (!text.is_empty()).then(|| PathBuf::from(text));
     let name = call.text("name");
+    // The operator sets this flag for a download that it has just checked.
     let restore = if call.bool("move-verified") {
         snapshot::restore_verified
     } else {

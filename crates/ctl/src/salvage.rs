@@ -122,6 +122,7 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
     let log = Log::read(&RealDisk, &wal_dir, |path| {
         progress.show(format_args!("reading {}", path.display()))
     })?;
+    // Lost or damaged metadata does not prevent a salvage. The IDs are then 0, which means unknown.
     let identity = log
         .metadata
         .clone()
@@ -138,7 +139,7 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
 
     let roots = roots::find(&sources, &log);
     let (database, mut report) = match recover(&context, &sources, &roots)? {
-        // An empty keyspace is a result only if it is certain.
+        // Revision 1 is a keyspace without any write. It is a result only if nothing can have been lost.
         Some((database, report)) if report.revision > 1 || report.uncertain.is_empty() => (database, report),
         _ => {
             let data_dir = config.data_dir.clone();
@@ -163,7 +164,8 @@ pub fn salvage(config: &SalvageConfig) -> Result<Report, Error> {
 fn recover(context: &Context, sources: &[Source], roots: &[Root]) -> Result<Option<(PathBuf, Report)>, Error> {
     let newest_index = roots.first().map_or(0, |root| root.index);
     let current = roots.first().filter(|root| root.is_current);
-    // The log comes first, because it always has checksums.
+    // A replay of the whole log is preferred, because the log always has checksums. A tree is used only if it is ahead
+    // of the best replay so far. Old trees are not tried, because they are almost always overwritten.
     let mut exact = replay::from_first_entry(context, current)?;
     for root in roots.iter().take(BASES_MAX) {
         if exact.as_ref().is_some_and(|exact| exact.index >= root.index) {

@@ -364,6 +364,7 @@ impl State {
             // Writes to a file end with the sector that was being written when the power failed.
             let mut torn = false;
             for (index, change) in inode.journal.drain(..).enumerate() {
+                // The closure decides for each sector of the change. `random_outcome` is the default random choice.
                 content.survive(&change, |random_outcome| match mode {
                     _ if torn => WriteOutcome::Lost,
                     0 => WriteOutcome::Lost,
@@ -590,7 +591,7 @@ impl MemoryFile {
         let State { inodes, random, .. } = &mut *state;
         let inode = inodes.get_mut(&self.inode).ok_or(io::ErrorKind::NotFound)?;
         if inode.live.growth(&change) > free {
-            // Like the kernel, write the part that fits before returning the error.
+            // Like the kernel, write a part before returning the error. Its length is random, so it may not fit either.
             change.shorten(&mut |n| random.below(n), tears_sectors);
             result = Err(io::ErrorKind::StorageFull.into());
             if inode.live.growth(&change) > free {
@@ -599,6 +600,8 @@ impl MemoryFile {
         }
 
         inode.live.apply(&change);
+        // Consecutive writes that share a sector are merged. The page cache has one version of each sector, so a crash
+        // must not keep the later bytes without the earlier ones.
         if !inode.journal.last_mut().is_some_and(|last| last.absorb(&change)) {
             inode.journal.push(change);
         }
@@ -652,6 +655,7 @@ impl File for MemoryFile {
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.state()?;
         let fault = state.start_operation("sync", &|state| state.names.path_of(self.inode))?;
+        // This simulates a disk that lies about syncs. Injected faults still take effect.
         if state.ignore_syncs && fault.is_none() {
             state.ignored_syncs += 1;
             return Ok(());
@@ -666,6 +670,7 @@ impl File for MemoryFile {
                 let mut torn = false;
                 for change in inode.journal.drain(..) {
                     inode.durable.survive(&change, |random_outcome| {
+                        // As in a crash, nothing is written after a torn sector.
                         let outcome = if torn {
                             WriteOutcome::Lost
                         } else {

@@ -77,6 +77,7 @@ impl Activity {
 
 impl Sink for Activity {
     fn add(&mut self, change: Change) -> Result<(), Error> {
+        // A time of 0 means that the time of the write is unknown.
         let time = if change.time == 0 {
             self.default_time
         } else {
@@ -116,6 +117,7 @@ impl Sink for Activity {
             Some(group) => group.extend(&next),
             None => self.groups.push(next),
         }
+        // To limit memory, only the largest deletions are kept.
         if self.groups.len() > GROUPS_MAX {
             self.shrink();
         }

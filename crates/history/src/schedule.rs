@@ -135,7 +135,9 @@ pub struct Stage {
 type Position = (usize, Option<Rank>, usize);
 
 pub fn stages(writes: &[Write]) -> Vec<Stage> {
-    // An owner that is only overwritten is known to the garbage collector, so its dependents keep their references.
+    // Only owners that were deleted affect the order. They are missing, or detached: an earlier undelete has written
+    // them without their owner references. An owner that is only overwritten is known to the garbage collector, so its
+    // dependents keep their references.
     let by_uid: HashMap<&str, usize> = (writes.iter().enumerate())
         .filter(|(_, write)| !write.uid.is_empty() && (write.is_detached || !write.is_present))
         .map(|(index, write)| (write.uid.as_str(), index))
@@ -144,6 +146,7 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
         .map(|write| Vec::from_iter(write.owners.iter().filter_map(|uid| by_uid.get(uid.as_str()).copied())))
         .collect();
 
+    // An object's height is the length of its longest chain of dependents, so staging by height puts dependents first.
     let heights = heights(&owners);
     let top = heights.iter().copied().max().unwrap_or_default();
     let has_encrypted_owners = writes
@@ -153,8 +156,12 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
         let rank = writes[index].rank;
         let stage = match rank {
             Rank::Other | Rank::Workload => heights[index],
+            // Encrypted references can be neither read nor removed. These objects come last, with the kinds that
+            // usually are owners first, and a pause before leaves such as pods.
             Rank::EncryptedOwner | Rank::EncryptedDependent => top,
             Rank::EncryptedLeaf => top + usize::from(has_encrypted_owners),
+            // Namespaces, definitions, accounts, configuration and infrastructure must exist before controllers act on
+            // the other objects.
             _ => 0,
         };
         (stage, Some(rank), index)
@@ -175,11 +182,13 @@ pub fn stages(writes: &[Write]) -> Vec<Stage> {
     for (index, write) in writes.iter().enumerate() {
         let own = position(index);
         match owners[index].iter().map(usable).max().filter(|after| *after >= own) {
+            // The object is written already, and lacks only its references.
             after if write.is_detached => placed.push((after.unwrap_or(own), Step::Attach(index))),
             Some(after) => placed.extend([(own, Step::PutDetached(index)), (after, Step::Attach(index))]),
             None => placed.push((own, Step::Put(vec![index]))),
         }
     }
+    // An `Attach` can have the position of the owner's write, and must follow it.
     placed.sort_by_key(|(position, step)| (*position, matches!(step, Step::Attach(_))));
 
     let to_stage = |placed: &[(Position, Step)]| Stage {

@@ -130,6 +130,7 @@ impl Connection {
             (SETTING_WINDOW, config.stream_window),
             (SETTING_HEADER_LIST_MAX, config.header_list_bytes_max),
         ] {
+            // `u32::MAX` means no limit, which HTTP/2 expresses by omitting the setting.
             if value != u32::MAX {
                 settings.extend_from_slice(&name.to_be_bytes());
                 settings.extend_from_slice(&value.to_be_bytes());
@@ -137,6 +138,7 @@ impl Connection {
         }
         frame::write(&mut output, frame::SETTINGS, 0, 0, &settings);
 
+        // Settings do not affect the connection's window. Only a WINDOW_UPDATE can raise it from the default.
         let window = (CONNECTION_WINDOW - WINDOW_DEFAULT).to_be_bytes();
         frame::write(&mut output, frame::WINDOW_UPDATE, 0, 0, &window);
 

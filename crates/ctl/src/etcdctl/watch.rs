@@ -195,6 +195,7 @@ async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Ex
             read = input.read_until(b'\n', &mut bytes) => read,
             Some(exit) = failures.recv() => return Err(exit),
         };
+        // As in etcdctl, the end of the input is an error, even after a partial line.
         match read {
             Ok(_) if bytes.ends_with(b"\n") => {}
             Ok(_) => return Err(Exit::new(INVALID_INPUT, "error reading watch request line: EOF")),
@@ -208,6 +209,7 @@ async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Ex
         bytes.pop();
         let line = String::from_utf8_lossy(&bytes).into_owned();
 
+        // As in etcdctl, arguments that cannot be parsed end the program. Other invalid commands are only reported.
         let words = txn::split(&line)?;
         match words.first().map(Vec::as_slice) {
             None => eprintln!("Invalid command: {line} (watch and progress supported)"),

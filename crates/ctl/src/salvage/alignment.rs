@@ -38,6 +38,7 @@ pub(super) fn is_aligned(context: &Context, root: &Root, newest: &Change, machin
 
     // Search backwards for the entry that wrote the newest record.
     for index in (1..=root.index).rev() {
+        // A lost entry may have changed a key.
         let Some(entry) = reader.get(index) else { return false };
         let Some(request) = request(&entry) else { continue };
         if may_have_written(&request, newest) {

@@ -50,6 +50,7 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
     writer.close()?;
 
     let mut machine = open_machine(&path)?;
+    // Bring users and roles up to date, unless the log belongs to another member or history.
     if let Some(root) = auth_root.filter(|root| root.matches_log(context.log, context.member_id)) {
         let mut reader = context.log.reader();
         let committed = (root.index + 1..).take_while(|index| context.log.is_committed(*index));
@@ -61,6 +62,7 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
             if let Some(problem) = replay::apply(
                 &mut machine,
                 &Entry {
+                    // The normal type, so that an emptied membership change is not applied as one.
                     r#type: 0,
                     data,
                     ..entry
@@ -75,6 +77,7 @@ pub(super) fn write(context: &Context, mut survey: Survey, roots: &[&Root]) -> R
 
     let index = survey.root.map_or(0, |root| root.index);
     report.uncertain.extend(missing_entries(context.log, index, index));
+    // If no key record was lost, the keyspace is exact despite the damage elsewhere.
     if survey.gaps.is_empty() && unread == 0 {
         report.complete_revision = report.revision;
     }

@@ -41,6 +41,7 @@ impl Workspace {
     /// Checks the output path, and removes what an interrupted run has left behind.
     pub fn create(output: &Path, inputs: &[&Path]) -> Result<Workspace, Error> {
         let path = output.to_owned();
+        // A path without a file name, such as `..`, is a directory. Even a dangling symlink must not be replaced.
         let Some(name) = output.file_name().filter(|_| output.symlink_metadata().is_err()) else {
             return Err(Error::OutputExists { path });
         };
@@ -56,12 +57,13 @@ impl Workspace {
         dir.push(".salvaging");
         let dir = PathBuf::from(dir);
 
-        // The inputs must not change, and the temporary directory is emptied below.
         for input in inputs {
             let input = input.canonicalize().map_err(io_error("open", input))?;
+            // The inputs must not change, so nothing may be written inside them.
             if parent.starts_with(&input) {
                 return Err(Error::OutputInside { path, dir: input });
             }
+            // The temporary directory is emptied below, which must not delete an input or the files at a link's target.
             if input.starts_with(&dir) || dir.is_symlink() {
                 return Err(Error::OutputExists { path: dir });
             }

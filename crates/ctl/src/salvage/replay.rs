@@ -55,9 +55,11 @@ pub(super) fn from_first_entry(context: &Context, current: Option<&Root>) -> Res
             context.progress,
             &mut machine,
             root.index,
+            // The second replay continues at the entry that stops this one, and reports the problem.
             &mut Report::default(),
         )?;
         let revision = machine.store().current_revision();
+        // The revisions are comparable only if the replay reached that index and the tree has its last records.
         if machine.applied().index == root.index && revision_of(context, root).is_some_and(|own| own != revision) {
             drop(machine);
             context.workspace.discard(&path);
@@ -109,6 +111,7 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
     }
 
     // The last record and the keys' leases are collected as evidence for a tree that is not the current one.
+    // `Bump` changes no key, so it also stands for a tree without records.
     let mut newest = Change::Bump;
     let mut leased: HashMap<Bytes, i64> = HashMap::new();
     let copied = root.walk_keys(context, |step| {
@@ -145,6 +148,8 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
     // records than its index implies, and a replay would then assign wrong revisions.
     let matches_log = root.matches_log(context.log, context.member_id);
     let is_proven = |machine: &StateMachine<RealDisk>| {
+        // `is_aligned` does not examine lease revocations. A key without its lease shows that the tree lacks the
+        // deletions of one.
         let has_leases = leased.values().all(|lease| machine.leases().contains(*lease));
         root.is_current || (matches_log && has_leases && alignment::is_aligned(context, root, &newest, machine))
     };

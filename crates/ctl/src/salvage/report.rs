@@ -40,10 +40,14 @@ impl Report {
         self.complete = self.uncertain.is_empty();
         if !self.complete {
             self.uncertain.push(if self.auth_enabled {
-"Authentication is enabled in the snapshot. The latest changes of users, passwords and roles may be missing.".into()
-} else {
-"Authentication is disabled in the snapshot. If the cluster used it, enable it before clients can connect.".into()
-});
+                "Authentication is enabled in the snapshot. The latest changes of users, passwords and roles may be \
+                 missing."
+                    .into()
+            } else {
+                "Authentication is disabled in the snapshot. If the cluster used it, enable it before clients can \
+                 connect."
+                    .into()
+            });
         }
     }
 }
@@ -103,6 +107,7 @@ pub(super) fn examples(mut keys: Vec<&[u8]>) -> String {
 /// its database.
 pub(super) fn missing_entries(log: &Log, applied: u64, stored: u64) -> Vec<String> {
     let mut sentences = Vec::new();
+    // The database contains only committed entries, and the commit index in the log can be behind it.
     let committed = log.commit.max(stored);
     let place = |(path, offset): &(std::path::PathBuf, u64)| format!("{} at byte {offset}", path.display());
 
@@ -120,7 +125,7 @@ pub(super) fn missing_entries(log: &Log, applied: u64, stored: u64) -> Vec<Strin
 
     let mut reader = log.reader();
     let (first, last) = (committed.max(applied).saturating_add(1), log.last_index());
-    // The empty entry of a new leader changes nothing.
+    // An unreadable entry may have been a write. Only the empty entry of a new leader is known to change nothing.
     if (first..=last).any(|index| reader.get(index).is_none_or(|entry| !entry.data.is_empty())) {
         sentences.push(format!(
             "The log entries {first} to {last} are beyond the stored commit index and were not replayed. Some of them \
@@ -138,6 +143,7 @@ pub(super) fn missing_entries(log: &Log, applied: u64, stored: u64) -> Vec<Strin
             "No log entries were found, so the latest writes may be missing. Set --wal-dir if the log is elsewhere."
                 .into(),
         ),
+        // The log looks intact, but neither its entries nor its snapshot and commit records reach the database.
         _ if last.max(log.commit) < stored => {
             sentences.push(format!(
                 "The log ends at index {last}, before the database ({stored}), so its end is lost."

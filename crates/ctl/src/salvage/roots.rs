@@ -100,7 +100,9 @@ pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
     for source in sources {
         let metas = source.file.meta_roots();
         let current = source.last_commit();
-        // A restored database still contains roots of the previous cluster, with indexes of another log.
+        // A restored database still contains roots of the previous cluster, with indexes of another log. They are
+        // recognized by an index that this member has not reached, or by their term. Without the last commit and the
+        // end of the log, it is unknown how far the member got.
         let index_max = match &current {
             Some(root) => root.index,
             None if log.is_end_lost => u64::MAX,
@@ -111,6 +113,7 @@ pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
 
         let origin = ["the only valid meta page", "the older meta page"][usize::from(metas.len() == 2)];
         let older = metas.last().and_then(|page| Root::read(source, *page, false, origin));
+        // Without a current root, this may be the last commit, so it is kept even if it is ahead of the log.
         roots.extend(older.filter(|root| !has_current || root.index <= index_max));
 
         let others = source
@@ -128,6 +131,7 @@ pub(super) fn find<'a>(sources: &'a [Source], log: &Log) -> Vec<Root<'a>> {
         roots.extend(others.filter(|root| root.index <= index_max && root.has_term_of(log)));
     }
 
+    // A compaction finishes without a new log entry, so of two roots with one index, the more compacted is newer.
     roots.sort_by_key(|root| std::cmp::Reverse((root.index, root.is_current, root.finished)));
     roots
 }
@@ -167,6 +171,8 @@ pub(super) enum Step {
 }
 
 impl<'a> Root<'a> {
+    /// Reads the root page of a commit. Returns `None` if its list of buckets or its metadata is damaged, because its
+    /// place in the log is then unknown, or if it has no `key` bucket.
     fn read(source: &'a Source, page: Link, is_current: bool, origin: &'static str) -> Option<Root<'a>> {
         let mut root = Root {
             source,
@@ -193,6 +199,7 @@ impl<'a> Root<'a> {
             return None;
         }
 
+        // A missing field counts as 0. A huge value can only be damage, and would overflow later.
         let number = |key| {
             meta.get(key)
                 .map_or(Some(0), |value| schema::decode_u64(value))
@@ -205,6 +212,7 @@ impl<'a> Root<'a> {
         root.index = number(schema::CONSISTENT_INDEX)?;
         root.term = number(schema::TERM)?;
         root.finished = revision(schema::FINISHED_COMPACT)?;
+        // A finished compaction was also scheduled, even if that field is missing.
         root.compacted = revision(schema::SCHEDULED_COMPACT)?.max(root.finished);
         Some(root)
     }

@@ -123,8 +123,10 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Fills the tree's gaps with the records of all leaf pages, including free ones.
     fn add_leaves(&mut self, context: &Context) {
         let tree_end = self.revision;
+        // The lowest and the highest revision of each intact leaf.
         let (mut starts, mut ends) = (Vec::new(), Vec::new());
         for leaf in leaves(context, self.sources) {
             let is_intact = leaf
@@ -138,6 +140,7 @@ impl<'a> Survey<'a> {
             for (revision, change, _) in leaf.iter().flatten() {
                 // A record in one of the tree's gaps may replace a lost one. Where the tree is intact, a record is a
                 // duplicate or was compacted, and only shows that older records of its key are outdated.
+                // Without a gap at its end, the tree is the last commit, so later records are not part of the database.
                 let gap = self.gaps.get(self.gaps.partition_point(|gap| gap.1 <= *revision));
                 if gap.is_some_and(|gap| gap.0 < *revision) {
                     self.add(*revision, change, Place::Gap, is_intact);
@@ -154,12 +157,14 @@ impl<'a> Survey<'a> {
         for newest in self.keys.values_mut().filter(|newest| !newest.is_in_tree) {
             let spans = starts.partition_point(|start| *start <= newest.revision)
                 - ends.partition_point(|end| *end < newest.revision);
+            // `copies` counts the intact leaves that contain the record. A deletion cannot bring a key back.
             if spans > newest.copies as usize && newest.state != State::Deleted {
                 newest.state = State::Outdated;
             }
         }
     }
 
+    /// Notes a record if it is the newest of its key so far. The records of the tree must be added first.
     fn add(&mut self, revision: Revision, change: &Change, place: Place, is_leaf_intact: bool) {
         // The revision of a damaged record may be wrong, too.
         if !matches!(change, Change::Damaged(_)) {
@@ -167,8 +172,10 @@ impl<'a> Survey<'a> {
         }
 
         let (key, state) = match change {
+            // A restore wrote this record to raise the revision. It has no key.
             Change::Bump => return,
             Change::Delete(key) => (key, State::Deleted),
+            // The tree is intact at this revision, so the record was compacted unless the tree has it too.
             Change::Put(kv) if place == Place::BesideTree => (&kv.key, State::Outdated),
             Change::Damaged(key) if place == Place::BesideTree => (key, State::Outdated),
             Change::Put(kv) => (&kv.key, State::Live { lease: kv.lease }),
@@ -185,6 +192,7 @@ impl<'a> Survey<'a> {
             None => {
                 self.keys.insert(key[..].into(), found);
             }
+            // A duplicate or a compacted record must not override what the tree has for the key.
             Some(known) if known.is_in_tree && place == Place::BesideTree => {}
             Some(known) if known.revision < revision => *known = found,
             Some(known) if known.revision == revision => {

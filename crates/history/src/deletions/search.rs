@@ -179,6 +179,7 @@ impl Search<'_> {
     fn put(&mut self, offset: Offset, change: &Change) -> Result<(), Error> {
         let (key, metadata) = (&change.key[..], kubernetes::metadata(&change.value));
         let is_encrypted = kubernetes::is_encrypted(&change.value);
+        // Encryption hides the kind, so `track_namespace` decides by the key whether such a value is a namespace.
         if is_encrypted || metadata.as_ref().and_then(Metadata::builtin_kind) == Some("Namespace") {
             self.track_namespace(key, metadata.as_ref());
         }
@@ -196,6 +197,7 @@ impl Search<'_> {
                 // deletion of its namespace is remembered, to be restored instead.
                 let namespace = self.namespaces.iter().find(|found| found.contents.matches(key));
                 before_namespace = namespace.map(|namespace| {
+                    // Further writes during the same deletion of the namespace must not replace that value.
                     let known = previous.before_namespace.filter(|(start, _)| *start == namespace.start);
                     known.unwrap_or((namespace.start, previous.offset))
                 });
@@ -321,6 +323,7 @@ impl Search<'_> {
         Some(start)
     }
 
+    /// Records the deletions of the current revision. Those without a known cause are assigned to a run by their time.
     fn end_revision(&mut self) {
         let by_time = self.run_by_time();
         for (key, mut deleted) in std::mem::take(&mut self.current) {
@@ -330,11 +333,13 @@ impl Search<'_> {
                 if self.criteria.revision == Some(self.now.revision) {
                     self.selected = Some(start);
                 }
+                // The pause that ends the open run is measured from its last deletion.
                 if let Some((_, last)) = self.open.as_mut().filter(|(open, _)| *open == start) {
                     *last = self.now;
                 }
             }
 
+            // Only one deletion is kept for each key, usually the latest.
             if let Some(previous) = self.deleted.get_mut(&key) {
                 // The deletion of a replacement does not take the original out of the run that the user asked for.
                 let is_selected = self.selected.is_some() && previous.start == self.selected;
@@ -387,11 +392,13 @@ impl Search<'_> {
         }
 
         let mut runs: Vec<Run> = runs.into_values().collect();
+        // A run with only skipped keys has nothing to restore.
         runs.retain(|run| run.keys.iter().any(|key| key.skip.is_none()));
         for run in &mut runs {
             run.keys.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         }
 
+        // Unless the user names a run by a revision, select the latest one that is not undone yet.
         let selected = match self.criteria.revision {
             Some(_) => runs.iter().position(|run| Some(run.start) == self.selected),
             None => runs.iter().rposition(|run| !run.is_undone()),

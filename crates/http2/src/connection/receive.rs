@@ -98,12 +98,14 @@ impl Connection {
 
         // Data for a closed stream also uses the connection's window, so it is returned before the stream is looked up.
         self.released += payload.len() as u32;
+        // Returning half a window at a time saves frames, and leaves the client room to send meanwhile.
         if self.released > CONNECTION_WINDOW / 2 {
             let released = std::mem::take(&mut self.released);
             frame::write(&mut self.output, frame::WINDOW_UPDATE, 0, 0, &released.to_be_bytes());
         }
 
         let is_last = head.has(frame::END_STREAM);
+        // Data for a stream that was never opened is a connection error. For a closed one, it may have been in flight.
         let Some(stream) = self.streams.get_mut(&head.stream) else {
             self.check_not_idle(head.stream)?;
             self.on_late_frame(head.stream);
@@ -118,6 +120,7 @@ impl Connection {
         } else if stream.receive_window < 0 {
             Some(ErrorCode::FlowControl)
         } else if !stream.count_content(data.len(), is_last) {
+            // The body does not match its `content-length`.
             Some(ErrorCode::Protocol)
         } else {
             None
@@ -194,7 +197,8 @@ impl Connection {
             ));
         }
 
-        // On an open stream, a header block can only be the request's trailers.
+        // On an open stream, a header block can only be the request's trailers. They must end the stream, and the body
+        // must have reached its `content-length`.
         if let Some(state) = self.streams.get_mut(&stream) {
             let error = if !state.is_receiving {
                 Some(ErrorCode::StreamClosed)
@@ -215,8 +219,9 @@ impl Connection {
             }));
         }
 
+        // Identifiers only increase, so this stream is closed.
         if stream <= self.newest {
-            // Only trailers can have been on their way when the stream ended.
+            // Only trailers can have been in flight when the stream ended, and they have no pseudo-fields.
             if self.request.starts_with_pseudo_field() {
                 return Err(ConnectionError::new(
                     ErrorCode::StreamClosed,
@@ -363,8 +368,9 @@ impl Connection {
 
     fn on_window_update<'a>(&mut self, stream: u32, payload: &[u8]) -> Result<Option<Event<'a>>> {
         let increment = payload.try_into().map_err(|_| frame_size())?;
+        // The highest bit is reserved.
         let increment = i64::from(u32::from_be_bytes(increment) & (u32::MAX >> 1));
-        // Only an open stream can be reset instead.
+        // An increment of 0 is invalid. An open stream is reset for it below; otherwise the connection fails.
         if increment == 0 && !self.streams.contains_key(&stream) {
             return Err(ConnectionError::protocol("a WINDOW_UPDATE frame has an increment of 0"));
         }

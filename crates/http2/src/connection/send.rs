@@ -34,6 +34,8 @@ impl Connection {
         let fits = len <= frame::PAYLOAD_MAX && len as i64 <= state.send_window.min(self.send_window);
         // Small responses bypass the queue only up to a limit, or the queued ones would never find room.
         let is_its_turn = self.scheduled.is_empty() || self.output.len() < DIRECT_OUTPUT_BYTES_MAX;
+        // A direct write ends the stream, so it would drop anything in the stream's queue. For the same reason, only
+        // the connection's window needs to be reduced.
         if fits && is_its_turn && state.queue.is_empty() {
             self.send_window -= len as i64;
             self.write_headers(stream, head.iter().copied(), false);
@@ -120,11 +122,13 @@ impl Connection {
     /// Moves queued data to the output until that has `limit` bytes. Streams take turns, a frame each.
     pub fn fill_output(&mut self, limit: usize) {
         if !self.scheduled.is_empty() {
+            // A ping's acknowledgement is delayed only to save a write, so it can go out with the queued data.
             self.send_delayed_ack();
             self.reserve_output(limit);
         }
 
-        // Streams that wait for the connection's window keep their turn.
+        // Streams that wait for the connection's window stay scheduled. They are counted so that the loop ends when no
+        // other stream is left.
         let mut blocked = 0;
         while self.output.len() < limit
             && blocked < self.scheduled.len()
@@ -137,6 +141,7 @@ impl Connection {
 
             let window = self.send_window.min(stream.send_window).max(0) as usize;
             match stream.queue.front_mut() {
+                // An empty DATA frame, which may end the stream, needs no window.
                 Some(Outgoing::Data { data, .. }) if window == 0 && !data.is_empty() => {
                     if stream.send_window > 0 {
                         self.scheduled.push_back(id);
@@ -168,6 +173,7 @@ impl Connection {
                         continue;
                     }
                 }
+                // The responses before this marker are sent, so the client may send `len` more bytes of requests.
                 Some(&mut Outgoing::Release(len)) => {
                     stream.queue.pop_front();
                     stream.release(id, len, self.config.stream_window, &mut self.output);

@@ -59,6 +59,7 @@ impl Decoder {
     /// The table is unusable from then on: close the connection.
     pub fn decode(&mut self, block: &[u8], size_max: usize, fields: &mut Fields) -> Result<(), Error> {
         fields.is_truncated = false;
+        // The caller need not parse a list that equals the previous one. `set` clears this flag if a field differs.
         fields.is_repeated = true;
 
         let (mut input, mut size, mut count) = (block, 0, 0);
