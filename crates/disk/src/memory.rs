@@ -355,7 +355,12 @@ impl State {
     }
 
     fn crash(&mut self) {
-        // Mode 0 loses all unsynced changes, 1 keeps them, 2 keeps a prefix, 3 damages the last one, and 4 any of them.
+        // What happens to the unsynced changes. The fifth mode may damage any of them.
+        const LOSE_ALL: usize = 0;
+        const KEEP_ALL: usize = 1;
+        const KEEP_PREFIX: usize = 2;
+        const DAMAGE_LAST: usize = 3;
+
         let mode = self.random.below(5);
         for inode in self.inodes.values_mut() {
             let mut content = inode.durable.clone();
@@ -367,14 +372,14 @@ impl State {
                 // The closure decides for each sector of the change. `random_outcome` is the default random choice.
                 content.survive(&change, |random_outcome| match mode {
                     _ if torn => WriteOutcome::Lost,
-                    0 => WriteOutcome::Lost,
-                    1 => WriteOutcome::Written,
-                    2 if index < survivors => WriteOutcome::Written,
-                    2 => WriteOutcome::Lost,
+                    LOSE_ALL => WriteOutcome::Lost,
+                    KEEP_ALL => WriteOutcome::Written,
+                    KEEP_PREFIX if index < survivors => WriteOutcome::Written,
+                    KEEP_PREFIX => WriteOutcome::Lost,
                     // Only the last write was in progress and can be damaged.
-                    3 if index < in_flight => WriteOutcome::Written,
+                    DAMAGE_LAST if index < in_flight => WriteOutcome::Written,
                     _ => {
-                        let draw: content::Draw = if mode == 3 {
+                        let draw: content::Draw = if mode == DAMAGE_LAST {
                             content::draw_in_flight
                         } else {
                             random_outcome
@@ -397,8 +402,8 @@ impl State {
 
         let pending = self.names.pending();
         let kept = match mode {
-            0 => 0,
-            1 => pending,
+            LOSE_ALL => 0,
+            KEEP_ALL => pending,
             _ => self.random.below(pending + 1),
         };
 

@@ -83,12 +83,12 @@ impl Sink for Activity {
         } else {
             change.time
         };
-        let counts = self.counts.entry(time - time % STEP).or_default();
+        let (writes, deletions) = self.counts.entry(time - time % STEP).or_default();
         if !change.deleted {
-            counts.0 += 1;
+            *writes += 1;
             return Ok(());
         }
-        counts.1 += 1;
+        *deletions += 1;
 
         let object = ObjectKey::parse(DEFAULT_ROOT, &change.key);
         // Controllers and timers delete these all the time.
@@ -99,7 +99,8 @@ impl Sink for Activity {
         let is_namespace = object.is_some_and(|object| object.is_namespace());
         let namespace = object.and_then(|object| object.namespace.or(is_namespace.then_some(object.name)));
         // Deletions are grouped by namespace, or else by the first path segment with its slashes, such as `/app/`.
-        let first_slash = change.key.iter().skip(1).position(|byte| *byte == b'/');
+        let name_len = change.key.iter().skip(1).position(|byte| *byte == b'/');
+        let first_segment = &change.key[..name_len.map_or(0, |len| len + 2)];
         let next = MassDeletion {
             time,
             before: change.revision - 1,
@@ -108,9 +109,7 @@ impl Sink for Activity {
             namespace: namespace.map(str::to_owned),
             is_namespace,
             end: time,
-            scope: namespace
-                .map_or(&change.key[..first_slash.map_or(0, |at| at + 2)], str::as_bytes)
-                .to_vec(),
+            scope: namespace.map_or(first_segment, str::as_bytes).to_vec(),
         };
 
         match self.groups.iter_mut().rfind(|group| group.continues_with(&next)) {

@@ -183,14 +183,14 @@ impl Excerpt {
                 continue;
             }
 
-            let (mut old, revision) = (self.state(index, before.last)?, after.first);
+            let (mut old_state, revision) = (self.state(index, before.last)?, after.first);
             for (key, offset) in self.state(index + 1, revision)? {
-                let (new, old) = (
-                    self.change(offset)?,
-                    old.remove(&key).map(|old| self.change(old)).transpose()?,
-                );
-                // A newer change is an ordinary write, whose history was compacted.
-                if new.revision <= before.last && old.is_none_or(|old| old.revision != new.revision) {
+                let new = self.change(offset)?;
+                let old = old_state.remove(&key).map(|old| self.change(old)).transpose()?;
+                let differs = old.is_none_or(|old| old.revision != new.revision);
+                // A value from after the previous cluster's last revision was not restored. It is an ordinary write,
+                // whose history was compacted.
+                if new.revision <= before.last && differs {
                     changes.push(Change {
                         revision,
                         time: 0,
@@ -200,7 +200,7 @@ impl Excerpt {
             }
 
             // The remaining keys did not survive the restore.
-            changes.extend(old.into_keys().map(|key| Change {
+            changes.extend(old_state.into_keys().map(|key| Change {
                 key,
                 revision,
                 deleted: true,

@@ -18,7 +18,9 @@ use super::roots::Root;
 /// the two can have changed a key. `machine` has the content of the tree.
 pub(super) fn is_aligned(context: &Context, root: &Root, newest: &Change, machine: &StateMachine<RealDisk>) -> bool {
     let mut reader = context.log.reader();
-    // Only a compaction changes other leaves than the last.
+
+    // The last record is evidence only for the last leaf. A compaction also changes other leaves, so nothing can be
+    // proved if one was unfinished in this tree or came later.
     let mut later = context.log.indexes().filter(|index| *index > root.index);
     let is_compaction = |index| {
         matches!(
@@ -26,13 +28,15 @@ pub(super) fn is_aligned(context: &Context, root: &Root, newest: &Change, machin
             Some(Request::Compaction(_))
         )
     };
-    if root.compacted != root.finished
-        || later.any(is_compaction)
-        || !context
-            .log
-            .term(root.index)
-            .is_some_and(|term| root.term == 0 || term == root.term)
-    {
+    let is_compacting = root.compacted != root.finished;
+    if is_compacting || later.any(is_compaction) {
+        return false;
+    }
+
+    // The log must contain the tree's last entry, or it may be another history. A tree's term is 0 if it is unknown.
+    let log_term = context.log.term(root.index);
+    let is_in_log = log_term.is_some_and(|term| root.term == 0 || term == root.term);
+    if !is_in_log {
         return false;
     }
 

@@ -135,7 +135,7 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
             Err(error) => ControlFlow::Break(Err(error)),
         }
     });
-    let is_copied = copied.break_value().transpose()?.is_none();
+    let is_fully_copied = copied.break_value().transpose()?.is_none();
     writer.close()?;
 
     // Unreadable members or records rule out only this tree. The caller can still try an older one.
@@ -153,7 +153,7 @@ pub(super) fn from_tree(context: &Context, root: &Root) -> Result<Option<Exact>,
         let has_leases = leased.values().all(|lease| machine.leases().contains(*lease));
         root.is_current || (matches_log && has_leases && alignment::is_aligned(context, root, &newest, machine))
     };
-    let Some(mut machine) = machine.filter(|machine| is_copied && is_proven(machine)) else {
+    let Some(mut machine) = machine.filter(|machine| is_fully_copied && is_proven(machine)) else {
         context.workspace.discard(&path);
         return Ok(None);
     };

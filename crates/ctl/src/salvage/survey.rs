@@ -155,10 +155,10 @@ impl<'a> Survey<'a> {
         starts.sort_unstable();
         ends.sort_unstable();
         for newest in self.keys.values_mut().filter(|newest| !newest.is_in_tree) {
-            let spans = starts.partition_point(|start| *start <= newest.revision)
+            let spanning_leaves = starts.partition_point(|start| *start <= newest.revision)
                 - ends.partition_point(|end| *end < newest.revision);
             // `copies` counts the intact leaves that contain the record. A deletion cannot bring a key back.
-            if spans > newest.copies as usize && newest.state != State::Deleted {
+            if spanning_leaves > newest.copies as usize && newest.state != State::Deleted {
                 newest.state = State::Outdated;
             }
         }

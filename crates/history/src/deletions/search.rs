@@ -360,19 +360,17 @@ impl Search<'_> {
     }
 
     fn finish(self) -> Deletions {
+        // A key that was written again keeps its new value, unless the user asks to overwrite it.
+        let stays_replaced = |deleted: &Deleted| deleted.fate == Fate::Replaced && !self.criteria.overwrite;
+        let stays_gone =
+            |deleted: &Deleted| deleted.fate != Fate::Restored && (deleted.skip.is_some() || stays_replaced(deleted));
+
         // An object is skipped if the garbage collector would delete it again because its owners are not restored.
-        let is_replaced = |deleted: &Deleted| deleted.fate == Fate::Replaced && !self.criteria.overwrite;
-        let is_gone =
-            |deleted: &Deleted| deleted.fate != Fate::Restored && (deleted.skip.is_some() || is_replaced(deleted));
-        let objects = self.deleted.values();
+        let gone = self.deleted.values().filter(|found| stays_gone(found));
+        let unrestored = self.deleted.values().filter(|found| found.fate != Fate::Restored);
         let abandoned = undelete::abandoned(
-            objects
-                .clone()
-                .filter(|found| is_gone(found))
-                .map(|found| found.uid.as_str()),
-            objects
-                .filter(|found| found.fate != Fate::Restored)
-                .map(|found| (found.uid.as_str(), found.owners.as_slice())),
+            gone.map(|found| found.uid.as_str()),
+            unrestored.map(|found| (found.uid.as_str(), found.owners.as_slice())),
         );
 
         let mut runs = BTreeMap::new();
@@ -387,7 +385,7 @@ impl Search<'_> {
                 offset: deleted.offset,
                 fate: deleted.fate,
                 skip,
-                is_pending: skip.is_none() && deleted.fate != Fate::Restored && !is_replaced(deleted),
+                is_pending: skip.is_none() && deleted.fate != Fate::Restored && !stays_replaced(deleted),
             });
         }
 

@@ -254,9 +254,8 @@ impl Connection {
             self.request.read().err().map(|_| ErrorCode::Protocol)
         };
         let content_left = self.request.content_length;
-        if let Some(code) =
-            error.or((is_last && content_left.is_some_and(|left| left > 0)).then_some(ErrorCode::Protocol))
-        {
+        let lacks_announced_body = is_last && content_left.is_some_and(|left| left > 0);
+        if let Some(code) = error.or(lacks_announced_body.then_some(ErrorCode::Protocol)) {
             self.reset(stream, code);
             return None;
         }

@@ -80,11 +80,12 @@ impl Decoder {
                 }
                 // A table size update, which HPACK allows only before the block's first field.
                 0x20..0x40 => {
-                    let size_max = integer(&mut input, 5)?;
-                    if !can_resize || size_max > SIZE_DEFAULT {
+                    let table_size = integer(&mut input, 5)?;
+                    // We never announce a table size, so the default is the limit.
+                    if !can_resize || table_size > SIZE_DEFAULT {
                         return Err(Error::TableSize);
                     }
-                    self.table.resize(size_max);
+                    self.table.resize(table_size);
                     continue;
                 }
                 // A literal field that is not added to the table.
