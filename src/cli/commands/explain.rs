@@ -115,7 +115,7 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
             status.phase() == Some(ClusterPhase::QuorumLost),
             output,
         );
-        // A step of the recovery may be failing.
+        // Once the recovery is in progress, its current step is shown too, because that step may be failing.
         if let Some(plan) = status.plan.as_ref()
             && recovery.acting
         {
@@ -194,6 +194,7 @@ fn text(
         let _ = writeln!(text, "  not updated since then: {}", line(why, output));
     }
 
+    // The next action of a stale status may no longer be what the operator does.
     if stale.is_none() {
         text.push_str(&next(status, approve, output));
     }

@@ -70,7 +70,8 @@ pub(super) async fn follow(
         let first_blocker: &Option<String> = first_blocker.get_or_insert(blocked_by);
         let line = match &known.status.plan {
             Some(plan) => match &plan.blocked_by {
-                // The status is from before the request, which may be an approval.
+                // The operator may need `STALE_MAX` to see the request. Until then, the blocker from the first poll is
+                // not reported, because the request may be the approval that removes it.
                 Some(why) if Some(why) == first_blocker.as_ref() && start.elapsed() < STALE_MAX => {
                     "waiting for the operator".to_owned()
                 }

@@ -154,6 +154,7 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
         _ => stage.is_none() && settled(known) && known.external_members().next().is_none(),
     };
     follow(backend, &known.name, wait, |_| None, is_done).await?;
+    // The cluster stays in migration mode for as long as the annotation has a value, even `Cancel`.
     if options.cancel {
         request::annotate(backend, known, HANDOVER_ANNOTATION, "").await?;
     }
@@ -332,7 +333,7 @@ fn steps(
     let healthy_outside: Vec<&MemberStatus> = known.external_members().filter(|m| m.is_healthy_voter()).collect();
     let own = all.len() - known.external_members().count();
     let left = stage == Some(MigrationStage::Left);
-    // As many members must join as will leave.
+    // As many members must join as will leave. After the operator's members have left, one is still required.
     let desired = own.max(1);
     let has_joined = new_member.is_none_or(|new| healthy_outside.iter().any(|member| member.name == new.name));
     let names: Vec<&str> = healthy_outside.iter().map(|member| member.name.as_str()).collect();
@@ -443,6 +444,7 @@ async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, dir
         "--certificates has no effect with an http peer URL"
     );
 
+    // Only `validity` matters here: no CA is created, and nothing is renewed.
     let policy = Policy {
         validity: DAY * 365,
         renew_before: DAY * 90,

@@ -256,6 +256,7 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
     if shown.versions.is_empty() {
         bail!("there is no version of {filter} in these revisions");
     }
+    // With fewer than `limit` versions, `--since` has cut the list, and a higher limit would not show more.
     if has_more && shown.versions.len() == limit {
         eprintln!("there are older versions: raise --limit");
     }

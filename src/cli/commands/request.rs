@@ -165,6 +165,7 @@ pub(super) async fn move_leader(selection: &Selection, options: &MoveLeader, out
             .context("there is no other healthy voter")?,
     };
 
+    // The operator acts once for each new value, so the token allows another transfer to the same member.
     let value = format!("{to} {}", token());
     let action = if known.status.leader.as_ref() == Some(&to) {
         format!("change nothing, because {to} is the leader")

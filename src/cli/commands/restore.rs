@@ -148,6 +148,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         let others = runs.iter().filter(|run| !excluded.contains(&run.name));
         others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect()
     };
+    // The default is the newest backup, which may have been taken after the loss that the user wants to undo.
     if options.backup.is_none() && options.at.is_none() {
         must_not_follow_a_loss(&runs, lineage)?;
     }
@@ -178,6 +179,8 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
             }
         }
     })?;
+    // A rollback replaces the cluster's data, so the snapshot must be known to be restorable. A manifest or a dry run
+    // changes nothing, and only gets a warning.
     if let Some(why) = chosen.unchecked.as_ref()
         && options.in_place
         && !options.change.dry_run
@@ -297,6 +300,8 @@ fn plan(
     plan.warnings
         .extend(chosen.warnings.into_iter().chain(chosen.unchecked));
 
+    // A store may hold the backups of several clusters. The cluster ID selects one, unless the restore uses only a
+    // snapshot that its EtcdBackup identifies.
     if chosen.snapshot.is_none() || at.is_some() || route.revision > route.snapshot.revision {
         plan.cluster_id = chosen.plan.cluster_id;
     }
@@ -306,11 +311,12 @@ fn plan(
     }
 
     plan.policy = chosen.policy;
-    // What is shown is what is restored, although the archive keeps growing.
+    // "Latest" is pinned to a revision. The archive keeps growing, so more would otherwise be restored than is shown.
     plan.target = at
         .filter(|at| *at != When::Latest)
         .or(Some(When::Revision(route.revision)));
     plan.revisions_lost = match plan.target {
+        // A restore changes the cluster ID and skips revisions, so only revisions of one ID can be subtracted.
         Some(When::Revision(revision)) if plan.cluster_id == lineage.cluster_id => {
             plan.revision_known.map(|highest| (highest - revision).max(0))
         }

@@ -79,6 +79,7 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
     let mut output_of = Vec::new();
     let backups = backend.backups_of_each(&known).await?;
     for (mut cluster, backups) in known.into_iter().zip(backups) {
+        // The local runtime stores the journal in the status. It is internal, and does not belong in the output.
         cluster.status.journal = None;
         let namespace = if options.all_namespaces {
             cluster.namespace.clone()
@@ -238,6 +239,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
     }
 
     text.push_str(&backups_text(&cluster.backups, output, colors));
+    // The next action of a stale status may no longer be what the operator does.
     if cluster.stale.is_none() {
         text.push_str(&next(status, cluster.approve.as_deref(), output));
     }

@@ -130,6 +130,7 @@ pub(super) async fn select_member(members: &MemberConnections, name: Option<&str
             continue;
         };
         match member.status().await {
+            // A learner may still be catching up, and etcd rejects most requests to it.
             Ok(status) if status.is_learner => {}
             Ok(status) => responded.push((status.leader == status.member_id, endpoint.name.clone(), member)),
             Err(error) => {

@@ -128,6 +128,7 @@ impl Sources {
             }
         };
         let live = async { Live::connect(members?, &sources.filter).await };
+        // Unreachable members are not an error yet, because the stores may have the requested history.
         sources.live = live.await.map_err(describe::error);
         Ok(sources)
     }
@@ -200,7 +201,8 @@ impl Sources {
         State::new(Excerpt::open(file)?, 0, None)
     }
 
-    /// Returns the changes up to now, from further and further back until they are enough.
+    /// Returns the changes up to now, from further and further back until they are enough. `is_live_enough` judges
+    /// the history of the members alone, and `is_enough` an excerpt that includes the stores.
     pub async fn changes(
         &mut self,
         discarded: Discarded,
@@ -236,6 +238,7 @@ impl Sources {
             let stored = Excerpt::open(file.try_clone()?)?;
             // The members have what was not uploaded yet.
             if let Ok(live) = &self.live {
+                // Revisions of another cluster ID are not comparable. In that case, the whole live history is appended.
                 let end = stored
                     .parts
                     .last()

@@ -68,7 +68,7 @@ impl Chooser<'_> {
             let all = self.stores();
             let resolution = match (self.by_status(&all, &subject, &request, &unreachable), fallback.take()) {
                 (Ok(resolution), _) => resolution,
-                // No other store has the data.
+                // No other store has the data, so the previous round's choice is returned unchecked.
                 (Err(_), Some(unchecked)) => return Ok(unchecked),
                 (Err(refusal), None) => self.by_stores(&all, &subject, &request, refusal).await?,
             };
@@ -76,6 +76,7 @@ impl Chooser<'_> {
                 bail!("there is no usable backup");
             };
 
+            // A policy's name stands for all stores of its cluster, so any policy will do if this store has none.
             let store = all.stores.known.iter().find(|store| store.id == plan.store);
             let policies = store
                 .into_iter()
@@ -113,7 +114,8 @@ impl Chooser<'_> {
                     skipped.push(object.name_any());
                     warnings.push(unusable(object));
                 }
-                // The check had no result, so the other stores are tried before this choice is accepted.
+                // The check had no result, so the other stores are tried before this choice is accepted. A dry run
+                // would not check those either. Each store is excluded only once, so that the loop ends.
                 Some(why) if !self.options.change.dry_run && !unreachable.contains_key(&chosen.plan.store) => {
                     unreachable.insert(chosen.plan.store.clone(), why.clone());
                     fallback = Some(chosen);
@@ -181,6 +183,7 @@ impl Chooser<'_> {
         request: &Request,
         by_status: Refusal,
     ) -> anyhow::Result<Resolution> {
+        // On Kubernetes, reading a store starts a pod, which a dry run must not do.
         if self.options.change.dry_run || all.stores.known.is_empty() {
             return Err(by_status.into());
         }

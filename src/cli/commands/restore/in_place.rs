@@ -238,8 +238,8 @@ async fn confirm(
         let offer = now.status.recovery.clone()?;
         let is_ours = match &offer.request {
             Some(answered) => answered == request,
-            // Operators of earlier releases do not report the request.
-            // The plan of a cluster without quorum is not for it.
+            // Operators of earlier releases do not report the request, so a new offer of our backup counts as the
+            // response. Without quorum, however, the offer is the operator's own recovery plan.
             None => {
                 now.status.phase() != Some(ClusterPhase::QuorumLost)
                     && Some(&offer.hash) != earlier.as_ref()

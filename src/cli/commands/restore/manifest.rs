@@ -26,6 +26,7 @@ pub(super) fn add(
     objects: &[EtcdBackup],
     into: &str,
 ) -> anyhow::Result<()> {
+    // An update that waits or is halted changes the phase, although the cluster still serves clients.
     let is_running = known.status.phase() == Some(ClusterPhase::Running)
         || known.status.plan.as_ref().is_some_and(|plan| plan.update_held);
     if is_running {

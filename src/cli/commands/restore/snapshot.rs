@@ -46,6 +46,7 @@ pub(super) async fn check(
             if is_checked(&object, &request) {
                 return anyhow::Ok(object);
             }
+            // A pod that is reported as blocked gets only `CHECK_TIMEOUT` to start, even if `limit` is longer.
             if let Some(problem) = object.pod_problem()
                 && start.elapsed() >= CHECK_TIMEOUT
             {

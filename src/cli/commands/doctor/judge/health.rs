@@ -58,6 +58,7 @@ pub(super) fn members(facts: &Facts) -> Finding {
     seen.extend(errors.iter().cloned());
 
     let good = voters >= 3 && voters % 2 == 1 && errors.is_empty();
+    // Recent crashes are only a warning, which must not hide a failure of this check.
     if let Some(crashes) = facts.crashes.clone()
         && good
     {
@@ -99,6 +100,7 @@ pub(super) fn spread(facts: &Facts) -> Finding {
     }
     let is_local = |host: &str| ["localhost", "127.0.0.1", "[::1]"].contains(&host);
     let breaks_quorum = |lost: usize| voters.len() - lost < voters.len() / 2 + 1;
+    // With one or two voters, no placement survives the loss of a node. The check `members` reports that.
     let critical = hosts
         .into_iter()
         .find(|(host, count)| !is_local(host) && voters.len() > 2 && breaks_quorum(*count));

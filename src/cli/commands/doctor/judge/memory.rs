@@ -12,6 +12,7 @@ pub(super) fn memory(facts: &Facts) -> Finding {
     let check = "anonymous memory below 75% of the limit";
     // Another check reports the members without metrics, which must not hide how full the others are.
     let scraped = facts.members.iter().filter(|member| member.samples.is_some());
+    // This is `None` if the metrics of any member lack the memory usage, as those of upstream etcd do.
     let usage: Option<Vec<_>> = scraped.map(usage).collect();
     let fullest = usage
         .into_iter()

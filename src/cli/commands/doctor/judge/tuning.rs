@@ -111,6 +111,7 @@ pub(super) fn quota(facts: &Facts) -> Finding {
         return finding(Section::Tuning, check, Verdict::Warn, seen, &fix);
     }
 
+    // A value of 0 selects the default quota.
     let is_set = published_flags(facts).any(|flags| flags.get("quota-backend-bytes").is_some_and(|value| value != "0"));
     let verdict = match quota {
         QUOTA_GOOD.. => Verdict::Pass,
@@ -119,7 +120,7 @@ pub(super) fn quota(facts: &Facts) -> Finding {
         GIB.. => Verdict::Pass,
         _ => Verdict::Warn,
     };
-    // Not every member publishes its flags.
+    // `is_set` is also false if no member publishes its flags, so the quota itself must match the default too.
     let is_default = !is_set && quota == QUOTA_DEFAULT;
     let how = if is_default { "the default" } else { "set explicitly" };
     finding(Section::Tuning, check, verdict, format!("{}, {how}", bytes(quota)), fix)

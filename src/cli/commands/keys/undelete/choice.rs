@@ -97,6 +97,8 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         (None, None) => runs.len() - 1,
     };
 
+    // The plan also lists the other runs that are not undone yet, newest first. It names every key of a later run, but
+    // only examples of an earlier one.
     for (index, run) in runs.iter().enumerate().rev() {
         let pending: Vec<_> = run.pending().collect();
         if index > selected && !pending.is_empty() {
@@ -149,6 +151,8 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
     let reaches = move |excerpt: &Excerpt| anyhow::Ok(excerpt.parts.iter().any(|part| part.first <= revision));
     match sources.changes(Discarded::Omit, &reaches, &reaches).await {
         Ok(excerpt) => {
+            // Runs are ordered oldest first. The first one that affects these keys is shown as the deletion, and the
+            // others as later deletions, newest first.
             let mut is_first = true;
             for run in search(sources, &excerpt, Criteria::default()).await?.runs {
                 let keys: Vec<_> = run.pending().filter(|key| state.keys.contains_key(&key.key)).collect();

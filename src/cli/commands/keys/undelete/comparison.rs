@@ -35,6 +35,7 @@ pub(super) async fn compare(
             let current = present
                 .as_ref()
                 .and_then(|present| kubernetes::metadata(&present.value));
+            // A terminating object is about to disappear, so it does not count as the old one even with its UID.
             let is_same_object = (current.as_ref().zip(metadata.as_ref()))
                 .is_some_and(|(current, old)| current.uid == old.uid && !current.is_terminating);
             // An interrupted undelete has left such an object without its owner references. It exists, but still has to
@@ -49,6 +50,7 @@ pub(super) async fn compare(
             });
             let Some(skip) = skip else {
                 plan.warnings.extend(lost_volume(live, &old, metadata.as_ref()).await?);
+                // The write is guarded by the key's revision, which is 0 while the key does not exist.
                 let expected = present.map_or(0, |present| present.mod_revision);
                 let mut write = Write::new(&old, candidate.offset, metadata, expected);
                 (write.is_present, write.is_detached) = (is_same_object, is_detached);
@@ -57,6 +59,7 @@ pub(super) async fn compare(
             };
 
             *plan.skipped.entry(skip.describe()).or_default() += 1;
+            // The old object neither exists nor is restored, so its dependents lose this owner.
             if !is_same_object {
                 gone_uids.extend(metadata.map(|metadata| metadata.uid));
             }
