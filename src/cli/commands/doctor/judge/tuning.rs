@@ -24,7 +24,8 @@ fn milliseconds(facts: &Facts, flag: &str, default: u64) -> BTreeSet<u64> {
 
 pub(super) fn heartbeat(facts: &Facts) -> Finding {
     let check = "--heartbeat-interval (default 100ms, on slow networks 250ms)";
-    let values = milliseconds(facts, "heartbeat-interval", 100);
+    let default_ms = 100;
+    let values = milliseconds(facts, "heartbeat-interval", default_ms);
     let Some(shortest) = values.first().copied() else {
         return unseen(Section::Tuning, check, NO_FLAGS, "check the flags of the members");
     };
@@ -35,7 +36,7 @@ pub(super) fn heartbeat(facts: &Facts) -> Finding {
         seen.push_str(&format!(", round-trip time {:.1} ms (p99)", seconds * 1000.0));
     }
 
-    let too_short = shortest < 100 || trip.is_some_and(|(seconds, _)| seconds * 1000.0 > shortest as f64);
+    let too_short = shortest < default_ms || trip.is_some_and(|(seconds, _)| seconds * 1000.0 > shortest as f64);
     let fix = if values.len() > 1 {
         ONE_VALUE
     } else {
@@ -184,7 +185,9 @@ pub(super) fn compaction(facts: &Facts) -> Finding {
     let is_overdue = last.is_some_and(|last| last.age() > CLIENT_INTERVAL_MAX);
     let is_recent = matches!(last, Some(LastCompaction::Ago(seconds)) if seconds <= CLIENT_INTERVAL_MAX);
 
-    let (verdict, seen) = match (values.is_empty(), values.iter().any(|value| off(*value))) {
+    let are_flags_unknown = values.is_empty();
+    let is_off_on_any_member = values.iter().any(|value| off(*value));
+    let (verdict, seen) = match (are_flags_unknown, is_off_on_any_member) {
         (false, false) => (Verdict::Pass, joined(values.iter().flatten().collect::<BTreeSet<_>>())),
         // `compact_rev_key` shows only that a kube-apiserver compacted at some time, not that it still does.
         _ if is_recent && facts.compacted_by_api_server => (Verdict::Pass, "kube-apiserver compacts".to_owned()),

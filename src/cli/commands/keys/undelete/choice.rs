@@ -75,8 +75,8 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
     };
     // Only the archive has the timestamps that tell runs apart. The deletion of a namespace does not need them.
     let is_live_enough = |excerpt: &Excerpt| {
-        let has_all_history = excerpt.parts.iter().all(|part| part.first <= 1) && !has_archive;
-        Ok(has_all_history || shape_if_complete(excerpt)? == Some(Shape::Namespace))
+        let has_all_history = excerpt.parts.iter().all(|part| part.first <= 1);
+        Ok((has_all_history && !has_archive) || shape_if_complete(excerpt)? == Some(Shape::Namespace))
     };
     let excerpt = sources
         .changes(Discarded::Omit, &is_live_enough, &|excerpt| {
@@ -156,14 +156,19 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
             let mut is_first = true;
             for run in search(sources, &excerpt, Criteria::default()).await?.runs {
                 let keys: Vec<_> = run.pending().filter(|key| state.keys.contains_key(&key.key)).collect();
+                if keys.is_empty() {
+                    continue;
+                }
+
                 detached.extend(
                     keys.iter()
                         .filter(|key| key.fate == Fate::Detached)
                         .map(|key| key.key.clone()),
                 );
-                if !keys.is_empty() && std::mem::take(&mut is_first) {
+                if is_first {
+                    is_first = false;
                     plan.deletion = Some(describe(&run));
-                } else if !keys.is_empty() {
+                } else {
                     plan.deleted_later.insert(0, group(&excerpt, &run, &keys, usize::MAX)?);
                 }
             }

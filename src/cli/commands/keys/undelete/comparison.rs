@@ -41,7 +41,10 @@ pub(super) async fn compare(
             // An interrupted undelete has left such an object without its owner references. It exists, but still has to
             // be completed.
             let is_detached = candidate.is_detached && is_same_object;
-            let fixed_skip = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, false));
+
+            // The old value alone does not show whether the object was deleted gracefully.
+            let was_stopped = false;
+            let fixed_skip = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, was_stopped));
             let skip = fixed_skip.or(match &present {
                 Some(_) if is_detached => None,
                 Some(present) if present.value == old.value => Some(Skip::Unchanged),
