@@ -190,6 +190,7 @@ pub enum BackgroundTask {
 pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let corrected_state = recovery::discard_partial_recoveries(state);
     let state = corrected_state.as_ref().unwrap_or(state);
+    // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
     let requests = requests::Requests::of(&state.journal);
     let spec = &requests.remove_from(spec, state.journal.updates.as_ref());
 
@@ -221,6 +222,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     credentials::note_ca_change(&view, &mut journal);
 
     let next = stages::decide(&view, &selection, &mut journal);
+    // Add the requests that the deciders have just acted on.
     journal.requests = requests::Requests::of(&journal);
     migration::note(&view, &mut journal, &next);
     // Before the back-off, so that a failing step counts as the same step throughout.
@@ -240,6 +242,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         .map_or(&target, |updates| updates.default_settings(&view));
     let settings = settings_of_step(&view, &next, &mut journal).unwrap_or_else(|| default.clone());
     let mut ensure = resources::ensure(&view, &journal);
+    // The local runtime and previews have no `operator`, and run no image trials.
     ensure.extend(
         state
             .operator

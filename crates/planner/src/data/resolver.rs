@@ -474,6 +474,7 @@ impl<'a> Resolver<'a> {
                         .iter()
                         .any(|share| share.contains(offer.node.id, offer.route.revision))
                 });
+                // The user's `restore.clusterID` chooses among the backups with this name.
                 if is_new && offers.iter().any(|offer| offer.node.id == anchor.id) {
                     offers.retain(|offer| offer.node.id == anchor.id);
                 }
@@ -504,6 +505,7 @@ impl<'a> Resolver<'a> {
             check_clocks(&offers, target)?;
         }
 
+        // The graph always has the current branch of a known cluster, so `anchor` cannot fail for it.
         if let (Subject::Known(_), Some(current)) = (self.subject, self.anchor().ok().flatten()) {
             let mut resolution = self.fixed(offer, current);
             let shares = self.graph.shares(current);
@@ -516,6 +518,7 @@ impl<'a> Resolver<'a> {
             return Ok(resolution);
         }
 
+        // A replay that ends before the last verified revision would silently lose writes.
         let (reached, revision) = (offer.route.revision, offer.node.verified_revision);
         if replay == Some(Target::Latest) && reached < revision {
             let causes = self.remarks();
@@ -527,6 +530,8 @@ impl<'a> Resolver<'a> {
             return Err(RefusalCause::Incomplete { caveat, reached });
         }
 
+        // The head serves only to warn of newer data. If the lineage has forked, the backup's own incarnation is used
+        // for that.
         let head = match self.graph.successors(offer.node, |node| self.is_in_origin(node))[..] {
             [only] => only,
             _ => self.graph.head(offer.node),
@@ -548,6 +553,8 @@ impl<'a> Resolver<'a> {
                     target,
                     explanation: continuous::refusal(&windows, target),
                 },
+                // Every store was read, and the source is empty. An optional restore must be able to distinguish that
+                // from a wrong key, because it may start without data.
                 _ if matches!(backup, BackupRef::Key(_)) && self.nothing() != RefusalCause::NoUsableBackup => {
                     self.nothing()
                 }

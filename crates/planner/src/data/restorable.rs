@@ -150,9 +150,11 @@ pub(crate) fn schedule(
     match inquiry.finding(view, journal, store) {
         Some((Outcome::Read(inventory), _)) if inventory.incomplete.is_none() => Some(Schedule::Routine),
         Some(_) => Some(Schedule::Retry),
+        // The store has had a survey, although there is no result for this question. Only the first one is delayed.
         None if journal.surveys.iter().any(|survey| survey.store == store.id) => Some(Schedule::Routine),
         None => {
-            // The uid spreads the first surveys over the interval, so that not all clusters start one at once.
+            // The first survey needs a backup, and starts at once after a fresh one. Otherwise, as after an operator
+            // upgrade, the uid selects a window in the interval, so that not all clusters start one at once.
             let routine = view.state.stores.intervals.routine;
             let is_fresh = view.now.since(store.backups.last()?.snapshot.taken) < FIRST_WINDOW;
             let phase = u64::from_str_radix(&short_hash(&spec.uid)[..8], 16).unwrap_or(0);
@@ -182,7 +184,8 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
             (None, None) => (Cow::Owned(Outcome::Read(store.claims(&Request::LATEST))), false),
         };
 
-        // What was stored after the survey is not missing from it.
+        // The resolver reports a loss if the status claims more than the survey found. Drop the claims that may be
+        // newer than the survey, because they would cause a false alarm.
         let mut store = store.clone();
         store.windows.clear();
         store.queued_revision = None;

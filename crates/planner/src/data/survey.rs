@@ -241,10 +241,13 @@ impl Inquiry {
         );
         if store.is_own && names_key {
             question.request = Request::Backup {
+                // No backup has an empty name, so the store reports its branches without a route.
                 backup: BackupRef::Name(String::new()),
                 replay: None,
             };
         }
+
+        // Surveys for the status also write missing parent links, unless the store is only a single object.
         question.records_links = self.purpose == Purpose::Status && store.key.is_none();
 
         // An object that could not be restored counts as defective until a later check judges it, or until enough time
@@ -411,6 +414,8 @@ fn progress<'v>(view: &ClusterView<'v>, survey: &Survey) -> Option<&'v Progress>
 pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
     for survey in journal.surveys.iter_mut().filter(|survey| survey.is_running) {
         let progress = progress(view, survey);
+        // Record when a store becomes accessible again. Other stores may have failed for the same reason, and are then
+        // retried.
         let is_blocked = matches!(progress, Some(Progress::Blocked(_)));
         if core::mem::replace(&mut survey.is_blocked, is_blocked) && !is_blocked {
             survey.recovered = Some(view.now);

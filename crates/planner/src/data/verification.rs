@@ -209,6 +209,8 @@ pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
     };
 
     let known = &view.verification;
+    // Routine comparisons cover only voters. Learners are included if a promotion may be waiting for the result, or if
+    // they may have copied damaged data.
     let with_learners = is_awaited || known.difference.is_some();
     let listed = view.list.iter().filter(|l| with_learners || !l.learner);
     let listed: Vec<_> = listed.filter(|l| is_healthy(view, l)).collect();

@@ -374,7 +374,8 @@ pub struct Progress {
 impl Journal {
     /// Call after `step` succeeded, then persist the journal.
     pub fn note_done(&mut self, step: &Step, now: Timestamp) {
-        // A recovery continues without a hung member that it could not stop.
+        // A success clears the recorded failures. A recovery keeps the failures to stop other members, because it needs
+        // them to continue without a hung member.
         let is_recovering = self.recovery.is_some();
         self.failures.retain(|failure| {
             is_recovering && failure.subject(StepKind::StopMember).is_some() && failure.step != step.key()

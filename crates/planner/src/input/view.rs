@@ -265,6 +265,7 @@ impl<'a> ClusterView<'a> {
 
         if !self.quorate {
             // A member may know a later change than the last confirmed list, and may stop before it is recorded.
+            // An empty list stays empty, or a recovery would assume that a quorum has confirmed it.
             if !journal.members.is_empty() {
                 journal.members = self.known_members();
             }
@@ -280,6 +281,7 @@ impl<'a> ClusterView<'a> {
         journal.quorum_lost_since = None;
         if let Some(report) = self.confirmed {
             journal.cluster_id = Some(report.cluster_id);
+            // The restore plan was needed only to create the first member.
             if let Some(bootstrap) = &mut journal.bootstrap {
                 bootstrap.restore = None;
             }

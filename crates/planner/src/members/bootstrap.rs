@@ -33,7 +33,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return None;
     }
 
-    // Act only on a decision that was read back, not on one made in this plan.
+    // Act only on a durable decision: one that was read back from the stored journal, or else the one in `journal`,
+    // which was rebuilt from the volumes.
     let Some(decision) = view
         .state
         .journal

@@ -44,6 +44,7 @@ pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
     // An eviction would complete the deletion of such a volume before its member is replaced.
     let is_losing_volume = members.iter().any(|m| m.volume.deleted && m.may_run());
     let needed = if is_losing_volume || (guards_data && view.verification.difference.is_some()) {
+        // Allow no eviction. While the members differ, one could destroy the only correct copy.
         voters.max(journal.members.len())
     } else if replaces_before_eviction(view) {
         working_members(view).max(quorum)
@@ -59,6 +60,7 @@ pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
     let min_available = needed.saturating_sub(external);
     Budget {
         min_available,
+        // The eviction of an unready member may destroy its volume too.
         evicts_unready: !is_losing_volume && (!guards_data || min_available == 0),
     }
 }

@@ -337,6 +337,7 @@ fn why_learner_is_useless(
         return Some("it does not start, and its settings are outdated".into());
     }
 
+    // Its pod cannot be scheduled on the cordoned node, and its volume allows no other node.
     if waits && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Cordoned {
         return Some(ReplacementCause::NodeCordoned(member.node.name.clone()).to_string());
     }

@@ -148,6 +148,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return Some(next);
     }
 
+    // A cluster that is being deleted has the goal `Leave`. None of the problems below may block its deletion.
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
     if goal == Goal::Leave && own().next().is_none() {
         if is_canceled_too_late(view) && view.spec.deleting.is_none() {

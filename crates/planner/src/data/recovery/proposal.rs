@@ -204,7 +204,8 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         "the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup",
     );
     let unconfirmed = journal.members.is_empty().then_some(UNCONFIRMED);
-    // The plan itself describes the missing members and the stores, so these reasons need not always be shown.
+    // One approval overrides every reason, so the user must see them all. The objections about missing members and
+    // stores may be omitted, because the plan itself describes those.
     let approval_reason = all_reasons([spec_reason, damage, unconfirmed])
         .or_else(|| missing_members_objection(view, journal, loss, complete))
         .or(addition.objection);

@@ -39,6 +39,7 @@ pub(super) fn propose(
 ) -> Result<Proposal, NoProposal> {
     let preference = &view.spec.recovery.from;
     let damaged = loss.unreachable.iter().filter_map(|listed| view.member_for(listed));
+    // A member whose process is unknown cannot be inspected, because its node does not respond.
     let damaged =
         damaged.filter(|m| matches!(m.data, Data::Corrupt { .. }) && !matches!(m.process, Process::Unknown { .. }));
     let damaged: Vec<&Member> = if matches!(preference, RecoveryPreference::Backup { .. }) {
@@ -61,6 +62,8 @@ pub(super) fn propose(
     evidence.extend(discarded);
     let (salvaged, unusable) = best_salvage(view, journal, &damaged);
 
+    // The outer error ends this function while stores are being read. The inner one means that the stores offer
+    // nothing, which still leaves salvage.
     let resolve = |survivor| match stores::resolve(view, journal, survivor) {
         Some(Answer::Waiting(pending)) => Err(NoProposal::ReadingStores(pending)),
         Some(Answer::Resolved(resolution)) => Ok(Ok(resolution)),
@@ -119,6 +122,8 @@ fn without_data(
         return Reason::AllMembersLost { unusable };
     };
 
+    // Usable data may exist, but the spec asks for something else: a particular state, or a source other than the
+    // members that are alive.
     if stores::request(view) != Request::LATEST || !loss.alive.is_empty() {
         return Reason::RestoreUnresolved {
             source: "what spec.recovery names".to_owned(),
@@ -151,6 +156,7 @@ pub(super) fn best_salvage<'a>(
     for (member, salvage) in damaged.iter().filter_map(|m| Some((*m, m.salvage.as_ref()?))) {
         let is_own = |content: &&Fingerprint| content.cluster_id.is_none_or(|id| Some(id) == view.cluster_id());
         let content = salvage.content.as_ref().filter(is_own);
+        // Data that has failed to restore is skipped for a while. It is then tried again, in case it was repaired.
         let rejection =
             content.and_then(|content| journal.rejected.iter().find(|known| known.subject == content.checksum));
         match (
@@ -245,6 +251,8 @@ fn from_backup(
     let from = RecoverySource::Replacement(stores::replacement(view, data, &hash)?);
 
     let mut plan = stores::describe(view, restore) + &stores::remarks(resolution);
+    // The resolver has preferred this backup to any consistent salvage. An inconsistent one was not compared with it,
+    // so that choice is left to the user.
     if let Some(Salvaged { member, salvage, .. }) = salvaged.filter(|found| !found.salvage.consistent) {
         plan += &format!(
             ". {} keys of {} could be salvaged instead, as an incomplete state (recovery.from: Salvage)",

@@ -405,6 +405,7 @@ impl<'a> Graph<'a> {
                         open.push(earlier);
                         (inherited(earlier, parent, start), start)
                     });
+                    // Several links may lead to one incarnation. Its share must cover what each of them restored.
                     *last_revision = parent.revision.max(*last_revision);
                 }
             }
@@ -419,6 +420,7 @@ impl<'a> Graph<'a> {
                 until,
             }));
         }
+        // Oldest first, by the last shared revision. `head` always comes last.
         shares.sort_by_key(|share| {
             let node = &self.nodes[&share.id];
             (node.id == head.id, node.rank().min(share.last_revision))

@@ -115,7 +115,8 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
                 return Some(read);
             }
 
-            // Only a later state of the same branch shows that the revision has existed. The number may be a Unix time.
+            // The revision is not stored. Fall back to an earlier state only if its branch also has a later one, which
+            // shows that the revision has existed. Otherwise the user may have entered a Unix time by mistake.
             let is_earlier = |found: &&Owned<'_>| found.read.route.revision < revision;
             let branch = owned
                 .iter()
@@ -143,6 +144,7 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
                 };
             }
 
+            // The parts are ordered oldest first, so this is the newest branch that had a snapshot at that time.
             let branch = owned.last()?.read.cluster_id;
             let own = owned.into_iter().filter(|found| found.read.cluster_id == branch);
             own.max_by_key(|found| found.read.route.revision)?
@@ -206,6 +208,7 @@ pub fn changes(
         let (mut covered, mut rest) = (None, parts.as_slice());
         // Each round takes the part that reaches furthest among those that continue without a gap.
         while let Some(next) = rest.first() {
+            // The parts are sorted by their snapshots. If even the next one starts after a gap, continue there.
             let reach = covered.max(start).unwrap_or(0).max(next.read.route.snapshot.revision);
             let (candidates, later) =
                 rest.split_at(rest.partition_point(|found| found.read.route.snapshot.revision <= reach));

@@ -31,6 +31,7 @@ impl<'a> Resolver<'a> {
                 .filter(|snapshot| snapshot.revision == revision);
             index.is_some() && snapshot.and_then(|snapshot| snapshot.raft_index) > index
         };
+        // At the same revision, an intact member is preferred to a backup, and a backup to a damaged member.
         match survivor {
             Some(Survivor::Intact { revision, index })
                 if stored <= Some(revision) && !has_later_entries(revision, index) =>
@@ -53,8 +54,9 @@ impl<'a> Resolver<'a> {
                 return Err(RefusalCause::Incomplete { caveat, reached });
             }
 
-            // Among the incarnations in the origin, the choice is already made. But a cluster id may be left in a
-            // manifest from a move, whose result has outlived the cluster with that id.
+            // Report a descendant whose writes this restore would discard. Incarnations in the source of the bootstrap
+            // were already passed over when `head` was chosen, so they count only if they outlived it. In that case,
+            // `restore.clusterID` may be left over from an earlier move.
             let mut relatives = self.graph.lineage(head);
             relatives.retain(|node| {
                 let is_rejected = self.graph.incarnation(node).any(|branch| self.is_in_origin(branch));
@@ -104,6 +106,7 @@ impl<'a> Resolver<'a> {
                 continue;
             };
             let is_reached = depth + 1 == line.len();
+            // Writes above `floor` are lost. The branches that are newer than the restored one lose all of theirs.
             let floor = if is_reached { reached } else { node.start() };
 
             // If a store no longer has what the status remembers, it may be the wrong volume or bucket.
@@ -112,6 +115,8 @@ impl<'a> Resolver<'a> {
                 .iter()
                 .filter(|source| source.inventory().is_some_and(|found| found.incomplete.is_none()));
             let claimed = read.filter_map(|source| source.store.claimed_revision(node.id));
+            // Unverified data at the end of the restored branch is not counted as unreachable. For the current branch,
+            // it is reported as `Untrusted` below.
             let stored = if is_reached {
                 node.verified_revision
             } else {
@@ -150,7 +155,10 @@ impl<'a> Resolver<'a> {
             let caveat = match doubt {
                 // A state that a user has already restored is beyond doubt.
                 _ if matches!(cut, Cut::At(_)) => continue,
+                // A snapshot from before the cluster went back may hold writes that were discarded then.
                 Doubt::WentBack { revision, since } if snapshot.taken < since => Caveat::WentBack { revision, since },
+                // The archive and a snapshot disagree after `from`, so a later snapshot is trusted only if a second
+                // member has confirmed it.
                 Doubt::Disproved { from, to } if snapshot.revision > from && !snapshot.is_confirmed => {
                     Caveat::Disproved { from, to }
                 }

@@ -98,6 +98,7 @@ impl KnownStore {
             if backup.is_verified {
                 branch.verified_revision = branch.verified_revision.max(revision);
             }
+            // A defective backup gives no route. Its revision still counts above, so that the loss is reported.
             if backup.defect.is_some() {
                 continue;
             }

@@ -155,7 +155,8 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         return Err(unresolved(missing_object));
     }
 
-    // Whoever names a cluster id, a target or a single backup expects data.
+    // Whoever names a cluster id, a target or a single EtcdBackup expects data. A key comes from the source location,
+    // which may still be empty.
     let may_be_empty = source.is_optional
         && source.cluster_id.is_none()
         && source.target.is_none()

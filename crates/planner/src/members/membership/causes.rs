@@ -26,6 +26,8 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     if member.volume.is_bound_to_node() && matches!(member.node.state, NodeState::Deleted | NodeState::OutOfService) {
         return Some(ReplacementCause::NodeGone);
     }
+
+    // `repair.corrupt` delays the replacement of both lost and corrupt data.
     let patience_over = member.health_for(view.now) >= view.spec.repair.corrupt;
     match &member.data {
         Data::Lost if patience_over => return Some(ReplacementCause::DataLost),
@@ -36,6 +38,8 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
         Data::Foreign { .. } | Data::Lost | Data::Corrupt { .. } => return None,
         Data::Unknown | Data::Fresh | Data::Present => {}
     }
+
+    // A damaged learner can never be promoted, so it is replaced even if damaged voters are only reported.
     if view.verification.is_damaged(listed.id) && (listed.learner || view.spec.maintenance.corrupt_replace) {
         return Some(ReplacementCause::Outvoted);
     }
@@ -63,7 +67,9 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     {
         return Some(ReplacementCause::NodeNotReady(member.node.name.clone()));
     }
-    // It continues with its data once there is space. A new volume of the same size would be as full.
+
+    // A voter that still responds continues with its data once there is space. A new volume of the same size would be
+    // as full.
     if member.disk_full && member.report.is_some() && !listed.learner {
         return None;
     }
