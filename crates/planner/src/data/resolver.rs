@@ -198,15 +198,15 @@ impl<'a> Resolver<'a> {
             Subject::New { anchor: None } => return Ok(None),
         };
 
+        if let Some(node) = self.graph.node(id) {
+            return Ok(Some(node));
+        }
+
         // The branch itself may have expired, while its descendants still name it.
         let is_child = |node: &&Node<'a>| {
             node.parent
                 .is_some_and(|parent| parent.cluster_id == Some(id) || parent.lineage == LineageLabel::of_cluster(id))
         };
-        if let Some(node) = self.graph.node(id) {
-            return Ok(Some(node));
-        }
-
         let children: Vec<&Node<'a>> = self.graph.nodes().filter(is_child).collect();
         // A lineage is named after its first EtcdCluster, so such a child is the same cluster, and not a copy of it.
         let is_same_cluster = |node: &&Node<'a>| {
@@ -221,11 +221,11 @@ impl<'a> Resolver<'a> {
             let choices = self.describe(self.graph.tips(|node| self.is_in_origin(node)));
             return Err(RefusalCause::UnknownClusterId { id, choices });
         };
-        let is_copy = |node: &&Node<'a>| self.graph.head(node).id != self.graph.head(first).id;
+        let is_another_copy = |node: &&Node<'a>| self.graph.head(node).id != self.graph.head(first).id;
         let tips = self
             .graph
             .tips(|node| self.is_in_origin(node) && self.graph.are_related(first, node));
-        if children.iter().any(is_copy) && tips.len() > 1 {
+        if children.iter().any(is_another_copy) && tips.len() > 1 {
             return Err(RefusalCause::Forked {
                 sides: self.describe(tips),
             });

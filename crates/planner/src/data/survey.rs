@@ -417,7 +417,8 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
         // Record when a store becomes accessible again. Other stores may have failed for the same reason, and are then
         // retried.
         let is_blocked = matches!(progress, Some(Progress::Blocked(_)));
-        if core::mem::replace(&mut survey.is_blocked, is_blocked) && !is_blocked {
+        let was_blocked = core::mem::replace(&mut survey.is_blocked, is_blocked);
+        if was_blocked && !is_blocked {
             survey.recovered = Some(view.now);
         }
 

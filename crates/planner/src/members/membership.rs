@@ -316,9 +316,8 @@ fn why_learner_is_useless(
     // A new learner would have to wait for a node or an image too, unless only its volume keeps this one from a better
     // node.
     let is_worth_waiting = waits && !placement::is_held_back_by_volume(view, member);
-    if let Some(cause) =
-        cause(view, listed).filter(|cause| !(is_worth_waiting && matches!(cause, ReplacementCause::Unreachable(_))))
-    {
+    let is_excused = |cause: &ReplacementCause| is_worth_waiting && matches!(cause, ReplacementCause::Unreachable(_));
+    if let Some(cause) = cause(view, listed).filter(|cause| !is_excused(cause)) {
         return Some(cause.to_string());
     }
 

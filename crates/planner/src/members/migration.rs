@@ -163,7 +163,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return blocked(vec!["spec.replicas is 0: set the number of members".into()]);
     }
     if goal == Goal::Leave {
-        let nobody_stays = view.quorate && sides(view).1.is_empty() && view.spec.deleting.is_none();
+        let (_, external_voters) = sides(view);
+        let nobody_stays = view.quorate && external_voters.is_empty() && view.spec.deleting.is_none();
         if nobody_stays {
             return blocked(vec!["no external member is a voter yet: let them join first".into()]);
         }

@@ -125,7 +125,10 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
                 .read
                 .cluster_id;
             owned.retain(|found| found.read.cluster_id == branch);
-            owned.iter().find(|found| found.read.route.revision > revision)?;
+            let has_later_state = owned.iter().any(|found| found.read.route.revision > revision);
+            if !has_later_state {
+                return None;
+            }
             let earlier = owned.into_iter().filter(|found| found.read.route.revision < revision);
             earlier.max_by_key(|found| found.read.route.revision)?
         }

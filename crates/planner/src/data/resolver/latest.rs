@@ -59,8 +59,8 @@ impl<'a> Resolver<'a> {
             // `restore.clusterID` may be left over from an earlier move.
             let mut relatives = self.graph.lineage(head);
             relatives.retain(|node| {
-                let is_rejected = self.graph.incarnation(node).any(|branch| self.is_in_origin(branch));
-                !is_rejected || node.end_time() > head.end_time()
+                let was_passed_over = self.graph.incarnation(node).any(|branch| self.is_in_origin(branch));
+                !was_passed_over || node.end_time() > head.end_time()
             });
             caveats.extend(self.descendant(&relatives, Some(head)));
         }
