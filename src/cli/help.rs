@@ -77,6 +77,7 @@ pub(super) fn add(mut root: Command, binary: &str) -> Command {
     for (task, examples) in TASKS {
         let _ = writeln!(list, "\n{style}{task}:{style:#}");
         for example in *examples {
+            // A command that this build lacks is not listed.
             if let Some(command) = add_example(&mut root, binary, example) {
                 let about = command.get_about().cloned().unwrap_or_default();
                 let _ = writeln!(list, "  {:12} {about}", command.get_name());

@@ -152,7 +152,8 @@ fn merge(evidence: Vec<Evidence>, result: &mut Comparison) {
 mod tests {
     use super::*;
 
-    /// Takes for each member whether it has a hash, and the digest of its keys. Returns the groups and the failed members.
+    /// Takes for each member whether it has a hash, and the digest of its keys. Returns the groups and the failed
+    /// members.
     fn merged(members: &[(bool, Option<u64>)]) -> (Vec<Vec<u64>>, Vec<u64>) {
         let evidence = (0..).zip(members).map(|(id, (has_hash, digest))| Evidence {
             ids: vec![MemberId(id)],

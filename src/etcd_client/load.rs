@@ -181,6 +181,8 @@ impl Load {
 
 /// Adds rows that were counted for `seconds`.
 fn merge(table: &mut Table, rows: Vec<pb::Row>, seconds: f64) {
+    // Members count for different periods, so their counts are scaled to a common one. The minimum of one second avoids
+    // a division by zero.
     let scale = |count: &mut u64| *count = (*count as f64 * PERIOD_SECONDS / seconds.max(1.0)).round() as u64;
     for mut row in rows {
         let counts = row.counts.get_or_insert_default();
@@ -195,6 +197,7 @@ fn merge(table: &mut Table, rows: Vec<pb::Row>, seconds: f64) {
             microseconds,
             large_lists,
             limited,
+            // This is a number of watchers, not a rate, so it is not scaled.
             slow_watchers: _,
         } = counts;
         [

@@ -164,7 +164,9 @@ impl TokenChannel {
         {
             return Ok(response);
         }
+
         let keys = self.authenticator.session.login.keys.iter();
+        // `signs` is false for members that somebody else runs, which get only passwords.
         if self.authenticator.signs {
             for key in keys {
                 if let Some(response) = self.attempt_signed(&parts, &body, key).await? {
@@ -172,6 +174,7 @@ impl TokenChannel {
                 }
             }
         }
+
         // If the login fails, the call may still be open to everybody, or to the client certificate.
         let (credential, failure) = match self.log_in().await {
             Ok(credential) => (credential, None),
@@ -179,10 +182,12 @@ impl TokenChannel {
         };
         let has_token = matches!(credential, Credential::Token(_));
         let mut outcome = self.attempt(&parts, &body, credential).await?;
-        // The token for a learner comes from a voter, which may issue another type during an update.
+        // The token for a learner comes from a voter, which may issue another type during an update. The learner may
+        // still accept the call without a token.
         if outcome.is_err() && has_token {
             outcome = self.attempt(&parts, &body, Credential::None).await?.or(outcome);
         }
+        // A failed login is the cause of the rejection, so it is the more useful error.
         outcome.map_err(|rejection| failure.unwrap_or(rejection).into())
     }
 

@@ -153,6 +153,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     let requeue = match &plan.next {
         // The step would start a process without its certificates or its token key.
         Next::Take { step, .. } if secrets.prevents(step, &observed, now) => {
+            // The step is not executed, so the planner learns of the exceeded quota only from this note.
             if let Some(error) = secrets.exceeded_quota() {
                 let mut journal = plan.journal.clone();
                 journal.note_shortage(step, Shortage::SecretQuota, error, now);
@@ -166,6 +167,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             REQUEUE_SETTLED
         }
         Next::Wait { reason, requeue_after } => {
+            // `blocked` emits one warning for each new reason. A wait deserves one only if a step has failed.
             let failed = Some(reason).filter(|reason| reason.code() == ConditionReason::StepFailed);
             memory.blocked(runtime, failed).await;
             (*requeue_after).clamp(REQUEUE_IN_PROGRESS, REQUEUE_SETTLED)
@@ -293,6 +295,8 @@ async fn take_step<R: MemberRuntime>(
     step: &Step,
     why: &Reason,
 ) -> Result<Outcome, Error> {
+    // A new cluster does not use the volumes of an earlier one with its name. The user is warned of them when the
+    // bootstrap is recorded, not at each of its steps.
     if *why == Reason::Bootstrap && matches!(step, Step::Record { .. }) {
         warn_of(runtime, plan, ConditionType::VolumesLeft, EventReason::VolumesLeft).await;
     }
@@ -308,7 +312,8 @@ async fn take_step<R: MemberRuntime>(
     let mut journal = plan.journal.clone();
     let now = runtime.observer().now();
     let result = match result {
-        // The user has named this file, so nothing else can be restored. It may be repaired.
+        // Unusable data is normally rejected, so that the next plan chooses other data. Outside a recovery, the user
+        // has named this file and there is no alternative. The step fails and is retried, as the file may be repaired.
         Err(Error::Unusable(defect)) if journal.recovery.is_none() && restores_plain_file(step) => Err(Error::refused(
             format!("correct this, or choose another backup: {}", defect.cause),
         )),

@@ -27,6 +27,7 @@ pub(super) async fn run_steps(stage: &mut Stage, writer: &mut Writer) -> anyhow:
     stage.step("Enable the continuous backup, delete a prefix, and undelete it");
     stage.continuous = true;
     stage.write_manifest()?;
+    // Any revision will do: this waits until recording has started, so that the archive gets the following writes.
     stage.wait_for_archive(1).await?;
     let mut client = connect(stage).await?;
     let puts = (0..KEYS).map(|number| TxnOp::put(format!("{PREFIX}orders/{number}"), "paid", None));

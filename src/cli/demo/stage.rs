@@ -176,6 +176,7 @@ impl Stage {
             )?;
         }
 
+        // The running operator must never read a partly written manifest.
         let temporary = self.directory.join("demo.yaml.new");
         std::fs::write(&temporary, text)?;
         std::fs::rename(&temporary, &self.options.file)?;
@@ -287,6 +288,7 @@ impl Stage {
         loop {
             self.read_events(&self.layout(), 0);
             let objects: Vec<EtcdBackup> = backups::objects(&self.layout())?;
+            // There is only one EtcdBackup so far: a later step adds the policy.
             let status = objects.into_iter().find_map(|object| object.status);
             if let Some(status) = status {
                 match (status.phase, status.artifact, status.verified) {

@@ -33,6 +33,7 @@ pub fn problem(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
 pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
     let archive = policy.archive().cloned().unwrap_or_default();
     let lag = archive.lag_seconds.map(|lag| match lag.unsigned_abs() {
+        // `rounded` would only say "less than a minute".
         seconds @ ..60 => format!("{seconds} s"),
         seconds => rounded(Duration::from_secs(seconds)),
     });

@@ -227,6 +227,7 @@ impl Collector {
         let (mut clusters, mut forecasts) = (Vec::new(), 0);
         for listed in matching.by_ref().take(SHOWN_MAX) {
             let key = (listed.cluster.namespace.clone(), listed.cluster.name.clone());
+            // `record_sizes` may have forgotten a deleted cluster since the list was read.
             let Some(known) = state.clusters.get_mut(&key) else {
                 continue;
             };
@@ -327,6 +328,8 @@ impl Collector {
 
     fn cluster<'a>(&self, listed: &'a Listed, known: &Known) -> ClusterData<'a> {
         let (cluster, status) = (&listed.cluster, &listed.cluster.status);
+        // The last forecast is kept when it is no longer renewed, so it may describe steps that are done. Without a
+        // current and successful forecast, the page shows only the next action from the status.
         let is_current =
             |plan: &&Determined<ClusterPlan>| !listed.is_settled() && clock::since(plan.ended) < PLAN_MAX_AGE;
         let plan = known.plan.latest.as_ref().filter(is_current);
@@ -339,6 +342,7 @@ impl Collector {
             .unwrap_or_default();
         let members =
             (status.members.iter()).map(|member| view::member(member, pids.get(&member.name).copied(), now()));
+        // The load is not measured without a ready member, so the last result would be stale.
         let load = if status.ready_replicas > 0 {
             known.load.latest.as_ref()
         } else {

@@ -225,6 +225,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
     };
     let is_blocked = status.plan.as_ref().is_some_and(|plan| plan.blocked_by.is_some());
     let available = status.condition(ConditionType::Available);
+    // `Started` tells an outage from a cluster that is not meant to serve, or not yet.
     let is_unavailable = available.is_some_and(|found| found.is_false()) && is_true(ConditionType::Started);
     let is_recovering =
         status.recovery.as_ref().is_some_and(|recovery| recovery.acting) && stalled_restore(status).is_none();
@@ -394,6 +395,7 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
                 }
                 _ => "Approve or withdraw the restore",
             };
+            // The members' messages already have the evidence.
             let plan = recovery.plan.split("; evidence: ").next().unwrap_or_default();
             tasks.push(Task {
                 text: format!("{first}: {plan}"),
@@ -417,6 +419,7 @@ pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[Strin
         (_, None) => {}
     }
 
+    // The verdict lists all problems. These are repeated as tasks for the user.
     const ACTIONABLE: [ConditionType; 12] = [
         ConditionType::VolumesProtected,
         ConditionType::AuthenticationEnabled,

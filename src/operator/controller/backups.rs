@@ -94,7 +94,8 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
         };
         let result = Box::pin(pass.reconcile(&cached, &mut permit)).await;
 
-        // After an error, a job that was running is assumed to continue.
+        // `activity` is `None` if this pass has learned nothing about the pod. If an error is the reason, a job that
+        // was active is assumed to continue while its pod exists.
         let activity = pass.runtime.activity();
         let is_active = |purpose, was_active: bool| {
             activity.map_or_else(
@@ -107,6 +108,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
         if permit.is_some() && !is_active(Purpose::Check, true) {
             permit = None;
         }
+        // A backup that was exempt from the queue also counts against the limit while it runs.
         slot = is_taking.then(|| slot.unwrap_or_else(|| context.backup_workers.queue.occupy()));
 
         let pause = match result {
@@ -254,6 +256,8 @@ impl<'a> Pass<'a> {
         );
         let is_check = matches!(&next, Next::Start(attempt) if attempt.purpose == Purpose::Check);
         let has_check_pod = self.runtime.has_pod(Purpose::Check);
+
+        // Permits limit concurrent checks: after a restart or a change of a Secret, all backups may be due at once.
         if is_check && permit.is_none() {
             *permit = self.context.backup_workers.checks.try_acquire().ok();
         }
@@ -261,6 +265,7 @@ impl<'a> Pass<'a> {
             // An existing pod is supervised even without a permit.
             _ if has_check_pod => {}
             _ if is_check && permit.is_none() => return Ok(Some(REQUEUE_WAITING)),
+            // An idle backup needs no API request, unless a recent job may have left a pod to delete.
             Next::Wait(pause) if !may_have_pod(cached, self.runtime.now()) => return Ok(Some(pause)),
             _ => {}
         }

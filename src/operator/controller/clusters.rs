@@ -135,6 +135,9 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
                 failures += 1;
                 tracing::warn!(cluster = %key, error = message, "reconcile failed, retrying in {pause:?}");
                 Box::pin(current.report(&message)).await;
+
+                // A status that is no longer updated must not stay healthy. This worker does not own the status if
+                // another operator manages the cluster, or if the object was created again in the meantime.
                 let latest = context.clusters.get(&key);
                 if let Some(object) =
                     latest.filter(|object| !is_elsewhere && object.uid().as_ref() == Some(&current.uid))

@@ -271,7 +271,8 @@ impl Election {
                 self.gate.set(Some(started + self.config.deadline));
                 Ok(true)
             }
-            // Another candidate was faster. A conflict on a renewal means that only the metadata has changed.
+            // Another candidate was faster. A conflict on a renewal may be a mere edit of the metadata, so it is
+            // returned as an error, which is retried. `false` would end the leadership.
             Err(kube::Error::Api(status)) if status.code == 409 && action == Action::Acquire => Ok(false),
             Err(error) => Err(error),
         }

@@ -256,6 +256,7 @@ impl Objects {
             // The owner of an external cluster decides how many members it has.
             let voters = cluster.status.as_ref().map_or(0, |status| status.replicas);
             let replicas = match cluster.spec.external {
+                // 0 means hibernation, and would silence alerts while no voter is known.
                 Some(_) => voters.max(1),
                 None => cluster.spec.replicas,
             };
@@ -349,6 +350,7 @@ impl Objects {
                 update(&mut verified_by_policy, policy_of(backup));
             }
             if let Some(run) = convert::run(backup).filter(|run| run.phase == Phase::Completed) {
+                // Backups have the same `purpose` if they replace each other: those of one policy, or of one cluster.
                 let newest = completed.entry(purpose(backup)).or_insert(run.scheduled);
                 *newest = (*newest).max(run.scheduled);
             }
@@ -397,6 +399,9 @@ impl Objects {
             if let Some(at) = seconds(status.next_schedule_time.as_deref()) {
                 next.samples.push((labels(backup.as_ref()), at));
             }
+
+            // An alert fires if the scheduled time stays ahead of the verified time. A policy that is suspended or does
+            // not verify would never catch up, so it has neither metric.
             let verifies = backup.spec.verify != Verify::None && backup.spec.suspend != Some(true);
             if let Some(at) = seconds(status.last_schedule_time.as_deref())
                 && verifies

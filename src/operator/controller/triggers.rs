@@ -25,8 +25,8 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
             fleet.forget(deleted);
         }
         let needs_reconcile = clusters::needs_reconcile(&change);
-        // A policy is kept for the last backup of its cluster, and may have been created first. A backup waits for a
-        // healthy member.
+        // Policies depend on their cluster: one may have been created before it, or hold a finalizer until the
+        // cluster's last backup is taken. A pending backup can start once a member serves.
         if needs_reconcile || clusters::starts_serving(&change) {
             for backup in known_backups.of_cluster(change.key) {
                 backup_workers.wake(&Key::of(backup.as_ref()));
@@ -56,8 +56,8 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     });
 
     let (cluster_workers, _) = workers();
-    // As in a live list: claims outlive their cluster, and the tools that restore or relabel them may change other
-    // labels.
+    // Claims are selected by the cluster label alone, as in a live list. They outlive their cluster, and the tools that
+    // restore or relabel them may change the other labels.
     watches.selected(CLUSTER, &watched.claims, trim, move |change| {
         let claim = change.now.or(change.before);
         wake(
@@ -69,6 +69,7 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
 
     let ((cluster_workers, _), pods) = (workers(), watched.pods.clone());
     let known_clusters = context.clusters.clone();
+    // This watch only fills a cache, which the next observation of a cluster reads.
     let is_terminating = |volume: PersistentVolume| volume.metadata.deletion_timestamp.is_some();
     watches.optional(&watched.terminating_volumes, is_terminating, |_| {});
     watches.optional(&watched.nodes, trim_node, move |change| {

@@ -210,12 +210,14 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
         let config = config.timeout(WATCH_SECONDS).page_size(100);
         let mut failure: Option<WatchFailure> = None;
         let task = format!("watch of {}", self.name);
-        // A relist comes in any case, and either succeeds or fails.
+        // Even without changes, every relist yields an event or an error. A longer silence means that this task is
+        // stuck.
         let handle = self.watchdog.watch(task, RELIST_INTERVAL + RELIST_JITTER + RETRY_MAX);
 
         loop {
             let mut events = pin!(watcher(api.clone(), config.clone()));
             let mut seen = BTreeSet::new();
+            // Each watch derives an offset from its name, so that they do not all relist at once.
             let spread = u64::from_str_radix(&short_hash(&self.name), 16).unwrap_or_default();
             let spread = Duration::from_millis(spread % 60_000).min(RELIST_JITTER);
             let mut relist = pin!(clock::sleep(RELIST_INTERVAL + spread));
@@ -225,7 +227,8 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
                     biased;
                     () = &mut relist => break,
                     event = events.next() => event,
-                    // A resumed watch may have no event to deliver, so a period without errors counts as recovery.
+                    // A resumed watch may have no event to deliver, so a period without errors counts as recovery. If a
+                    // list is needed, the cache stays stale until that list is complete.
                     () = clock::sleep(RECOVERED_AFTER),
                         if failure.as_ref().is_some_and(|failure| !failure.needs_list) =>
                     {

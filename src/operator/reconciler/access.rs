@@ -209,7 +209,8 @@ fn permission(granted: &Granted) -> Permission {
 }
 
 async fn apply(member: &Member, change: AccessChange, users: &Users) -> Result<(), etcd_client::Error> {
-    // Nobody knows a random password. It keeps the user able to get a real one later.
+    // etcd cannot add a password to a user that was created without one. If the password is not known yet, the user
+    // gets a random one, which can be changed later.
     let password_of = |user: &str| {
         users
             .passwords

@@ -249,7 +249,8 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
         Next::Start(attempt) => return start(runtime, object, &attempt).await.map(Some),
         Next::SetPhase(phase) => {
             status.phase = Some(phase);
-            // Nothing is waited for any more. The failure of the previous attempt stays until this one has ended.
+            // The job is running, so a `Ready` condition that explains a wait is removed with its message. `Retrying`
+            // reports the previous attempt's failure, and stays until this attempt has ended.
             let waits = status.conditions.extract_if(.., |known| {
                 known.kind == ConditionType::Ready && known.reason != ConditionReason::Retrying
             });
@@ -263,6 +264,7 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
         Next::ReportBlocked(purpose, why) => report_blocked(runtime, object, purpose, &why).await?,
         Next::DeleteJob(job) => {
             runtime.delete_job(object, &job).await?;
+            // The job was already being deleted. Requeuing at once would spin until it is gone.
             if job.terminating {
                 return Ok(Some(REQUEUE_WAITING));
             }
@@ -313,6 +315,8 @@ async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Atte
             runtime.release(object).await?;
             return Ok(REQUEUE_WAITING);
         }
+        // A check or a removal that cannot start counts as a retryable failure. Only a missing encryption key is a
+        // defect, which means that the stored backup cannot be restored.
         (Some(obstacle), _) => {
             let defect = matches!(obstacle, Obstacle::KeyMissing(_)).then(|| ConditionReason::KeyMissing.to_string());
             record(
@@ -417,6 +421,8 @@ async fn report_blocked(
         Purpose::Take | Purpose::Remove | Purpose::Record => (ConditionType::Ready, ConditionStatus::False),
     };
 
+    // `pod_problem` reads the first `PodBlocked` condition, so one left by a job with another purpose would hide this
+    // one.
     status
         .conditions
         .retain(|known| known.kind == kind || known.reason != ConditionReason::PodBlocked);

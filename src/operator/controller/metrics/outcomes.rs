@@ -33,6 +33,7 @@ pub(super) fn encode(objects: &Objects, encoder: &mut DescriptorEncoder) -> Resu
 
         let is_starting = match status.and_then(|status| status.condition(ConditionType::Started)) {
             Some(started) => started.reason == ConditionReason::Starting,
+            // The status is new or from an earlier release. A cluster ID then shows that the cluster has served.
             None => status.is_none_or(|status| status.cluster_id.is_none()),
         };
         starting

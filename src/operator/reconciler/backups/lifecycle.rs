@@ -116,7 +116,10 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
                 true,
             )),
         ),
+        // No artifact is recorded, so there is nothing to remove.
         Purpose::Remove if object.artifact_key().is_none() => Next::Release,
+        // A check needs no backoff, because `until_check` includes the pause after a failure. Recorders and probes
+        // belong to policies, and never get here.
         Purpose::Check | Purpose::Record | Purpose::Probe => Next::Start(attempt),
         Purpose::Take | Purpose::Remove => match retry_time(&status).map(|at| at.since(now)) {
             Some(left) if !left.is_zero() => Next::Wait(left),
@@ -282,12 +285,14 @@ pub fn record(
             started_at,
             ..outcome.status.clone()
         };
+        // Storing the backup counts as its first check. Otherwise the input hash could make one due at once.
         note_check(&mut status);
         return (status, Some(event));
     };
 
     status.failures = attempt.number;
-    // The time of the condition is that of this failure.
+    // The backoff starts at the transition time of `Ready`. The condition is removed first, because `set_condition`
+    // would keep the time of the previous failure.
     status.conditions.retain(|known| known.kind != ConditionType::Ready);
     let event = record_failure(&mut status, attempt, outcome, why, now);
 

@@ -25,6 +25,7 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         report(runtime, object, status, invalid).await?;
         return Ok(RESYNC);
     }
+    // The conversion needs a creation time and a valid schedule. An invalid spec was reported above.
     let Some(policy) = convert::policy(object, now) else {
         return Ok(RESYNC);
     };
