@@ -97,12 +97,12 @@ impl Load {
     /// set.
     pub async fn measure(members: &[(String, Member)], sample: Option<(&str, Duration)>) -> Result<Load, Error> {
         let responses = join_all(members.iter().map(|(_, member)| member.statistics())).await;
-        let (mut tables, mut counted) = (<[Table; 3]>::default(), false);
+        let (mut tables, mut has_statistics) = (<[Table; 3]>::default(), false);
         let (mut unknown, mut upstream, mut failure) = (Vec::new(), None, None);
         for ((name, member), response) in members.iter().zip(responses) {
             match response {
                 Ok(statistics) => {
-                    counted = true;
+                    has_statistics = true;
                     let seconds = statistics.milliseconds as f64 / 1000.0;
                     for (table, rows) in
                         tables
@@ -124,15 +124,12 @@ impl Load {
         }
 
         match (upstream, failure) {
-            _ if counted => {}
+            _ if has_statistics => {}
             (Some(member), _) => {
                 unknown = vec![NOT_COUNTED.to_owned()];
                 if let Some((prefix, time)) = sample {
-                    merge(
-                        &mut tables[1],
-                        watch_writes(member, prefix, time).await?,
-                        time.as_secs_f64(),
-                    );
+                    let [_, writes, _] = &mut tables;
+                    merge(writes, watch_writes(member, prefix, time).await?, time.as_secs_f64());
                 }
             }
             (None, Some(error)) => return Err(error),
@@ -144,7 +141,7 @@ impl Load {
             clients,
             writes,
             reads,
-            sampled: !counted && upstream.is_some(),
+            sampled: !has_statistics && upstream.is_some(),
             unknown,
         })
     }

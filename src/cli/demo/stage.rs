@@ -156,7 +156,8 @@ impl Stage {
                 s3_server::SECRET_KEY,
             )?;
             let policy = (POLICY, "  schedule: '@daily'\n  continuous:\n    interval: 1s\n");
-            for (name, fields) in [(BACKUP, "")].into_iter().chain(self.continuous.then_some(policy)) {
+            let single_backup = (BACKUP, "");
+            for (name, fields) in [single_backup].into_iter().chain(self.continuous.then_some(policy)) {
                 write!(
                     text,
                     "---\napiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata:\n  name: {name}\nspec:\n\
@@ -285,8 +286,9 @@ impl Stage {
 
     pub async fn wait_for_backup(&mut self, timeout: Duration) -> anyhow::Result<Backup> {
         let end = Instant::now() + timeout;
+        let original_cluster = 0;
         loop {
-            self.read_events(&self.layout(), 0);
+            self.read_events(&self.layout(), original_cluster);
             let objects: Vec<EtcdBackup> = backups::objects(&self.layout())?;
             // There is only one EtcdBackup so far: a later step adds the policy.
             let status = objects.into_iter().find_map(|object| object.status);

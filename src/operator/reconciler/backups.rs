@@ -436,10 +436,8 @@ async fn report_blocked(
     );
     (status.phase, status.message) = (Some(object.phase()), Some(why.to_owned()));
 
-    let event = object
-        .pod_problem()
-        .is_none()
-        .then(|| Event::warning(EventReason::PodBlocked, why));
+    let is_newly_blocked = object.pod_problem().is_none();
+    let event = is_newly_blocked.then(|| Event::warning(EventReason::PodBlocked, why));
     publish(runtime, object, status, event).await
 }
 
