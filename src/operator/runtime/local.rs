@@ -427,6 +427,7 @@ impl LocalRuntime {
             Next::Settled | Next::Wait { .. } | Next::Blocked { .. } => None,
         };
 
+        // Learners are omitted too, because they serve no clients.
         let own = self
             .observer
             .record
@@ -459,6 +460,7 @@ impl LocalRuntime {
         };
         if self.observer.desired.tls.client.is_some() || external.is_some_and(|external| external.secret.is_some()) {
             let tls = self.observer.layout.file("tls");
+            // The Secret of an external cluster may have only a CA. Then only `CACERT` is exported.
             let has_certificate = self.observer.desired.tls.client.is_some() || tls.join("client.crt").exists();
             let files = [("CACERT", "ca.crt"), ("CERT", "client.crt"), ("KEY", "client.key")];
             for (variable, file) in files.into_iter().take(if has_certificate { 3 } else { 1 }) {

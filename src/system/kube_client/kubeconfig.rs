@@ -86,6 +86,7 @@ pub(super) fn normalize(file: &mut Kubeconfig) {
             .and_then(|path| std::fs::read_to_string(path).ok())
         {
             user.token = None;
+            // kube would not trim the file, so it gets the trimmed token instead.
             if text.trim() != text {
                 (user.token, user.token_file) = (Some(text.trim().into()), None);
             }

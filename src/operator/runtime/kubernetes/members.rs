@@ -86,6 +86,7 @@ impl Members<'_> {
                 writer: self.writer,
             };
             volume.state.provenance = jobs.restore_data(member, create).await?;
+            // The restore is complete, so the volume now counts as one on which a member has run.
             (volume.state.started, volume.state.wrote) = (true, true);
             self.write_state(member, &volume.uid, volume.state.clone()).await?;
         }
@@ -114,10 +115,12 @@ impl Members<'_> {
         }
 
         self.save_volume(member, state).await?;
+        // A resize that failed for the previous pod may be tried again for the new one.
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
 
         let mut pod = self.observer.render.pod(member, start);
-        // A moving member that tolerates every taint could otherwise be scheduled on the node that is being drained.
+        // Only a move sets `apart_from`. If its pod tolerates every taint, it could be scheduled on the node that is
+        // being drained.
         if matches!(start, StartMode::Join { placement, .. } if !placement.apart_from.is_empty())
             && let Some(spec) = &mut pod.spec
             && spec.tolerations.iter().flatten().any(scheduling::tolerates_drains)

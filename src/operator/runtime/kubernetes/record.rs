@@ -130,6 +130,7 @@ impl Record {
     ) -> Result<(), Failure> {
         let text = JournalRecord::from(journal);
         self.journal = journal.clone();
+        // Other operators learn from the record which release manages the cluster, so a new one is always written.
         let is_same_release = self.release.as_ref() == release;
         if self
             .written

@@ -441,6 +441,7 @@ impl BackupRuntime for LocalBackups {
         let handle = AbortOnDropHandle::new(tokio::spawn(async move {
             let on_verify = || shared.lock().state = JobState::Verifying;
             let work = async {
+                // Every `Record` job returns here. It gets no stop signal, because dropping the handle aborts it.
                 if let Some(recorder) = recorder {
                     return recorder
                         .run(std::future::pending())

@@ -58,6 +58,7 @@ impl LocalRuntime {
         if let Some(side) = desired.tls.client.as_ref()
             && desired.issues_client_certificates()
         {
+            // Nothing can be issued until `Ensure::Certificates` has created the CA.
             let Some(ca) = files::read_json::<CertificateAuthority>(&super::secure::ca_file(layout, CLIENT))? else {
                 return Ok(Vec::new());
             };

@@ -90,6 +90,7 @@ impl LocalObserver {
             .and_then(|external| external.secret.as_deref())
             .map(|name| self.manifests.access(name));
         let access = access.transpose()?;
+        // Without a source in the spec, as after a handover, external members are reached like the operator's own.
         let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
 
         // The preconditions of an adoption are checked until the first new member has joined.
@@ -152,6 +153,8 @@ impl LocalObserver {
             identity.map(|identity| Access { ca_bundle, identity })
         };
 
+        // The first CA is that of the adopted cluster. Without it, only a certificate that the user supplies can be one
+        // that the old members trust.
         match (&side.issuer, self.first_ca(PEER, side)?) {
             (_, Some(ca)) => Ok(issue(ca)?),
             (Issuer::Secret { name, .. }, None) => {

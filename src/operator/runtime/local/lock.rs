@@ -35,6 +35,7 @@ impl Lock {
     pub async fn take(directory: &Path) -> Result<Lock, Error> {
         files::make_directory(directory)?;
         let path = directory.join("lock");
+        // The file has the pid of the current holder, so it is truncated only after it is locked.
         let mut unlocked = OpenOptions::new()
             .read(true)
             .write(true)
@@ -43,6 +44,7 @@ impl Lock {
             .open(&path)
             .map_err(failed("open", &path))?;
 
+        // The lock is retried, because `holder` or the child of a killed operator may have it for a moment.
         let start = clock::now();
         let mut file = loop {
             match Flock::lock(unlocked, FlockArg::LockExclusiveNonblock) {

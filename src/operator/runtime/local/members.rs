@@ -223,6 +223,7 @@ impl LocalRuntime {
         )?;
         let running = RunningProcess { process, exit };
         self.observer.processes.insert(member.to_owned(), running);
+        // The connection to the previous process would wait out its back-off before it dials again.
         self.observer
             .connections
             .forget(&arguments::client_url(&self.observer.desired, &volume.ports));

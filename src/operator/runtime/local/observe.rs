@@ -93,6 +93,7 @@ impl LocalObserver {
 
         observed.running_settings = running_settings::source(&desired, &observed).and_then(|member| {
             let journal = &observed.journal;
+            // This member does not have the desired settings yet, so during an upgrade it runs the previous program.
             let program = journal
                 .previous_program
                 .clone()
@@ -107,6 +108,7 @@ impl LocalObserver {
         });
 
         observed.defrag_tick = self.defrag_tick;
+        // The planner requires one name more than there are replicas.
         observed.fresh_names = self.fresh_names(&desired.name, desired.replicas as usize + 1);
         Ok(observed)
     }
@@ -140,6 +142,7 @@ impl LocalObserver {
             (_, Presence::Inaccessible(_)) => Data::Unknown,
         };
 
+        // The member counts as unhealthy for this reason until the caller has queried it.
         let why = match (&seen, &presence) {
             (_, Presence::Inaccessible(why)) => why.clone(),
             (Seen::Running { .. }, _) => String::new(),
@@ -172,6 +175,7 @@ impl LocalObserver {
             access_denied: None,
             opening_progress: None,
             volume: Volume {
+                // A directory that is only inaccessible, such as one on an unmounted disk, may come back.
                 deleted: !directory && presence == Presence::Absent,
                 ..state.observed(&volume.uid, Timestamp(volume.created))
             },
@@ -251,7 +255,7 @@ impl LocalObserver {
                 .get(name)
                 .is_some_and(|health| health.status == HealthStatus::Healthy);
             let settled = served || at.since(record.since) >= EARLY_EXIT;
-            // It may have served between two observations.
+            // It may have served between two observations. Its count, and so its back-off, then stays low.
             let came_up = settled || process::log_contains(&self.layout.of(name, "log"), record.log_from, READY);
             let more = record.restarts.saturating_add(1);
             record.restarts = match (settled, came_up) {

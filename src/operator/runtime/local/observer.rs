@@ -110,6 +110,7 @@ impl LocalObserver {
                 &cluster.spec,
                 journal::load(&self.layout)?.cluster_id.is_some(),
             );
+            // A cluster without volumes has no data that the change could harm.
             if !errors.is_empty() && !self.record.volumes.is_empty() {
                 rejected = Some(
                     convert::Invalid {
@@ -122,6 +123,8 @@ impl LocalObserver {
             }
         }
 
+        // The manifest has no status or creation time, so they come from the policy's stored object. A new policy needs
+        // a creation time too, because its schedule starts then.
         let mut policies = manifests.backups.clone();
         for policy in policies.iter_mut().filter(|backup| backup.spec.schedule.is_some()) {
             let known: Option<EtcdBackup> = files::read_json(&backups::file(&self.layout, &policy.name_any()))?;

@@ -118,6 +118,7 @@ fn ensure_side(
         }
         Issuer::SelfSigned => {}
     }
+
     let (policy, now) = (policy(side, tls), SystemTime::now());
     let title = title(desired, side);
     let file = ca_file(layout, side);
@@ -125,6 +126,9 @@ fn ensure_side(
         Some(ca) => ca,
         None => CertificateAuthority::create(&title, &policy, now)?,
     };
+
+    // A rotation advances only after all members have read the files of its current stage. The stage began no later
+    // than the last change of the CA file.
     let changed = std::fs::metadata(&file).and_then(|meta| meta.modified()).ok();
     let reload_time = if ca.is_revoking { REVOCATION_PAUSE } else { RELOAD_TIME };
     let all_read = changed.is_some_and(|changed| match (desired.engine, ca.stage()) {
@@ -132,7 +136,8 @@ fn ensure_side(
         (Engine::Etcd, RotationStage::Distributing) => running.iter().all(|started| *started > timestamp_of(changed)),
         _ => now.duration_since(changed).is_ok_and(|age| age > reload_time),
     });
-    // All certificates were replaced in the reconciliation in which the current CA started to sign.
+    // Dropping the previous CA needs no check of the certificates: the loop below replaced them all when the current CA
+    // started to sign.
     if ca.advance(&title, &policy, now, all_read)? {
         messages.push(format!("{} CA: {}", side.name, describe(&ca)));
     }
@@ -148,6 +153,7 @@ fn ensure_side(
         messages.extend(why.map(|why| format!("issued a new {} certificate for {member}: {why}", side.name)));
         files::write(&tls.join(side.bundle), bundle.as_bytes())?;
     }
+
     if side == CLIENT {
         // With etcd's auth the common name is the user (etcd server/auth/store.go, AuthInfoFromTLS): the operator is
         // root, so that it can maintain a cluster that has auth enabled.

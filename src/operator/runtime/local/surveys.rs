@@ -61,6 +61,7 @@ impl LocalObserver {
 
         let stores = self.cluster_stores()?;
         for job in jobs {
+            // A job whose store is no longer known gets no task.
             let (Ok(access), false) = (stores.access(&job.store), self.surveys.contains_key(&job.id)) else {
                 continue;
             };

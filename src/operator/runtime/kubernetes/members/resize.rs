@@ -22,7 +22,7 @@ const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Members<'_> {
     /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports
-    /// that. Otherwise checks that it can be replaced, and fails with a [`Veto`] if it cannot.
+    /// that. Returns false if the pod must be replaced instead, and fails with a [`Veto`] if it cannot be.
     pub(crate) async fn resize(&mut self, member: &str) -> Result<bool, Error> {
         let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(false);
@@ -38,7 +38,7 @@ impl Members<'_> {
         let health = self.observer.health.get(member);
         let is_unhealthy = health.is_some_and(|health| health.status != HealthStatus::Healthy);
         if !pods::in_service(&live) && is_unhealthy {
-            // It serves nobody, so it has nothing to lose.
+            // The member serves no clients, so it may be stopped without the checks below.
             return Ok(false);
         }
 

@@ -35,7 +35,8 @@ impl Members<'_> {
         }
 
         let has_data = record.volumes.values().any(|volume| volume.state.wrote);
-        // A user who deletes a pending claim wants a new attempt, also for the others.
+        // A user who deletes a pending claim wants a new attempt, also for the others. The bootstrap can start over
+        // only while no member has written.
         let retry = !has_data && untouched.iter().any(|(_, live)| live.is_none());
         let (mut recreated, mut deleted) = (Vec::new(), Vec::new());
         for (name, live) in untouched {

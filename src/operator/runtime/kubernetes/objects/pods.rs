@@ -85,8 +85,8 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
 
     if containers::have_all_ended(pod) {
         let ended = container_of(pod).and_then(|container| container.state.as_ref()?.terminated.clone());
-        // The kubelet has rejected the pod. Without a pause, it would be recreated several times a second, and the
-        // status would rarely show the cause.
+        // If the pod has ended without a terminated container, the kubelet has rejected it. Without a pause, it would
+        // be recreated several times a second, and the status would rarely show the cause.
         if ended.is_none() && at.since(created) < REJECTION_PAUSE {
             return Process::Pending {
                 since: created,
@@ -134,7 +134,8 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
                 reason: format!("its node has restarted; {}", pending_reason(pod, containers::MEMBER)),
             };
         }
-        // Its restart count no longer grows, so it would never be seen to fail.
+        // The restart count does not grow while the kubelet cannot create the container. Reported as `Exited`, the
+        // member would never be seen to fail.
         let obstacle = state.waiting.and_then(|waiting| waiting.reason).unwrap_or_default();
         if CANNOT_CREATE.contains(&obstacle.as_str()) {
             return Process::Pending {

@@ -91,6 +91,7 @@ impl KubernetesObserver {
         }
         problems.extend(self.diagnose(&record, &members, at));
 
+        // No backup pod can start in a terminating namespace, so the deletion must not wait for one there.
         let needs_backup = render.desired.deletion_policy == DeletionPolicy::SnapshotThenDelete;
         if render.desired.deleting.is_some() && needs_backup {
             self.chores.push(Chore::ProbeNamespace);
@@ -101,6 +102,7 @@ impl KubernetesObserver {
         let mut state = ClusterState {
             members,
             retired: retired_volumes(&record, &claims),
+            // The planner requires one name more than there are replicas.
             fresh_names: self.fresh_names(&claims, render.desired.replicas as usize + 1),
             journal: record.journal,
             backups,
@@ -177,6 +179,7 @@ impl KubernetesObserver {
                 continue;
             }
 
+            // A claim with the same name but another uid is not this member's volume.
             let claim = claims
                 .get(name)
                 .filter(|claim| claim.uid().as_deref() == Some(&volume.uid));
@@ -304,6 +307,7 @@ impl KubernetesObserver {
             Some(claim) => self.binding(claim).await,
             None => Default::default(),
         };
+        // Without a scheduled pod, the member's node is the one that its volume is bound to, if any.
         let node_name = pod
             .map(pods::node_name)
             .filter(|node| !node.is_empty())
@@ -324,6 +328,7 @@ impl KubernetesObserver {
             (None, false) => Data::Fresh,
         };
 
+        // The member counts as unhealthy for this reason until the caller has queried it.
         let why = match &process {
             Process::Running { .. } | Process::Pending { .. } => String::new(),
             Process::Absent if !state.started => "never started".to_owned(),
@@ -395,12 +400,13 @@ impl KubernetesObserver {
             }
         } else if let Some(pod) = pod
             && let Process::Exited { message, .. } = &member.process
+            // Settings that have never worked may keep a member from reading intact data, so its errors under them
+            // prove nothing.
             && self
                 .record
                 .as_ref()
                 .is_none_or(|record| record.journal.trusts_errors_of(member.template.as_deref()))
         {
-            // The journal has ruled out settings that never worked, which may keep a member from reading intact data.
             match pods::refusal(pod) {
                 Some(refusal) => state.refused = Some(refusal),
                 None if state.wrote && exit_log::found_no_data(message) => state.lost = true,
@@ -411,6 +417,7 @@ impl KubernetesObserver {
         member.volume.member_id = state.member_id;
         member.volume.cluster_id = state.cluster_id;
         if state != volume.state {
+            // `member.data` was derived from the previous state.
             if state.wrote && member.data == Data::Unknown {
                 member.data = Data::Present;
             }
@@ -421,6 +428,8 @@ impl KubernetesObserver {
                 member.data = refusal.into();
             }
 
+            // The state is stored on the claim and in the record. If the claim is deleted or replaced, only the record
+            // gets it.
             let is_live = |claim: &PersistentVolumeClaim| {
                 claim.metadata.deletion_timestamp.is_none() && claim.uid().as_deref() == Some(&volume.uid)
             };

@@ -39,6 +39,7 @@ impl KubernetesObserver {
                 .map_err(|why| Failure::Other(format!("{field}.endpoints: {why}")))?;
         }
 
+        // Without a source in the spec, as after a handover, external members are reached like the operator's own.
         let credentials = match external {
             Some(external) => Credentials::Other(self.external_access(external, field).await?),
             None => Credentials::Own,

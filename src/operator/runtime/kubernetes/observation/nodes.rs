@@ -105,7 +105,8 @@ impl KubernetesObserver {
             }
             Ok(None) => Binding::default(),
             Err(error) => {
-                // An operator without the permission could never release a drain that it holds.
+                // The planner blocks drains while the topology is `Unknown`, because the data might be on the node. A
+                // missing permission is not transient, so it would block them forever.
                 let is_forbidden = matches!(&error, kube::Error::Api(status) if status.code == 403);
                 self.nodes.error = Some(ReadError::Volume {
                     name,
@@ -243,6 +244,7 @@ impl KubernetesObserver {
             let node = describe(self.cached_node(name).as_deref());
             // `confirm_nodes` compares this state with the API server's before anything is changed.
             self.nodes.unconfirmed.insert(name.to_owned(), node.clone());
+            // Nodes are readable again. An error about a PersistentVolume may still apply.
             self.nodes
                 .error
                 .take_if(|error| matches!(error, ReadError::Node { .. }));

@@ -73,6 +73,7 @@ impl KubernetesObserver {
         settings: Arc<Settings>,
         environment: Arc<dyn Environment>,
     ) -> KubernetesObserver {
+        // This spec without replicas is a placeholder until `update` converts the object's.
         let mut desired = ClusterSpec::new(&object.name_any(), &object.uid().unwrap_or_default(), 0);
         desired.namespace = object.namespace().unwrap_or_default();
 

@@ -43,6 +43,7 @@ impl KubernetesObserver {
     /// Finds the jobs and the unfinished volume of a recovery that was withdrawn, and inspections that nothing waits
     /// for. They hold no data that exists nowhere else.
     pub(crate) fn find_abandoned_restores(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
+        // Without a stored journal, a restore that is still needed would look abandoned.
         let Some(record) = self.record.as_ref().filter(|record| !record.missing) else {
             return;
         };

@@ -147,6 +147,7 @@ impl Preflight<'_> {
                     .items
             }
         };
+        // A quota rejected the dry run, so it is unknown what the new RuntimeClass requires of a node.
         if let Some(class) = &next.unknown_class {
             return Err(Veto::RuntimeClassUnchecked(class.clone()).into());
         }

@@ -75,6 +75,7 @@ impl Render {
         for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
             container.image.clone_from(&program.image);
             container.image_pull_policy = self.pull_policy();
+            // Only upstream's image needs a command, because it has no entry point.
             container.command = (program.engine == Engine::Etcd).then(|| vec!["etcd".into()]);
         }
         pod

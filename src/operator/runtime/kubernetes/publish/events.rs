@@ -80,6 +80,7 @@ impl Correlator {
             self.pruned = Some(now);
             self.series
                 .retain(|_, series| now.duration_since(series.last_seen) < SERIES_TIMEOUT);
+            // After this time a budget is full again, so it is the same as a new one.
             self.budgets
                 .retain(|_, budget| now.duration_since(budget.refilled) < REFILL_INTERVAL * BURST);
         }

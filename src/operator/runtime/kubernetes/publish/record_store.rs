@@ -48,6 +48,8 @@ impl RecordStore {
             .iter()
             .any(|finalizer| finalizer == DATA_FINALIZER);
         let deleting = render.object.metadata.deletion_timestamp.is_some();
+        // The cached object may not show a finalizer that this store has just added. Kubernetes rejects new finalizers
+        // on an object that is being deleted.
         if !has_finalizer && !self.has_finalizer && !deleting {
             finalizer::set(writer, &render.desired, true).await?;
         }

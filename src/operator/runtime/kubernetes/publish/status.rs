@@ -124,7 +124,8 @@ impl Published {
             return Ok(());
         };
 
-        // The message keeps this error. Later ones are reported as events.
+        // Fields that already report a problem are left alone, so the status keeps the first error. Later ones are
+        // reported as events.
         let message = format!("the operator cannot manage the cluster, and this status is stale: {error}");
         if let Some(plan) = status.plan.as_mut().filter(|plan| plan.blocked_by.is_none()) {
             "observe the cluster again".clone_into(&mut plan.next_action);
