@@ -264,7 +264,8 @@ impl MemberRuntime for LocalRuntime {
     async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {
         match ensure {
             Ensure::Certificates { tls, members } => {
-                self.store_first_cas(tls, !members.is_empty()).map_err(Error::runtime)?;
+                let has_members = !members.is_empty();
+                self.store_first_cas(tls, has_members).map_err(Error::runtime)?;
                 let running: Vec<Timestamp> = self.observer.start_times();
                 let mut desired = ClusterSpec::clone(&self.observer.desired);
                 // While the engine changes, some members may still run upstream etcd. It reads its CAs only at its

@@ -110,7 +110,8 @@ impl Members<'_> {
                     pod.name_any()
                 )));
             }
-            apply::delete(&pods, &pod, ended.then_some(0)).await?;
+            let grace_seconds = ended.then_some(0);
+            apply::delete(&pods, &pod, grace_seconds).await?;
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
         }
 

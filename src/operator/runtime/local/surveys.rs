@@ -125,16 +125,17 @@ impl LocalObserver {
             }
         }
 
-        let written = |object: &EtcdBackup| {
+        let in_manifest = |object: &EtcdBackup| {
             let mut written = self.manifests.backups.iter();
             written.find(|written| written.metadata.name == object.metadata.name)
         };
         all.retain(|object| {
-            object.spec.schedule.is_none() || !object.is_of(&self.desired.name) || written(object).is_some()
+            let is_own_policy = object.spec.schedule.is_some() && object.is_of(&self.desired.name);
+            !is_own_policy || in_manifest(object).is_some()
         });
         // The file of a policy follows an edit of the manifest a moment later.
         for policy in all.iter_mut().filter(|object| object.spec.schedule.is_some()) {
-            if let Some(written) = written(policy) {
+            if let Some(written) = in_manifest(policy) {
                 policy.spec = written.spec.clone();
             }
         }

@@ -42,10 +42,12 @@ impl Members<'_> {
             return Ok(false);
         }
 
+        // The shape covers the settings that only a restart can change.
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
         // An earlier attempt may have changed the spec of the pod, and not its container.
         let is_unchanged = resources::equal(&current, desired) && !pods::is_resizing(&live);
-        if !same_shape || !(is_unchanged || self.resize_pod(member, &current, desired).await?) {
+        let is_updated_in_place = same_shape && (is_unchanged || self.resize_pod(member, &current, desired).await?);
+        if !is_updated_in_place {
             self.preflight().check_variables(&live, &next).await?;
             self.preflight().check_nodes(member, &live, &admitted).await?;
             return Ok(false);

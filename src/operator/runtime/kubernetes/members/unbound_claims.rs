@@ -22,8 +22,11 @@ impl Members<'_> {
             return Ok(());
         };
         // Only a cluster that was never bootstrapped is known to have no data on these claims.
-        if record.journal.cluster_id.is_some() || !self.observer.has_unusable_claims || !self.observer.confirm().await?
-        {
+        if record.journal.cluster_id.is_some() || !self.observer.has_unusable_claims {
+            return Ok(());
+        }
+        // The observation may come from stale watch caches.
+        if !self.observer.confirm().await? {
             return Ok(());
         }
 

@@ -172,14 +172,13 @@ impl KubernetesObserver {
             return None;
         }
 
-        // A drain waits only briefly for room.
-        let nodes = self
-            .all_nodes(if may_have_to_leave {
-                NODE_INTERVAL
-            } else {
-                LIST_INTERVAL
-            })
-            .await?;
+        // A drain waits only briefly for room, so it needs a more recent list.
+        let max_age = if may_have_to_leave {
+            NODE_INTERVAL
+        } else {
+            LIST_INTERVAL
+        };
+        let nodes = self.all_nodes(max_age).await?;
 
         let nodes = || nodes.iter().map(Arc::as_ref);
         let is_occupied = |node: &&Node| placed().any(|own| Some(&own.name) == node.metadata.name.as_ref());

@@ -61,7 +61,7 @@ impl KubernetesObserver {
             let is_idle = is_unbound(claim) || journal.has_failed_to_create(&claim.name_any());
             is_idle && (is_small || !storage.accepts(&classes(claim)))
         };
-        let is_decided = |name: &String| {
+        let should_continue_restore = |name: &String| {
             let is_initial = journal
                 .bootstrap
                 .as_ref()
@@ -76,18 +76,18 @@ impl KubernetesObserver {
             let is_partial = state_of(claim).is_some_and(|state| state.is_partial_restore());
             if is_ours
                 && is_partial
-                && !is_decided(name)
+                && !should_continue_restore(name)
                 && !record.volumes.contains_key(name)
                 && claim.metadata.deletion_timestamp.is_none()
             {
                 self.chores.push(Chore::DeleteClaim(Box::new(claim.clone())));
             }
             // A salvage pod is needed only while refused data has not been inspected yet.
-            if !record
+            let awaits_inspection = record
                 .volumes
                 .get(name)
-                .is_some_and(|volume| volume.state.refused.is_some() && volume.state.salvage.is_none())
-            {
+                .is_some_and(|volume| volume.state.refused.is_some() && volume.state.salvage.is_none());
+            if !awaits_inspection {
                 unneeded_salvage_pods.push(Names::work_pod(name, "salvage"));
             }
         }
@@ -97,8 +97,9 @@ impl KubernetesObserver {
             .filter(|pod| self.is_ours(*pod) && pod.metadata.deletion_timestamp.is_none())
             .collect::<Vec<_>>()
         {
-            let is_abandoned_restore =
-                |member: &String| pod.name_any() == Names::work_pod(member, "restore") && !is_decided(member);
+            let is_abandoned_restore = |member: &String| {
+                pod.name_any() == Names::work_pod(member, "restore") && !should_continue_restore(member)
+            };
             if unneeded_salvage_pods.contains(&pod.name_any())
                 || pod.labels().get(MEMBER).is_some_and(is_abandoned_restore)
             {
