@@ -222,6 +222,7 @@ impl CertificateAuthority {
         let mut params = CertificateParams::new(names.to_vec()).map_err(refused)?;
         params.distinguished_name = match usage {
             Usage::Member | Usage::Client => distinguished_name(DnType::CommonName, subject),
+            // etcd would take a common name for a user, but this client must log in.
             Usage::Connection => distinguished_name(DnType::OrganizationalUnitName, subject),
         };
         params.not_before = (now - CLOCK_SKEW).into();

@@ -70,6 +70,7 @@ impl CertificateAuthority {
             RotationStage::Stable => {
                 let end = expiry(&self.current.certificate, name)?;
                 let is_due = match policy.first_ca {
+                    // Generation 1 is the CA that the user has supplied, and the spec requests its rotation.
                     FirstCa::Replaced if self.generation == 1 => true,
                     // Others have issued certificates from this CA, so it is replaced only once it has expired.
                     FirstCa::Kept if self.generation == 1 => false,
@@ -223,8 +224,9 @@ impl CertificateAuthority {
 
         let not_after = timestamp(cert.validity().not_after.timestamp());
         if not_after <= now + policy.renew_before {
-            // Renewal does not help if the CA expires as well.
             let best = (now + policy.validity).min(timestamp(ca.validity().not_after.timestamp()));
+            // A certificate cannot outlive its CA. If the CA expires as well, a renewal gains next to nothing, and
+            // would be due again at once.
             if best > not_after + Duration::from_secs(60) {
                 return Some("the certificate expires soon".to_owned());
             }

@@ -170,6 +170,7 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
             .fold(branch.size_bytes, |sum, segment| sum.saturating_add(segment.bytes));
     }
 
+    // A window is shown as restorable, so it must start from a verified snapshot.
     for window in contents.windows(&timelines, &contents.bases(|manifest| manifest.verified.is_some())) {
         branches
             .entry(window.cluster_id.unwrap_or_default())

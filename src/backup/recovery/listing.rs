@@ -242,6 +242,7 @@ impl Listing {
         }
 
         match failure {
+            // Without any manifest, a store that cannot be read would look like one without backups.
             Some(error) if contents.manifests.is_empty() => Err(error),
             // A store that fails to list as well is down, which says nothing about single objects.
             Some(_) => Ok(store.list_each(&self.prefix, &mut drop).await?),

@@ -114,6 +114,7 @@ pub async fn execute(
         highest_revision: Some(plan.highest_revision),
         is_empty: false,
         verified_revision,
+        // In a directory, the file may be a member's database, with that member's log beside it.
         original: match &location.store {
             Store::Directory(root) => Some(root.join(&route.snapshot.key)),
             Store::S3(_) | Store::Cloud(_) => None,

@@ -50,7 +50,9 @@ impl ClusterStores {
         let is_referenced = |object: &EtcdBackup| {
             referenced.is_some() && [object.metadata.name.as_ref(), policy_name(object)].contains(&referenced)
         };
-        // A backup without an object is searched by its name in the cluster's own stores.
+        // The origin is the directory from which the cluster bootstraps. It is the cluster's own directory if the
+        // referenced backup has no object and must be found by name, or if the restore is optional, which brings the
+        // same cluster back after a loss.
         let origin = match objects.iter().find(|object| is_referenced(object)) {
             Some(object) => Some(directory_name(object)),
             None => restore
@@ -65,7 +67,8 @@ impl ClusterStores {
 
         let mut objects: Vec<&EtcdBackup> = objects.to_vec();
         objects.retain(|object| object.is_of(cluster) || Some(directory_name(object)) == origin);
-        // Policies come first, then the newest backups.
+        // A store is opened with the settings of the first object that names it. Policies have the current settings, so
+        // they come first, led by the continuous ones. Backups follow, newest first.
         objects.sort_by_cached_key(|object| {
             let spec = &object.spec;
             let created = std::cmp::Reverse(if spec.schedule.is_none() {
@@ -164,7 +167,7 @@ impl ClusterStores {
 
         let can_open = |(store, access): (&KnownStore, &Access)| {
             let key = &destination.encryption_secret_ref;
-            // An unencrypted backup can be read whatever the key of its store is.
+            // An unencrypted backup can be read whatever the key of its store is. A policy must have the same key.
             let has_key = *key == access.store.encryption_secret_ref || (key.is_none() && !is_policy);
             access.object.is_some() && store.cluster == cluster && access.store.is_same_place(&destination) && has_key
         };
@@ -275,6 +278,8 @@ impl ClusterStores {
                 .max()
                 .unwrap_or(0);
 
+            // Writes to a place that is still in use count for the store that has the policy. This map then stays
+            // empty, and the bound is `highest`.
             let mut last_by_policy: BTreeMap<&String, Timestamp> = BTreeMap::new();
             if !is_written {
                 let backups = store.backups.iter();

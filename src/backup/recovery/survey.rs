@@ -57,7 +57,9 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
     }
     let (question, location) = (&question, &location.with_hidden());
     let mut listing = read(location, &place, question).await?;
-    // Only the status reports an omission. A restore has found the objects, and need not wait for another listing.
+
+    // Only a survey for the status records links, and only the status reports objects that a listing omits. A restore
+    // has found the objects, and need not wait for another listing.
     let suspects = if question.records_links {
         listing.unlisted.as_slice()
     } else {
@@ -117,6 +119,7 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
                 incomplete: listing.incomplete.map(|incomplete| incomplete.why),
                 unrecorded,
                 omission: omission.map(|omission| omission.to_string()),
+                // This reports a path that has turned out to be one file.
                 only_key: match location.store {
                     Store::Directory(_) => location.key.clone(),
                     Store::S3(_) | Store::Cloud(_) => None,
@@ -162,11 +165,13 @@ async fn read(location: &StoreLocation, place: &Place, question: &Question) -> R
 
     let denial = match listing.refresh().await {
         Ok(()) => return Ok(listing),
+        // A transient failure is left to a retry, unless a manifest was read before it and can be reported.
         Err(error) if error.retryable() && listing.contents.manifests.is_empty() => return Err(error),
         Err(error) => error,
     };
 
     for key in keys {
+        // If this fallback fails too, the listing's error is the one to report.
         if add_object(&mut listing, key).await.is_err() {
             break;
         }

@@ -143,11 +143,13 @@ impl BackupJob {
         }
 
         match put(last).await {
-            // The key is unique, so an earlier attempt has left this object.
+            // The last of `self.keys` is unique to this backup, unless the user has chosen it. An object with that key
+            // can only be left from an earlier attempt, so it may be deleted.
             Err(store::Error::Exists { .. }) if self.location.key.is_none() && self.keys.last() == Some(last) => {
                 // It may also have left a manifest, which these credentials cannot read.
                 for key in [&format!("{last}{SUFFIX}"), last] {
                     match store.delete(key).await {
+                        // Object Lock keeps the data, but the object is hidden, so its key is free again.
                         Ok(()) | Err(store::Error::Locked { .. }) => {}
                         Err(error) => return Err(error),
                     }

@@ -61,6 +61,7 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
         store["allowHTTP"] = endpoint.starts_with("http://").into();
         store["endpoint"] = endpoint.into();
         if field == "s3" {
+            // Most services other than AWS require path-style URLs.
             store["forcePathStyle"] = true.into();
         }
     }

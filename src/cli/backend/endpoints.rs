@@ -26,6 +26,7 @@ impl Endpoints {
             Vec::new(),
         );
 
+        // One member list is enough. Endpoints that fail are kept, so that the command can report their errors.
         let mut list = None;
         for endpoint in &connections.endpoints {
             if let Ok(member) = connections.member(endpoint).await
@@ -36,6 +37,7 @@ impl Endpoints {
             }
         }
 
+        // A given URL may differ from the advertised one, so endpoints are matched to members by ID.
         let mut named: Vec<(u64, usize)> = Vec::new();
         for (at, endpoint) in connections.endpoints.iter().enumerate() {
             if let Ok(member) = connections.member(endpoint).await

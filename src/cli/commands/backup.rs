@@ -56,6 +56,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
             &existing,
         ),
     };
+    // The local backend uses the name as a file name, and has no API server to validate it.
     let is_plain = name.starts_with(char::is_alphanumeric) && !name.contains('/');
     anyhow::ensure!(is_plain, "--name {name:?} is not an object name: use a-z, 0-9 and -");
 

@@ -89,6 +89,7 @@ impl TimelinePass<'_> {
                 return Ok(());
             };
 
+            // The next segments can be skipped if a listed one already has their revisions.
             let mut skip_to = page.keys.last().and_then(|key| keys.skip(key));
             // If no replay continues after this page, jump to the start of the next one, or to the timeline's end.
             // `searched` prevents a second search for the same target.
@@ -97,13 +98,16 @@ impl TimelinePass<'_> {
                 && searched.replace(target) != Some(target)
             {
                 let page_revisions = last.after.saturating_sub(first.after).max(1);
+                // A search costs requests, and is not needed if a listed segment contains the target.
                 let revision = match keys.start_of(&self.timeline.directory, self.key_id.clone(), target) {
                     Some(revision) => revision,
                     None => self.search(last, target, page_revisions).await?,
                 };
                 skip_to = skip_to.max(Some(self.key_before(revision)));
             }
-            // A server that ignores an unknown key must not be sent to the same one again.
+
+            // A jump must lead beyond the next page's start and beyond every earlier jump. Otherwise, a server that
+            // ignores an unknown key would be sent to the same one forever.
             let skip_to = skip_to.filter(|key| next.precedes(key) && Some(key) > furthest.as_ref());
             furthest = furthest.max(skip_to.clone());
             position = skip_to.map_or(next, Position::after);

@@ -103,6 +103,8 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
     };
     let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), identity);
 
+    // The heads are the branches from which the resolver may start. With an anchor, only its lineage counts. The limit
+    // keeps those in the cluster's own directory first, and then the newest ones.
     let anchor = anchor.and_then(|id| graph.node(id));
     let mut heads = graph.tips(|node| anchor.is_none_or(|anchor| graph.are_related(anchor, node)));
     heads.sort_by_key(|head| std::cmp::Reverse((head.directory() == Some(&question.cluster), head.end_time())));
@@ -121,6 +123,8 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
 
     for head in &heads {
         let lineage = graph.lineage(head);
+        // If an earlier state is requested, the target is the first branch that has a route to it. The resolver gets
+        // there from the head through the later incarnations, so their joints must not be left out.
         let target = lineage
             .iter()
             .find(|node| question.request != Request::LATEST && has_route(node));
@@ -144,12 +148,15 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
             assign(node.id, Role::Needed);
         }
 
+        // If the head cannot be restored, the latest state comes from its nearest ancestor that can. A route beyond the
+        // cut does not count, because the head does not descend from those revisions.
         for ancestor in graph.line(head) {
             assign(ancestor.id, Role::Needed);
             let is_restorable = graph.node(ancestor.id).is_some_and(|node| {
                 let mut routes = node.entries.iter().flat_map(|(_, branch)| &branch.routes);
                 routes.any(|route| route.revision <= ancestor.cut.limit())
             });
+            // Other requests do not need this fallback: the branches with their routes are added at the end.
             if is_restorable || question.request != Request::LATEST {
                 break;
             }

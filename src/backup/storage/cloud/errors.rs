@@ -16,6 +16,7 @@ pub(super) fn is_missing_object(error: &object_store::Error) -> bool {
 impl Container {
     pub(super) fn error(&self, doing: &'static str, key: &str, error: &object_store::Error) -> Error {
         let reason = root_cause(error);
+        // The service's error code, such as `BlobArchived`, is only available as a word in the text.
         let mut words = reason.split(|character: char| !character.is_ascii_alphabetic());
         if let Some(error) = words.find_map(|word| Error::of_object(word, self.uri(key))) {
             return error;

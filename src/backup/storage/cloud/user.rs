@@ -62,6 +62,7 @@ pub(super) fn google(
     let builder = match json["type"].as_str() {
         None | Some("service_account") => builder.with_service_account_key(text),
         Some("authorized_user") => builder.with_application_credentials(file.to_string_lossy()),
+        // `object_store` supports only the two types above.
         Some(kind) => gcloud(&["auth", "application-default", "print-access-token"])
             .ok_or_else(|| invalid(format!("credentials of type {kind} need gcloud: install it")))?,
     };

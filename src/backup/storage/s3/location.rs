@@ -38,6 +38,7 @@ pub fn open(s3: &parts::S3, secrets: &dyn Secrets, is_local: bool) -> Result<Loc
         (None, None) => None,
     };
 
+    // Unlike the user settings, `AWS_REGION` also applies in a pod, and with credentials from a Secret.
     let of_user = variable("AWS_REGION").or_else(|| user_setting("AWS_DEFAULT_REGION", "region"));
     let region = region(s3.region.clone(), of_user);
 

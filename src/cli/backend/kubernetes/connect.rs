@@ -57,7 +57,8 @@ pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> 
         let forward = forward::open(pods.clone(), pod.name_any(), u16::try_from(CLIENT_PORT)?).await?;
         endpoints.push(MemberEndpoint {
             url: format!("{scheme}://{}", forward.address),
-            // Every member's certificate is valid for it, whoever issued that.
+            // TLS verifies this name instead of the forward's address. Every member's certificate has it, whichever CA
+            // has issued the certificate.
             host: Some(names.client_host()),
             name: member,
         });
@@ -69,6 +70,7 @@ pub async fn connect(client: &Client, namespace: &str, known: &KnownCluster) -> 
 
     let mut login = None;
     if object.spec.auth.is_some() {
+        // The operator creates this Secret, and may not have done so yet.
         let entries = secret_entries(client, namespace, &names.login_secret())
             .await?
             .unwrap_or_default();
@@ -124,6 +126,7 @@ async fn connect_external(
 
     let pods: Api<Pod> = Api::namespaced(client.clone(), "kube-system");
     let static_pods = pods.list(&ListParams::default().labels("component=etcd")).await;
+    // The user may have no access to kube-system. The members are then contacted at their client URLs.
     let static_pods = static_pods.map(|list| list.items).unwrap_or_default();
     let mut forwards = Vec::new();
     for endpoint in &mut endpoints {

@@ -35,6 +35,7 @@ pub async fn plan(
     file: &Path,
     texts: Vec<(PathBuf, String)>,
 ) -> anyhow::Result<ManifestPlan> {
+    // The dry run needs the objects as `kubectl apply` would send them, without the defaults that parsing adds.
     let mut written = Vec::new();
     for (_, text) in &texts {
         written.extend(manifest::written_objects(text));
@@ -71,6 +72,7 @@ pub async fn plan(
         let (live, mut applied) = apply_dry(client, &namespace, &object).await?;
         applied.metadata.namespace.get_or_insert_with(|| namespace.clone());
         let name = applied.name_any();
+        // A cluster that does not exist yet is observed as if it had just been created.
         let live = live.unwrap_or_else(|| applied.clone());
 
         let backups = backups(client, &namespace, &manifests.backups).await?;

@@ -112,6 +112,7 @@ async fn settings(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyh
     for (namespace, lease) in releases(client, namespace).await? {
         let lease = Api::<Lease>::namespaced(client.clone(), &namespace).get(&lease).await?;
         let holder = lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default();
+        // The holder is the name of the operator's pod, an underscore and a random suffix. A free lease has none.
         let Some((name, _)) = holder.rsplit_once('_') else {
             continue;
         };

@@ -106,6 +106,7 @@ fn add_status(known: &KnownCluster, facts: &mut Facts) {
     facts.backups.warning = problem(ConditionType::BackupWarning);
 
     facts.crashes = problem(ConditionType::MembersCrashed);
+    // The condition is `Unknown` after a failed comparison, which does not show that the data differs.
     let is_different = |found: &&Condition| found.kind == ConditionType::DataVerified && found.is_false();
     facts.difference = known
         .status
