@@ -169,7 +169,8 @@ impl ClusterStores {
             let key = &destination.encryption_secret_ref;
             // An unencrypted backup can be read whatever the key of its store is. A policy must have the same key.
             let has_key = *key == access.store.encryption_secret_ref || (key.is_none() && !is_policy);
-            access.object.is_some() && store.cluster == cluster && access.store.is_same_place(&destination) && has_key
+            let is_bootstrap_source = access.object.is_none();
+            !is_bootstrap_source && store.cluster == cluster && access.store.is_same_place(&destination) && has_key
         };
         let index = self
             .stores

@@ -46,7 +46,8 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
         }
         _ => return Err(InvalidLocation::UnknownForm),
     };
-    if path.is_some() {
+    let is_object_store = path.is_some();
+    if is_object_store {
         check_url(text, first)?;
     }
 

@@ -38,17 +38,17 @@ impl Endpoints {
         }
 
         // A given URL may differ from the advertised one, so endpoints are matched to members by ID.
-        let mut named: Vec<(u64, usize)> = Vec::new();
+        let mut index_by_id: Vec<(u64, usize)> = Vec::new();
         for (at, endpoint) in connections.endpoints.iter().enumerate() {
             if let Ok(member) = connections.member(endpoint).await
                 && let Ok(status) = member.status().await
             {
-                named.push((status.member_id, at));
+                index_by_id.push((status.member_id, at));
             }
         }
 
         for member in list.unwrap_or_default() {
-            match named.iter().find(|(id, _)| *id == member.id) {
+            match index_by_id.iter().find(|(id, _)| *id == member.id) {
                 Some((_, at)) => connections.endpoints[*at].name = member.name,
                 None => {
                     if let Some(url) = member.client_urls.first() {

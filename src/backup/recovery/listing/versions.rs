@@ -77,15 +77,15 @@ pub(super) struct TimelinePass<'a> {
 impl TimelinePass<'_> {
     /// Lists the rest of one timeline into `keys`, and skips the pages that no replay needs.
     pub async fn run(&self, keys: &mut Thinning) -> Result<(), Error> {
-        let (mut position, mut searched, mut furthest) = (self.timeline.position.clone(), None, None);
+        let (mut position, mut searched, mut furthest_jump) = (self.timeline.position.clone(), None, None);
         loop {
             let page = self.bucket.list_versions(self.prefix, &position, None).await?;
             add(&page, keys);
-            let has_left = page
+            let has_left_timeline = page
                 .keys
                 .last()
                 .is_some_and(|key| !key.starts_with(&self.timeline.directory));
-            let Some(next) = page.next.clone().filter(|_| !has_left) else {
+            let Some(next) = page.next.clone().filter(|_| !has_left_timeline) else {
                 return Ok(());
             };
 
@@ -108,8 +108,8 @@ impl TimelinePass<'_> {
 
             // A jump must lead beyond the next page's start and beyond every earlier jump. Otherwise, a server that
             // ignores an unknown key would be sent to the same one forever.
-            let skip_to = skip_to.filter(|key| next.precedes(key) && Some(key) > furthest.as_ref());
-            furthest = furthest.max(skip_to.clone());
+            let skip_to = skip_to.filter(|key| next.precedes(key) && Some(key) > furthest_jump.as_ref());
+            furthest_jump = furthest_jump.max(skip_to.clone());
             position = skip_to.map_or(next, Position::after);
         }
     }

@@ -267,7 +267,8 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
         }
     }
 
-    match members.get(endpoint, "/metrics", true).await {
+    let (with_certificate, without_certificate) = (true, false);
+    match members.get(endpoint, "/metrics", with_certificate).await {
         Ok(response) if response.status == 200 => {
             facts.certificate = certificate(&response);
             facts.samples = Some(Samples::parse(&String::from_utf8_lossy(&response.body)));
@@ -276,7 +277,7 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
         Err(error) => tracing::debug!(member = endpoint.name, "{error:#}"),
     }
 
-    if let Ok(response) = members.get(endpoint, "/debug/vars", true).await
+    if let Ok(response) = members.get(endpoint, "/debug/vars", with_certificate).await
         && response.status == 200
     {
         facts.flags = flags(&response.body);
@@ -285,7 +286,7 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
     facts.anonymous = if endpoint.url.starts_with("http://") {
         AnonymousAccess::PlainText
     } else {
-        match members.get(endpoint, "/health", false).await {
+        match members.get(endpoint, "/health", without_certificate).await {
             Ok(_) if members.requires_login(endpoint).await => AnonymousAccess::NeedsPassword,
             Ok(_) => AnonymousAccess::Allowed,
             // It responded with a client certificate, so it refuses clients without one.
