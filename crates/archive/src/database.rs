@@ -79,7 +79,8 @@ impl Snapshot {
 
         // An empty etcd database is at revision 1.
         let revision = last_record.max(compacted).max(1);
-        // A compaction may have removed the last change.
+        // The anchor is the digest of the last change, or 0 if that is unknown. A compaction may have removed that
+        // change, and the empty record with which a restore bumps the revision is not a change of any key.
         let last = last.filter(|last| last.revision > compacted && !last.is_bump());
         let anchor = last.map_or(0, |last| last.anchor());
 
@@ -94,6 +95,7 @@ impl Snapshot {
 
     /// Checks every page and every record, and reads each only once. Fails early once `is_cancelled` returns `true`.
     pub fn examine(&self, is_cancelled: &dyn Fn() -> bool) -> Result<Summary, Error> {
+        // A member reports -1 if nothing was compacted, and the summary must match its report.
         let compacted = if self.was_compacted { self.compacted } else { -1 };
         let (mut hasher, mut is_key_bucket) = (Hasher::new(compacted), false);
         let mut add = |item| {

@@ -198,6 +198,8 @@ impl Timeline {
             let is_contradicted = ends[..ending_after]
                 .last()
                 .is_some_and(|(_, to)| to.saturating_add(SKEW) < base.started);
+            // A snapshot is ambiguous if the cluster may have used its revision twice. Only then do times count: it
+            // must neither precede the start of the timeline nor be contradicted by it.
             is_contained && !self.may_precede(base) && !(self.is_ambiguous(base) && is_contradicted)
         };
 

@@ -78,11 +78,13 @@ impl Timeline {
                 }
             }
 
+            // `end` must not move back. Segments of different clocks may overlap, so the last window may end before an
+            // earlier one.
             end = windows
                 .last()
                 .filter(|last| last.last >= end.0)
                 .map_or(end, |last| (last.last, last.to));
-            // Segments of different clocks may overlap, so this one may have extended an earlier window instead.
+            // This segment may have extended such an earlier window.
             end.0 = end.0.max(segment.last);
         }
 

@@ -213,7 +213,7 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
         set("metrics", "extensive".into());
     }
 
-    // During an adoption, members may run upstream etcd first.
+    // Upstream etcd has no audit flags. Members may run it during an adoption, although the spec has an audit log.
     if let Some(prefixes) = spec.audit_log.as_ref()
         && spec.engine == Engine::Quorate
     {

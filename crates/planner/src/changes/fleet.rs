@@ -123,8 +123,6 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
         return Turn::WaitForStage(stage);
     }
 
-    // A witness is a cluster that can show whether the change works. A `Follower` (not the Raft role) cannot, because
-    // it is broken or restarts no members, so it lets the others go first.
     let has_proven =
         |other: &&RolloutStatus| matches!(&other.change, Some((same, RolloutPhase::Proven)) if same == change);
     let proven = known()
@@ -135,9 +133,11 @@ pub fn turn(own: &RolloutStatus, others: &[(&str, Option<&RolloutStatus>)]) -> T
         .filter(|other| other.phase() == Some(RolloutPhase::Exposed))
         .count();
 
-    // Once a cluster has shown that the change works, the closed window of another one is no reason to wait.
     let comes_first = |other: &RolloutStatus| {
+        // A witness is a cluster that can show whether the change works. A `Follower` (not the Raft role) cannot,
+        // because it is broken or restarts no members, so it lets the others go first.
         let is_better_witness = *own_phase == RolloutPhase::Follower || (other.is_tolerant && !own.is_tolerant);
+        // A `Later` cluster waits for its window or for other work. Once the change is proven, it delays no other one.
         other.stage == own.stage && is_better_witness && (proven == 0 || other.phase() != Some(RolloutPhase::Later))
     };
     // `comes_first` covers only this stage. Until the change is proven somewhere, a follower waits for later stages

@@ -51,6 +51,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
         let candidate = view.update.updates.as_ref().and_then(Updates::active_candidate);
         // `swaps` counts how often the working settings have failed too, so that the candidate was tried again.
         let went_back_in_vain = candidate.is_some_and(|spec| spec.swaps > 0 && spec.was_taken_from(member));
+        // With `OnDelete`, the operator restarts a member only to replace settings that have failed.
         let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some() || went_back_in_vain;
         let has_failed = went_back_in_vain || !has_working_settings(view, member);
         let is_urgent = !view.quorate || (has_failed && is_voter(view, member));
@@ -239,9 +240,12 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
     let is_idle = match member.process {
         // It may be part of the quorum although the operator does not reach it.
         Process::Running { .. } if member.healthy() => false,
+        // One missed response does not show that a member is down, and the others must be a quorum without it.
         Process::Running { .. } if view.quorate => {
             (has_failed || member.health_for(view.now) >= SILENCE_MIN) && view.healthy_voters() >= view.quorum()
         }
+        // Without a quorum, even an intact member is unhealthy. Unless it has failed, it is left alone while clients
+        // are routed to it, and gets `repair.after` to start. A sole voter with withdrawn settings does not wait.
         Process::Running { since } => {
             let since = member.last_start_progress(since);
             let is_withdrawn = view.voters().count() == 1 && !has_working_settings(view, member);
@@ -260,8 +264,10 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
     {
         // A member that is only restarting may be about to restore the quorum.
         let had_its_chance = has_failed || view.quorate || update::has_missed_its_start(view, member);
+        // Members go back one at a time, so the previous one must first do better with the working settings.
         return is_idle && had_its_chance && !failed.awaits_outcome(view);
     }
+    // The remaining checks protect only members whose settings are known to work.
     if !has_working_settings(view, member) {
         return is_idle;
     }
@@ -272,6 +278,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
         && !is_excluded
         && view.update.allows_restarts()
         && update::has_missed_its_start(view, member)
+        // While there is a quorum to lose, a bad change must stop at the first voter that does not serve with it.
         && (!view.quorate || unproven_member(view).is_none())
 }
 

@@ -118,6 +118,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     }
 
     let mut updates = stored(view, selected);
+    // Members may differ in `clientCertAuth`. This is noted before and after the settings change below, because a
+    // revert drops the record of settings that a member may still have.
     updates.note_mixed_access(view);
     let is_managed = !spec.paused && spec.deleting.is_none();
     let is_active = is_managed && spec.replicas > 0;
@@ -134,6 +136,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     if change.settings.template == updates.started().template {
         decision.continue_started(view, &mut updates, &change);
     } else {
+        // A later edit waits, so no further member is restarted with the candidate that it will replace.
         decision.is_suspended = is_active && change.is_user_edit() && updates.active_candidate().is_some();
     }
     if is_managed && urgency::is_asleep(view) {
@@ -220,6 +223,7 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
         .is_some_and(|failed| failed.is_user_edit() && edited.template == failed.settings.template);
     // If the current image is gone, the edit cannot pass its trial with it.
     let needs_new_image = has_new_default && urgency::lacks_quorum_from_failed_starts(view);
+    // A revert is not split into an edit and an image change, because the desired settings have worked as a whole.
     if (is_new_edit || has_failed_edit) && !updates.reverts_to(&desired) && !needs_new_image {
         return Change {
             settings: edited,
@@ -287,6 +291,7 @@ fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
         candidate
     });
 
+    // Without a record, the started settings count as the last request, with which `note_request` compares the spec.
     if journal.updates.is_none() {
         updates.requested.template = updates.started().template.clone();
     }
@@ -334,7 +339,9 @@ impl Decision {
             .filter(|probation| probation.template == updates.started().template);
         let is_unproven = probation.is_some_and(|probation| probation.verdict != Verdict::Proven);
         let is_unfinished = is_unproven || updates.candidate.is_some() || !is_complete(view, updates);
-        // During a trial, the members of a waking cluster would start with the old settings.
+        // A revert returns to settings that have worked, so it starts at once, unless the operator takes back a change
+        // that has finished without harm. An edit of a waking cluster starts at once too, because its members would
+        // start with the old settings during a trial.
         if (is_revert && (is_edit || is_unfinished)) || (is_edit && urgency::is_asleep(view)) {
             return updates.start(view, change);
         }
@@ -392,7 +399,8 @@ impl Decision {
             (hold, None) => hold,
         };
 
-        // A cluster that lacks only a new member works without the operator's change.
+        // A change that all members need does not wait. If only a new member needs it, the cluster still works, so the
+        // operator's change waits and only a user's edit does not.
         let skips_turn = urgency == Urgency::AllMembers || (urgency == Urgency::NewMember && change.is_user_edit());
         if hold.is_some() && !skips_turn {
             self.rollout_status.has_edit = change.is_user_edit() && closed.is_none();
@@ -465,7 +473,7 @@ impl Decision {
                 && view.spec.update.rolling
                 && !is_complete(view, updates));
 
-        // A corrected edit that waits has replaced the failed one in the spec.
+        // The failure is reported only while the spec requests the failed settings, and not after a correction.
         if let Some(failed) = updates.failed_candidate()
             && let Some(failure) = &failed.attempt.failure
             && failed.settings.template == updates.requested.template
@@ -480,10 +488,12 @@ impl Decision {
                     retry_at: failed.retry_at(view),
                 },
             };
+            // An idle hold waits for a window or for other clusters, possibly for days, and must not hide the failure.
             self.hold = self.hold.take().filter(|other| !other.is_idle()).or(Some(hold));
         }
 
         let Some(probation) = &updates.probation else { return };
+        // A cluster whose trial pod cannot run proves nothing. As `Exposed`, it would keep another one from starting.
         let is_obstructed = matches!(self.hold, Some(Hold::Unusable { .. }));
         let phase = probation
             .phase(view)
@@ -493,6 +503,7 @@ impl Decision {
             self.rollout_status.change = phase.map(|phase| (probation.origin.clone(), phase));
         }
 
+        // The operator's change can also fail after it has become the working settings, when no candidate reports it.
         if let Verdict::Failed(why) = &probation.verdict
             && probation.template == updates.working.template
             && updates.candidate.is_none()

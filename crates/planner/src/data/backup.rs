@@ -387,6 +387,7 @@ fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleStat
     }
 
     let mine = || runs.iter().filter(|run| run.policy.as_deref() == Some(&policy.name));
+    // A run that was scheduled while the clock was ahead would suppress all ticks until its time.
     let last_tick = mine()
         .filter(|run| !run.is_from_the_future(now))
         .map(|run| run.scheduled)

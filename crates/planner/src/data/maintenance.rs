@@ -92,6 +92,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
             detail: "alarm CORRUPT: its data differs from the other members' data".into(),
         }
     } else if view.spec.maintenance.corrupt_replace {
+        // The membership decider runs first, and replaces corrupt voters only while they are a minority.
         Reason::CorruptMajority {
             members: alarms.iter().map(|a| a.member).collect(),
         }
@@ -231,7 +232,8 @@ fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
     };
 
     let limit = match reason {
-        // Under load the recorder never has the latest revision.
+        // Under load the recorder never has the latest revision. If its archive is recent, compact what it has
+        // recorded.
         Reason::NearlyFull { .. } if view.now.since(at) < RECORDER_WAIT_FULL => return take(recorded, reason),
         Reason::HistoryDue => RECORDER_WAIT,
         _ => RECORDER_WAIT_FULL,
@@ -240,6 +242,7 @@ fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
         policy: policy.clone(),
         revision,
     };
+    // The journal has the start of the current step or wait, which counts only if it is this wait.
     let since = view
         .state
         .journal
@@ -303,6 +306,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             || ((used(a) >= rule.quota_above_percent || full(a)) && free >= rule.min_reclaim_bytes)
     };
 
+    // A member is not defragmented again soon, unless it is near its quota and more space has been freed.
     let rested = |d: &Defragmentation, a: &MemberReport| {
         view.now.since(d.at) >= NOSPACE_THROTTLE
             || (used(a) >= rule.quota_above_percent && was_space_freed_since(d, a, journal))
@@ -313,6 +317,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             || if rule.scheduled && !full(a) {
                 ticked(m) && (rule.all || worth(a))
             } else {
+                // An unchanged database would give the same result as the last time.
                 worth(a) && last(m).is_none_or(|d| rested(d, a) && has_changed(d, a))
             }
     };
@@ -356,6 +361,7 @@ fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Nex
         return None;
     }
 
+    // The name may be followed by a token that makes the request unique.
     let name = request.split_whitespace().next().unwrap_or_default();
     // Names are never reused, so a request for a member that has left can never be fulfilled.
     if view.state.retired.iter().any(|retired| retired.name == name) {

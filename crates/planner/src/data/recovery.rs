@@ -147,6 +147,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         let is_overdue = journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after;
         match wait_for_members(view, &loss) {
             Next::Wait { reason, .. } if is_overdue => {
+                // A plan needs the member list. With enough members alive, one is proposed below only if the spec
+                // requests a backup or a salvage.
                 if loss.voters == 0 || view.spec.recovery.from == RecoveryPreference::Survivor {
                     return Some(stuck(view, reason));
                 }

@@ -56,6 +56,7 @@ impl Updates {
             with_certificates: true,
         });
         passwords.with_certificates = true;
+        // Only clients whose Secret has the plain format may have a password.
         for client in spec
             .clients
             .iter_mut()

@@ -299,6 +299,7 @@ impl Candidate {
             Process::Pending { since, reason } if waited(*since) >= patience => {
                 timeout(&format!("does not start ({})", cause::short(reason)))
             }
+            // While too few others run, a member cannot serve with any settings.
             Process::Running { since } if could_form_quorum(view) => {
                 let since = member.last_start_progress(*since);
                 let opening = Duration::from_secs(self.db_bytes / OPEN_BYTES_PER_SECOND_MIN);

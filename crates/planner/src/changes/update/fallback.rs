@@ -84,19 +84,22 @@ impl Candidate {
             return false;
         }
 
-        // A pod that has crashed had started, and may have crashed by chance. Otherwise, both sets get the same time.
+        // A crash shows that the candidate can at least start, and may have been chance. The first return to the
+        // working settings then gets only the short `RETURN_TIME`. Otherwise, it gets as long as the candidate did, and
+        // longer after repeated swaps between the two.
         let is_suspect = failure.evidence == Evidence::Crash && (self.is_user_edit() || !view.quorate);
         let patience = match self.swaps {
             0 if is_suspect => RETURN_TIME,
             swaps => backoff::doubled(view.spec.repair.after, swaps.saturating_sub(1).min(3)),
         };
 
-        // A full quota refuses a pod with either set.
         let refusal = view.state.journal.start_failure(&member.name);
+        // A pod that is refused repeatedly counts as a failure, unless a full quota would refuse it with any settings.
         if refusal.is_some_and(|refusal| refusal.count >= STARTS_MAX && refusal.shortage.is_none()) {
             return view.now.since(failure.at.max(member.health.since)) >= patience;
         }
 
+        // The scheduler finds no node for a new or waking member, but might find one with the candidate.
         let needs_other_nodes =
             (is_learner || urgency::is_asleep(view)) && self.swaps == 0 && is_unplaced(view, member);
         member.has(working) && (needs_other_nodes || self.failure_since(view, member, failure.at, patience).is_some())

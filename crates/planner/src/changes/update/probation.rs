@@ -109,7 +109,8 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         return;
     };
 
-    // An edit may have cured the failure, unless it has taken the image back.
+    // The origin is a release or a default image. The probation continues after an edit, which may have fixed a
+    // failure. If the edit has replaced that image, however, the members show nothing about it.
     let has_change = probation.origin == operator.release || image.as_ref() == Some(&probation.origin);
     if !has_change {
         return;
@@ -122,7 +123,8 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         .as_ref()
         .filter(|found| found.since > probation.since);
     let mut failure = updated.find_map(|member| probation.crash_of(view, member));
-    // Once going back has done no better, the same crash must not start it again.
+    // The candidate and the probation share a failure, so that members go back and other clusters halt. After a swap,
+    // going back has already done no better, so the same crash must not fail the candidate again.
     if let Some(candidate) = &mut updates.candidate
         && candidate.settings.template == probation.template
         && (candidate.swaps == 0 || candidate.has_failed())

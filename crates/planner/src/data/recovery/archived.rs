@@ -107,6 +107,7 @@ pub(super) fn addition(
     let resolution = match stores::resolve(view, journal, Some(confirmed(journal, name, revision, decision))) {
         Some(Answer::Waiting(pending)) => return Err(pending),
         Some(Answer::Resolved(resolution)) => resolution,
+        // The stores offer nothing to restore, so the recovery continues with the survivor alone.
         Some(Answer::Refused(_)) | None => {
             return Ok(Addition {
                 revision,

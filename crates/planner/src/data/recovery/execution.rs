@@ -72,6 +72,7 @@ fn resume_with_survivor(
         .collect();
     // A survivor that the recovery has started to change no longer counts towards a quorum.
     let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
+    // A member that was hung looks alive once it is stopped. It counts only if it responds and is not far behind.
     let is_back = |m: &Member| m.report.is_some() && !super::needs_snapshot(view, m);
     let is_available = |m: &Member| !changed(m) && (is_back(m) || !decision.hung.contains(&m.name));
     let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
@@ -97,6 +98,7 @@ fn resume_with_survivor(
         return Some(other);
     }
 
+    // The empty name exempts no member from being stopped.
     if let Some(stop) = next_stop(view, journal, decision, "") {
         return Some(take(stop, decision));
     }
@@ -114,6 +116,8 @@ fn resume_with_survivor(
         let what = format!("the data loss of recovery {}: {}", updated.hash, updated.loss_bound);
         return Some(take(Step::Record { what }, &updated));
     }
+    // The later comparison with the stores must know which entries were uncommitted. The recovery commits them, so this
+    // is recorded first.
     let doubtful_tail = archived::doubtful_tail(view, journal, listed, survivor);
     let survivor_index = archived::applied_index(view, survivor);
     if doubtful_tail != decision.doubtful_tail || survivor_index != decision.survivor_index {
@@ -174,6 +178,7 @@ fn resume_recovered(
                     };
                     archived::record(journal, &decision, StoreCheck::Done, &what)
                 }
+                // The default check is `Due`, so the survivor is compared with the stores again.
                 None if stores::has_alternative(view, journal, new, survivor) => archived::record(
                     journal,
                     decision,
@@ -181,7 +186,7 @@ fn resume_recovered(
                     "the restore of the newer writes keeps failing",
                 ),
                 None => create(journal, decision, new),
-                // It has not served yet, and the survivor is still there.
+                // The restored member was lost before it served. The survivor is still there, so it is compared again.
                 Some(restored) if is_gone(restored) && restored.volume.recovering.is_some() => {
                     let what = format!("the data of {} is lost", restored.name);
                     archived::record(journal, decision, StoreCheck::default(), &what)
@@ -243,6 +248,8 @@ fn resume_replacement(
         return create(journal, decision, new);
     };
 
+    // If the restored data is gone, there is no reason to stop members or to wait: `start_alone` withdraws the
+    // decision.
     if let Some(stop) = next_stop(view, journal, decision, &new.member)
         && !is_gone(restored)
     {

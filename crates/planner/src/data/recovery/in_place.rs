@@ -99,7 +99,8 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         return None;
     };
 
-    // The request names the state. The revision of a time may differ a little between two stores.
+    // The approval of a named backup covers its fingerprint. For a time or a revision it covers only the request,
+    // because two stores may resolve one time to slightly different revisions.
     let named = match inquiry.request {
         resolver::Request::Backup { .. } => restore.route.snapshot.fingerprint.as_ref(),
         resolver::Request::State(_) => None,
