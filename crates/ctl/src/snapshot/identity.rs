@@ -62,7 +62,8 @@ impl Identity {
             });
         }
 
-        let mut members = Membership::new(usize::MAX);
+        let learners_max = usize::MAX;
+        let mut members = Membership::new(learners_max);
         let mut member_id = 0;
         for (member_name, urls) in &list {
             let member = Member::new(member_name, urls, token, None);

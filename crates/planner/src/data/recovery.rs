@@ -141,15 +141,16 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
 
     let loss = QuorumLoss::new(view);
+    let lacks_member_list = loss.voters == 0;
     // Enough members for a quorum get until `repair.after` to form it. Then there must be a plan, or a message with
     // what is left to do.
-    if loss.voters == 0 || loss.alive.len() >= view.quorum() {
+    if lacks_member_list || loss.alive.len() >= view.quorum() {
         let is_overdue = journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after;
         match wait_for_members(view, &loss) {
             Next::Wait { reason, .. } if is_overdue => {
                 // A plan needs the member list. With enough members alive, one is proposed below only if the spec
                 // requests a backup or a salvage.
-                if loss.voters == 0 || view.spec.recovery.from == RecoveryPreference::Survivor {
+                if lacks_member_list || view.spec.recovery.from == RecoveryPreference::Survivor {
                     return Some(stuck(view, reason));
                 }
             }

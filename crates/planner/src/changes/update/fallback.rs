@@ -87,9 +87,9 @@ impl Candidate {
         // A crash shows that the candidate can at least start, and may have been chance. The first return to the
         // working settings then gets only the short `RETURN_TIME`. Otherwise, it gets as long as the candidate did, and
         // longer after repeated swaps between the two.
-        let is_suspect = failure.evidence == Evidence::Crash && (self.is_user_edit() || !view.quorate);
+        let may_be_chance = failure.evidence == Evidence::Crash && (self.is_user_edit() || !view.quorate);
         let patience = match self.swaps {
-            0 if is_suspect => RETURN_TIME,
+            0 if may_be_chance => RETURN_TIME,
             swaps => backoff::doubled(view.spec.repair.after, swaps.saturating_sub(1).min(3)),
         };
 

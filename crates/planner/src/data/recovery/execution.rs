@@ -75,7 +75,7 @@ fn resume_with_survivor(
     // A member that was hung looks alive once it is stopped. It counts only if it responds and is not far behind.
     let is_back = |m: &Member| m.report.is_some() && !super::needs_snapshot(view, m);
     let is_available = |m: &Member| !changed(m) && (is_back(m) || !decision.hung.contains(&m.name));
-    let unchanged = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
+    let available = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
 
     // A withdrawal gives up a changed survivor. Only a rollback justifies that, and only if the recovery keeps failing.
     let has_changed_data = view.state.members.iter().any(changed);
@@ -89,7 +89,7 @@ fn resume_with_survivor(
         return Some(withdraw(journal, decision, "the data of a survivor is damaged"));
     }
     // The recovery has become impossible, or unnecessary because enough members have returned.
-    if survivors.is_empty() || unchanged >= view.quorum() {
+    if survivors.is_empty() || available >= view.quorum() {
         journal.recovery = None;
         journal.quorum_lost_since = Some(view.now);
         return Some(wait_for_members(view, &loss));

@@ -101,14 +101,14 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
 
     // The approval of a named backup covers its fingerprint. For a time or a revision it covers only the request,
     // because two stores may resolve one time to slightly different revisions.
-    let named = match inquiry.request {
+    let fingerprint = match inquiry.request {
         resolver::Request::Backup { .. } => restore.route.snapshot.fingerprint.as_ref(),
         resolver::Request::State(_) => None,
     };
     // The restore changes the cluster id, so an approval is used only once. An approval also ends with the quorum,
     // without which the present state cannot be backed up.
     let hash = short_hash(&format!(
-        "in place {} {} {} {:?} {named:?} {}",
+        "in place {} {} {} {:?} {fingerprint:?} {}",
         spec.uid, journal.cluster_id?, request.0, restore.cluster_id, view.quorate
     ));
     let from = match stores::replacement(view, RestoreData::Backup(restore.clone()), &hash) {
