@@ -126,6 +126,7 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
         }
     }
 
+    // Another member with a CORRUPT alarm may look healthy, but cannot be relied on while `next` is down.
     if let Some(alarm) = view
         .alarms()
         .find(|a| a.kind == AlarmKind::Corrupt && view.listed_for(next).is_none_or(|l| l.id != a.member))

@@ -88,11 +88,14 @@ impl Contents {
         manifests.sort_by_key(|manifest| manifest.position());
         for manifest in manifests {
             let base = base(manifest);
-            // A large snapshot may be complete only after the cluster was restored.
+            // A large snapshot may be complete only after the cluster was restored, so its start counts. That is 0 if
+            // the manifest does not record it.
             let time = if base.started > 0 { base.started } else { base.taken };
             let start = found.get(&base.cluster_id).map(|branch| branch.from);
             let branch = extend(&mut found, base.cluster_id, &base.name, (time, time));
-            // A wrong time between the first and the last snapshot must not make the branch overlap with another one.
+            // The branch lasts from its first snapshot to its last, by revision, so that a wrong time between them
+            // cannot make it overlap with another branch. If revisions may have been reused, they do not order the
+            // snapshots, and the branch spans all their times.
             if !base.may_reuse_revisions {
                 (branch.from, branch.to) = (start.unwrap_or(branch.from), Timestamp(time));
             }

@@ -65,7 +65,8 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     }
 
     contents.drop_other_names(place, question);
-    // Anyone who can write to the store can forge an unencrypted backup, so it must not supersede encrypted ones.
+    // Anyone who can write to the store can forge an unencrypted backup, so it must not supersede encrypted ones as the
+    // latest state. An explicit target and a listing of the history do not choose that state.
     let mut encrypted_only = BTreeSet::new();
     if question.request == Request::LATEST && !question.lists_parts {
         (encrypted_only, draft.inventory.unencrypted_revision) = contents.drop_unencrypted();
@@ -183,6 +184,7 @@ fn add_route_to_target(
 
 /// Adds what is known of the objects that belong to no branch, or cannot be used.
 fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, question: &Question) {
+    // A request that has a snapshot's key can use it without a manifest, although it then belongs to no branch.
     let file = match &question.request {
         Request::Backup {
             backup: BackupRef::Key(key),
@@ -192,7 +194,7 @@ fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, q
             backup: key.clone(),
             ..Snapshot::default()
         }),
-        // Its status has the checksum, so a lost manifest is not needed.
+        // The EtcdBackup's status has the checksum, so a lost manifest is not needed.
         Request::Backup {
             backup: BackupRef::Stored(snapshot),
             ..

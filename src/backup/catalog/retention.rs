@@ -62,7 +62,8 @@ impl Contents {
             manifest.cluster_id == timeline.id.cluster_id && !is_own
         };
 
-        // A manifest that cannot be read may be the one that names another owner.
+        // A manifest that cannot be read may be the one that names another owner. The owner is then known only from the
+        // cluster's current id, from a readable manifest, or from a marker of this cluster.
         let is_owner_known = || {
             let id = timeline.id.cluster_id;
             let is_own = |marker: Marker| {
@@ -84,7 +85,8 @@ impl Contents {
         let mut keys = timeline.expired(bases, horizon);
         // The object that records the timeline's parent is deleted only if no other object would remain.
         let is_last = keys.len() + 1 == self.keys_below(&timeline.directory).count();
-        // The timeline that is being recorded has segments after the horizon.
+        // A timeline that started after the horizon may still be waiting for its first segment. An older one that is
+        // being recorded has segments after the horizon, so the object is not its last.
         if is_last
             && timeline.id.start < horizon
             && let Some(parent) = self.parent(timeline)

@@ -337,7 +337,8 @@ impl<'a> BranchObjects<'a> {
         }
 
         for timeline in &self.timelines {
-            // This holds the last revision of the current chain, and its time.
+            // The last revision of the current chain, and its time. Snapshots come in order of revision, and those
+            // within one chain share its end.
             let mut end = (i64::MIN, 0);
             for base in timeline.bases(&self.bases) {
                 if base.revision > end.0 {
@@ -346,6 +347,7 @@ impl<'a> BranchObjects<'a> {
                 }
 
                 let (revision, time) = end;
+                // A snapshot keeps the route that reaches furthest, which may be that of another timeline.
                 let Some(part) = parts
                     .get_mut(base.name.as_str())
                     .filter(|part| part.route.revision < revision)

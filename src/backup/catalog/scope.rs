@@ -89,6 +89,7 @@ impl Contents {
                 true
             }
             Scope::Cluster => manifest.cluster == question.cluster,
+            // The user may have pointed the location at a cluster's directory, which has that cluster's name.
             Scope::ClusterOrLocation => {
                 manifest.cluster == question.cluster
                     || (manifest.cluster == place.name && home(&manifest.artifact) == place.prefix)

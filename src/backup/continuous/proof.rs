@@ -37,7 +37,7 @@ async fn prove_next(recording: &Recording) -> Result<(), Error> {
         return Ok(());
     };
 
-    // Any snapshot can serve as a witness.
+    // Unlike a window, a proof can also use the snapshots of other policies, because it needs them only once.
     let unusable = recording.state().known.unusable.clone();
     let contents = &listing.contents;
     let bases = contents.bases(|manifest| contents.can_open(manifest) && !unusable.contains(&manifest.backup));

@@ -225,14 +225,15 @@ impl Watcher<'_> {
     async fn run(&mut self) {
         for attempt in 0_usize.. {
             let Err(interruption) = self.watch(attempt).await;
-            // The cluster may not come back, so the time for which it was idle is stored too.
-            // After a break, that time is in doubt.
+            // The cluster may not come back, so the time for which it was idle is stored too. A break means that the
+            // timeline cannot continue. That time is then in doubt, and only the changes are stored.
             let spooled = self.spool(match interruption {
                 Interruption::Break(_) => Recorder::flush_changes,
                 _ => Recorder::flush,
             });
             let text = interruption.to_string();
-            // A recorder that has lost a segment would leave a hole, so it starts again after the last one that exists.
+            // These errors can mean that a segment was not written or queued. Continuing would leave a hole, so the
+            // next attempt resumes after the last segment that exists.
             let is_lost = spooled.is_err()
                 || matches!(
                     interruption,
@@ -418,7 +419,9 @@ impl Watcher<'_> {
                         let state = self.recording.state();
                         (state.disproved.contains(&recorder.timeline()), state.known.clone())
                     };
-                    // A new snapshot becomes a base once a segment has its revision.
+                    // `known` is what the operator has reported about the policy's snapshots, so a change may mean a
+                    // new one. A replay can start from it only once a segment has its revision, so the segment ends
+                    // now.
                     let has_news = std::mem::replace(&mut known, latest) != known;
                     self.spool(|recorder| if has_news { recorder.flush() } else { recorder.tick(now(), interval) })?;
                     self.must_have_room()?;

@@ -420,6 +420,7 @@ impl Recording {
     /// Stores what the operator knows, and returns the archive's status with its most important problem.
     pub fn report(&self, mut known: Known) -> Report {
         let mut state = self.state();
+        // The time is taken out before the comparison. Otherwise, every query would trigger a listing of the store.
         state.operator_time = known.time.take().map_or_else(now, |time| time.0);
         if state.known != known {
             state.known = known;
@@ -480,6 +481,7 @@ impl Recording {
         });
 
         let refusal = state.refused_deletion.as_ref().map(|why| abridge(why, TEXT_BYTES_MAX));
+        // A snapshot needs both the store and a member, so none is requested while either fails.
         let is_reachable = store.is_none() && state.watch_problem.is_none();
         // An older listing may lack a backup that the operator already knows, so it cannot justify another snapshot.
         let is_listing_current = state.listed_for.as_ref() == Some(&state.known);

@@ -244,6 +244,8 @@ pub async fn take(
         Ok(found) => found,
         Err(error) => return Outcome::failure(&error.to_string(), true),
     };
+
+    // A retry recognizes an earlier attempt's manifest by the UID. An object without one must not match any manifest.
     let uid = object
         .metadata
         .uid
@@ -263,7 +265,6 @@ pub async fn take(
             spec::Compression::Zstd => Compression::Zstd,
             spec::Compression::None => Compression::None,
         },
-
         verify: match object.spec.verify {
             spec::Verify::Hash => Some(Verification::Hash),
             spec::Verify::Restore => Some(Verification::Restore),
@@ -274,6 +275,7 @@ pub async fn take(
         etcdutl: tools.etcdutl,
         server: tools.server,
     };
+
     let mut outcome = Outcome::default();
     for Voter { id, member } in &members {
         let others: Vec<Voter> = members.iter().filter(|other| other.id != *id).cloned().collect();

@@ -91,6 +91,7 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), ProbeF
         hashing.update(CONTENT);
         hashing.finish().sha256
     };
+    // A left-over object may have moved to an archive storage class, which says nothing about the current backups.
     unless_archived(fetch::read(store, key, Some(&sha256), None).await)?;
 
     let listing = Listing::read(location, Some(key)).await.map_err(ProbeFailure::Read)?;

@@ -85,12 +85,14 @@ pub(crate) fn conditions(
     let planned = planned.as_ref();
     let upgrading = upgrading(view, planned);
     let is_rolling = view.update.allows_restarts() && rollout::outdated_members(view).next().is_some();
+    // An update that is deferred, for example to a maintenance window, leaves the cluster ready until members restart.
     let is_deferred = view.update.is_deferred && !is_rolling;
     let changes_class = matches!(
         rollout::voter_with_outdated_volume(view),
         Some((_, ReplacementCause::OtherStorageClass))
     );
     let ready = is_ready(view)
+        // A paused or hibernating cluster does not replace volumes, so no change of class is in progress there.
         && (!changes_class || view.spec.paused || view.spec.replicas == 0)
         && (upgrading.on == Some(false) || is_deferred)
         && journal.recovery.is_none();
@@ -129,7 +131,8 @@ pub(crate) fn conditions(
     drafts.extend(optional_conditions(view, journal, planned));
     drafts.push(paused(view));
 
-    // A rejected spec and a failed update stay visible while the cluster does other work.
+    // A rejected spec and a failed update stay visible while the cluster does other work. The failed update must not
+    // hide the reason of a plan that is blocked until somebody acts.
     let rejection = view.spec.rejected.clone().map(|why| Reason::SpecRefused { why });
     if let Some(reason) = rejection.or(view.update.failure().filter(|_| !needs_action(next))) {
         for draft in drafts
@@ -486,6 +489,7 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
     }
 
     let own = view.state.backups.iter().filter(|run| view.lineage().owns(run));
+    // A backup in progress counts only once it has a problem. Otherwise, its start would hide the previous failure.
     let latest = own
         .filter(|run| !run.phase.open() || run.problem.is_some())
         .max_by_key(|run| run.scheduled);
@@ -519,6 +523,7 @@ fn backup_ready(view: &ClusterView<'_>, assessment: Option<&Assessment>) -> Opti
                 "all backups were deleted, and a restore works only until their versions expire: take a backup";
             return Some(Draft::new(kind, false, ConditionReason::DestinationEmpty, message));
         }
+        // `why` has the remarks of the surveys, such as the defects of the backups that they found.
         Some(Latest::Missing(why)) if !why.is_empty() => {
             return Some(Draft::new(
                 kind,

@@ -47,6 +47,8 @@ pub(super) fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
                 member.name
             ))
         }
+        // `last_crash` covers only a member that runs again. One that is still down is reported here to point at a
+        // recent edit as the possible cause. A kill from outside says nothing about that edit.
         (
             _,
             Process::Exited {

@@ -398,6 +398,7 @@ impl Expected<'_> {
     }
 
     fn start(&mut self, member: &MemberRef, start: &StartMode) {
+        // The first member of a new cluster creates the member list. The others find it complete, and keep its ids.
         if let StartMode::New { initial_cluster, .. } = start
             && self.list.len() < initial_cluster.len()
         {

@@ -940,6 +940,7 @@ impl fmt::Display for Reason {
             Reason::DowngradeUnwanted { to } => write!(f, "the spec no longer requests etcd {to}"),
             Reason::JoinsDuringDowngrade { member } => write!(f, "{member} cannot join the cluster during a downgrade"),
             Reason::ChangeUnfinished { program } => write!(f, "all members have to run {program} first"),
+            // An adjacent version is refused only if it is older than the oldest target of a downgrade.
             Reason::VersionTooFar { from, to } if next_to(*from, *to) => write!(
                 f,
                 "etcd cannot be downgraded to {to}: set spec.version to {from}, or restore a backup into a new \

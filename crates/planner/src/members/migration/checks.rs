@@ -50,9 +50,11 @@ pub(super) fn all(view: &ClusterView<'_>) -> Vec<Check> {
         },
     };
     let all_report = !old.is_empty() && old.iter().all(|m| m.report.is_some());
+    // An old member's peer URL comes from the member list, so it is empty until that list has been read.
     let all_listed = !old.is_empty() && old.iter().all(|m| !m.peer_url.is_empty());
 
     let mut checks = vec![
+        // A missing response is itself the failure here, so this check always counts as observed.
         check("old members respond", true, health(view, &old)),
         check("versions", all_report, versions(view, &old)),
         check("database size", all_report, size(view)),

@@ -20,6 +20,7 @@ const RETURNS_MAX: u32 = 1;
 /// Updates the journal with what has happened to the member list.
 pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal, attempt: u32) {
     let setbacks = &mut journal.setbacks;
+    // A new attempt keeps `removed`. Otherwise, a removal that was already noticed would stop it again.
     if setbacks.attempt != attempt {
         *setbacks = Setbacks {
             attempt,
@@ -46,6 +47,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
         }
     }
 
+    // Leaving undoes the adoption on purpose, and a recovery rewrites the member list. Neither is a setback.
     if goal == Goal::Leave || view.state.journal.recovery.is_some() {
         return;
     }
@@ -62,6 +64,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
     // return can be a race with the removals, so it does not stop the adoption.
     let known = &view.state.journal.members;
     let mut external = view.list.iter().filter(|listed| view.is_external(listed));
+    // Until a member list has been recorded, every id would look new.
     let added = external.find(|listed| !known.is_empty() && known.iter().all(|known| known.id != listed.id));
     if let Some(added) = added
         && goal == Goal::Replace

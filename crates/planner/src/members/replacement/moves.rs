@@ -73,6 +73,8 @@ pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) ->
 
     let layout = Layout::of(view);
     let is_known = |member: &Member| known.is_some_and(|known| known.old == member.name);
+    // The voter of the current record ranks highest, because choosing another one would discard that record and its
+    // backoff. The volume's age only breaks ties.
     let rank = |member: &Member| {
         let neighbours = layout.neighbours(member, &member.node);
         (
