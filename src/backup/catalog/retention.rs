@@ -66,7 +66,7 @@ impl Contents {
         // cluster's current id, from a readable manifest, or from a marker of this cluster.
         let is_owner_known = || {
             let id = timeline.id.cluster_id;
-            let is_own = |marker: Marker| {
+            let claims_timeline = |marker: Marker| {
                 let is_rollback = |parent: Parent| {
                     parent.cluster_id == Some(id)
                         && Some(parent.lineage) == cluster.uid.as_deref().map(LineageLabel::of_object)
@@ -76,7 +76,7 @@ impl Contents {
             self.unreadable.is_empty()
                 || id == cluster.id
                 || self.manifests.values().any(|manifest| manifest.cluster_id == id)
-                || self.markers().any(|(_, marker)| is_own(marker))
+                || self.markers().any(|(_, marker)| claims_timeline(marker))
         };
         if self.manifests.values().any(is_foreign) || !is_owner_known() {
             return Vec::new();
@@ -84,10 +84,10 @@ impl Contents {
 
         let mut keys = timeline.expired(bases, horizon);
         // The object that records the timeline's parent is deleted only if no other object would remain.
-        let is_last = keys.len() + 1 == self.keys_below(&timeline.directory).count();
+        let is_one_object_left = keys.len() + 1 == self.keys_below(&timeline.directory).count();
         // A timeline that started after the horizon may still be waiting for its first segment. An older one that is
         // being recorded has segments after the horizon, so the object is not its last.
-        if is_last
+        if is_one_object_left
             && timeline.id.start < horizon
             && let Some(parent) = self.parent(timeline)
         {

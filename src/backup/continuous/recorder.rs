@@ -234,12 +234,12 @@ impl Watcher<'_> {
             let text = interruption.to_string();
             // These errors can mean that a segment was not written or queued. Continuing would leave a hole, so the
             // next attempt resumes after the last segment that exists.
-            let is_lost = spooled.is_err()
+            let may_have_lost_segment = spooled.is_err()
                 || matches!(
                     interruption,
                     Interruption::Store(_) | Interruption::Break(Break::Failed(_))
                 );
-            if is_lost {
+            if may_have_lost_segment {
                 self.recorder = None;
             } else if let Interruption::Break(_) = interruption
                 && let Some(recorder) = self.recorder.take()
@@ -422,7 +422,8 @@ impl Watcher<'_> {
                     // `known` is what the operator has reported about the policy's snapshots, so a change may mean a
                     // new one. A replay can start from it only once a segment has its revision, so the segment ends
                     // now.
-                    let has_news = std::mem::replace(&mut known, latest) != known;
+                    let has_news = latest != known;
+                    known = latest;
                     self.spool(|recorder| if has_news { recorder.flush() } else { recorder.tick(now(), interval) })?;
                     self.must_have_room()?;
                     if is_disproved {
