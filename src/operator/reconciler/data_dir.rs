@@ -182,6 +182,7 @@ impl DataDir {
         files::remove(&after)?;
         let floor = RevisionFloor {
             above: floor.above.max(fetched.highest_revision),
+            // An empty start continues no earlier history, so its revision is not raised.
             bump: if fetched.is_empty { Some(0) } else { floor.bump },
         };
 
@@ -198,6 +199,7 @@ impl DataDir {
             .await?;
 
         let provenance = (!fetched.is_empty).then(|| Provenance {
+            // A compaction may have removed the last record, so the database alone can show too low a revision.
             revision: fetched.provenance.revision.max(revision),
             start_revision: revision.saturating_add(floor.bump_from(revision)),
             ..fetched.provenance

@@ -58,6 +58,7 @@ async fn observe(
         scrubbed: status.scrubbed.map(Timestamp::from_seconds),
         alarms: Vec::new(),
         linearizable: false,
+        // Every write passes through the leader, so only the leader's stall counts as a write error.
         write_error: stall
             .filter(|_| status.leader == status.member_id)
             .map(|stall| format!("{}: {stall}", seen.name)),
@@ -67,7 +68,7 @@ async fn observe(
     if status.leader == 0 {
         return (Some(report), HealthStatus::Unhealthy, "it has no leader".to_owned());
     }
-    // Such a follower refuses all further calls.
+    // A follower with a stalled disk refuses all further calls.
     if stall == Some(WriteFault::DiskStalled) && status.leader != status.member_id {
         return (Some(report), HealthStatus::Unhealthy, DISK_HANGS.to_owned());
     }
@@ -78,7 +79,7 @@ async fn observe(
 
     // This member has applied everything up to the confirmed read, so its member list is at least as new.
     let confirmed = member.linearizable().await;
-    // Older versions report their status to everybody.
+    // Older versions report their status to everybody, so only this read shows that they deny access.
     if let Some(error) = confirmed.as_ref().err().filter(|error| error.is_access_denied()) {
         seen.access_denied = error.rejected();
         return (Some(report), HealthStatus::Unknown, error.to_string());

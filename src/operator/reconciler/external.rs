@@ -137,6 +137,7 @@ impl ExternalMembers {
             }
         }
 
+        // A login at one healthy member shows which type of token the cluster issues.
         if let Some(member) = members.iter_mut().find(|m| source.checks_tokens && m.healthy()) {
             member.tokens = tokens(connections, member).await;
         }
@@ -240,9 +241,11 @@ impl ExternalMembers {
         }
 
         let Some((cluster, mut list)) = newest_list(&responses) else {
+            // The caller may report these errors in place of members, one for each endpoint in the spec.
             responses.retain(|url, _| source.endpoints.contains(url));
             return responses;
         };
+        // During a migration, the list also contains the members that the operator runs. They are not external.
         list.retain(|listed| !source.is_own(MemberId(listed.id), &listed.peer_urls));
 
         let advertised = list.iter().flat_map(|listed| &listed.client_urls);
@@ -263,6 +266,7 @@ impl ExternalMembers {
                 // Its own URL is better than one that may be shared.
                 let own = listed.client_urls.iter().find(|url| responds_as(url, listed.id));
                 let url = own.or_else(|| responses.keys().find(|url| responds_as(url, listed.id)));
+                // A member that responds nowhere keeps its previous URL, or else gets one that it advertises.
                 let before = self.known.iter().find(|known| known.listed.id == listed.id);
                 let url = url.cloned().or_else(|| before?.url.clone());
                 Known {

@@ -52,6 +52,7 @@ impl LimitSync {
         };
         let has_limits = !limits.clients.is_empty();
 
+        // `cleared` names the members that are known to have no limits, and so need no further empty list.
         self.cleared
             .retain(|name| !has_limits && state.members.iter().any(|member| member.name == *name));
         let (connections, endpoints) = (&observer.connections(), observer.endpoints());
@@ -79,13 +80,14 @@ impl LimitSync {
                 }),
                 // The empty list did not arrive, so the next reconciliation sends it again.
                 Err(error) if !is_unsupported(&error) => {}
+                // The member has received the empty list, or does not support limits at all.
                 Ok(_) | Err(_) => drop(self.cleared.insert(name)),
             }
         }
 
         state.limits = usage(&spec, &reports);
         let events = self.events(&state.limits);
-        // This limit follows the free space, so a small use would change the status with every write.
+        // The history limit follows the free space, so a small use would change the status with every write.
         state
             .limits
             .retain(|usage| usage.limit != HISTORY || usage.percent() >= 50);

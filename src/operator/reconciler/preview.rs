@@ -118,6 +118,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         }
     }
 
+    // The planner sets these two conditions only when they are false, so their presence is a warning.
     let conditions = current.status.conditions.iter();
     let warnings = conditions.filter(|condition| {
         matches!(

@@ -72,6 +72,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         Step::RemoveMember { id, name, learner } => remove_member(runtime, *id, name, *learner).await,
         Step::RetireMember { member } => {
             volume(runtime, member)?;
+            // The planner has found the member unlisted. This second check is skipped if no leader responds.
             if let (Some(id), Ok((leader, _))) = (member.id, leader(runtime).await)
                 && leader.members().await?.iter().any(|listed| listed.id == id.0)
             {
@@ -383,7 +384,8 @@ async fn recover_quorum<R: MemberRuntime>(
         });
     }
 
-    // If an earlier release has started this recovery, a job of that release may have finished it, and kept its copy.
+    // Earlier releases kept a copy of the data for a recovery, which must be removed later. A copy may exist if such a
+    // release has started this recovery (`copied`), or if that of a previous recovery was never removed.
     state.has_no_copy = state.copied.is_none() && (state.has_no_copy || state.recovered.is_none());
 
     // The member has a new identity, which its next response reports.

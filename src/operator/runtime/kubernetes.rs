@@ -278,7 +278,8 @@ impl KubernetesRuntime {
                 min_available,
                 evicts_unready,
             } => {
-                // A budget that is too low even for a moment lets a drain evict the quorum.
+                // The creation is exclusive, so that a late request of a previous leader cannot overwrite a newer
+                // budget. A budget that is too low even for a moment lets a drain evict the quorum.
                 let budget = render.disruption_budget(*min_available, *evicts_unready);
                 self.writer.apply_with(&budget, Creation::Exclusive).await.map(drop)
             }

@@ -68,7 +68,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         return Ok((Some(R::REPORT_INTERVAL / URGENCY), None));
     };
 
-    // Each new status wakes the worker, so the time of the last query limits the rate.
+    // A problem that has just appeared is queried more often.
     let is_new = parse_rfc3339(&before.last_transition_time).is_some_and(|since| now.since(since) < URGENT_FOR);
     let interval = R::REPORT_INTERVAL / if !before.is_true() && is_new { URGENCY } else { 1 };
     let observed = object
@@ -78,6 +78,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         .filter(|observed| *observed <= now)
         .map(|observed| now.since(observed));
     let is_spec_observed = status.observed_generation == object.metadata.generation;
+    // Each new status wakes the worker, so the time of the last query limits the rate. An edit does not wait.
     if let Some(age) = age.filter(|age| *age < interval && is_spec_observed) {
         return Ok((Some(interval - age), None));
     }
@@ -123,6 +124,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let recorded = archive.time.as_deref().and_then(parse_rfc3339);
     archive.lag_seconds = recorded.and_then(|recorded| i64::try_from(now.since(recorded).as_secs()).ok());
 
+    // The warning reports that archiving has stopped, which cannot happen before the first revision is archived.
     let is_expected = archive.revision.is_none()
         || matches!(
             reason.parse(),
@@ -147,6 +149,7 @@ async fn stop<R: BackupRuntime>(
     now: Timestamp,
 ) -> Result<Option<Duration>, Error> {
     let archiving = object.condition(ConditionType::Archiving);
+    // The reason `Suspended` is set below, only after the recorder is gone.
     let may_be_running = archiving.is_some_and(|known| known.reason != ConditionReason::Suspended);
     if may_be_running && let Some(job) = runtime.job(object).await? {
         runtime.delete_job(object, &job).await?;
@@ -234,7 +237,8 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         object.annotation(CHECK),
         runtime.recorder_settings(object),
     );
-    // The hash has two parts, because only a change to the first may be needed to reach the store.
+    // The hash has two parts, because only a change to the first may be needed to reach the store. `access` returns
+    // that part.
     let input_hash = format!("{}-{}", short_hash(&store), short_hash(&settings));
 
     let job = runtime.job(object).await?;
@@ -285,7 +289,8 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
                 .is_some_and(|last| last.reason == ConditionReason::StoreUnreachable);
             match report {
                 Ok(report) if can_wait && report.backlog > 0 => return Ok(postponed(report)),
-                // One missed report does not cost the backlog.
+                // The store was unreachable at the last report, so segments may still be queued. One missed report must
+                // not discard them.
                 Err(why) if can_wait && had_backlog => return Ok(Response::Missing(why.to_string())),
                 Ok(report) if !R::KEEPS_BACKLOG && report.backlog > 0 => {
                     let message = format!(

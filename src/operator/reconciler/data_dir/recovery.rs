@@ -126,6 +126,8 @@ impl DataDir {
             bump: None,
         };
         let recovered = recorded.unwrap_or(Recovered {
+            // The database shows too low a revision if a compaction has removed its last record. A key space without
+            // any record is at revision 1.
             revision: revision.max(reported_revision).max(1),
             start_revision: revision.saturating_add(floor.bump_from(revision)),
         });

@@ -288,6 +288,7 @@ impl<'a> KubernetesBackups<'a> {
                 } else {
                     format!("{field}: {name:?} is not a valid Secret name: use only a-z, 0-9, - and .")
                 };
+                // A missing encryption key is distinguished, because it counts as a defect of a stored backup.
                 return Ok(Some(if field.ends_with(KEY_FIELD) {
                     Obstacle::KeyMissing(why)
                 } else {

@@ -96,6 +96,8 @@ impl CredentialManager<'_> {
                     (key.clone(), bytes(&material.identity.key)),
                     (side.bundle.to_owned(), bytes(&material.ca_bundle)),
                 ]);
+                // Members of an adopted cluster connect to peers with a certificate without names. etcd would compare
+                // the names with the source address, which NAT changes.
                 if side == PEER && self.observer.render.has_peer_client_certificate() {
                     let (certificate, key) = (format!("{PEER_CLIENT}.crt"), format!("{PEER_CLIENT}.key"));
                     let old = self.pair(&Names::member_secret(member), &certificate, &key).await?;
@@ -145,7 +147,8 @@ impl CredentialManager<'_> {
                 User::Client => self.observer.render.names.client_secret(),
                 User::ApiServer => self.observer.render.names.apiserver_secret(),
             };
-            // Users must not get the members' key.
+            // Without a provided certificate for this user, `leaf` would fall back to that of the members. Only the
+            // operator may get the members' key.
             if user != User::Operator
                 && matches!(source, CertificateOrigin::Provided(provided) if !provided.contains_key(user.key()))
             {
@@ -155,6 +158,7 @@ impl CredentialManager<'_> {
 
             let old = self.pair(&secret, "tls.crt", "tls.key").await?;
             let material = source.leaf(user.key(), user.common_name(), &[], Usage::Client, old)?;
+            // The operator cannot renew a provided certificate, so it reports the expiry.
             if user != User::Operator && matches!(source, CertificateOrigin::Provided(_)) {
                 let description = format!("the certificate in Secret {secret}");
                 let first = first_expiry(&description, &material.identity.certificate, &material.ca_bundle);

@@ -197,6 +197,7 @@ impl CredentialManager<'_> {
             .as_ref()
             .and_then(|data| secrets::identity(data, certificate, key));
 
+        // Clients that log in only with a password get the CA bundle, but no certificate.
         let source = if self.observer.render.desired.issues_client_certificates() {
             source
         } else {
@@ -227,6 +228,7 @@ impl CredentialManager<'_> {
         let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
 
         let mut known = std::mem::take(&mut self.state.passwords);
+        // `entries` borrows `self`, so the passwords are moved out of it, and put back even after an error.
         let password = known.entries(self, client).await;
         self.state.passwords = known;
         let password = password?;
@@ -368,7 +370,8 @@ impl CredentialManager<'_> {
                 return Ok(());
             }
 
-            // The type of a Secret cannot be changed.
+            // The type of a Secret is immutable, so the Secret is recreated. `found` may be cached, and the deletion
+            // needs the current resource version, so it is read again.
             if found.type_ != secret.type_ {
                 let secrets = self.secrets_in(namespace);
                 if let Some(current) = secrets

@@ -75,6 +75,7 @@ pub fn track(
         let is_replaced = previous.certificate != certificate || lacks_ca;
         let replaced = is_replaced.then(|| match usable_until(previous.certificate) {
             Ok(Some(end)) if !previous.is_revoked => end,
+            // A certificate that is revoked, untrusted or unreadable counts as expired.
             _ => now,
         });
         noted.into_iter().chain(replaced).min()

@@ -115,6 +115,7 @@ impl Applied {
                     write(api, object, Some(&live)).await?
                 }
             }
+            // Unlike an apply, a create that arrives late fails instead of overwriting a newer object.
             None if creation == Creation::Exclusive => api.create(&post(), object).await?,
             None => write(api, object, None).await?,
         };

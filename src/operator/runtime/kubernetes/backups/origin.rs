@@ -83,6 +83,7 @@ impl KubernetesBackups<'_> {
         let serving = status.members.iter();
         let is_recorder = object.spec.continuous.is_some();
         let serving = serving.filter(|member| inputs.voters.contains(&member.name));
+        // The status has a client URL only for external members.
         let (external, own): (Vec<_>, Vec<_>) = serving.partition(|member| member.client_url.is_some());
         // A recorder is restarted when its origin changes, so its endpoints must not follow the members' health. It
         // gets all external members, or the client Service.
@@ -107,7 +108,7 @@ impl KubernetesBackups<'_> {
             cluster_id: inputs.cluster_id,
             cluster_uid: inputs.cluster_uid.clone(),
             parent: inputs.parent(),
-            // A recorder takes no snapshot, and must not be restarted for a dispute.
+            // Only snapshots use this list, and a change to it would restart a recorder.
             undecided: if is_recorder {
                 Vec::new()
             } else {

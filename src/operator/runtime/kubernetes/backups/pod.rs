@@ -100,12 +100,14 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
             let labels = job.metadata.labels.get_or_insert_default();
             labels.insert(mounts::RECORDS_TO.into(), short_hash(&pvc.claim_name));
         }
+        // A recorder runs until it is deleted, so it gets no lifetime.
         return job;
     }
 
     if object.spec.verify == Verify::Restore {
         job.scratch_bytes = job.scratch_bytes.map(|bytes| bytes.saturating_add(TRIAL_LOG_BYTES));
     }
+    // The fallback equals the default of `spec.timeout`.
     let timeout = object.spec.timeout.get().unwrap_or(Duration::from_secs(900));
     let bytes = origin.db_bytes.max(object.artifact().map(|stored| stored.size_bytes));
     let timeout = crate::system::clock::scaled_to_size(timeout, bytes.map_or(0, i64::unsigned_abs));
@@ -132,7 +134,7 @@ fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
         (crate::api::keys::ROLE, "backup"),
     ];
     let mut labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    // A label holds 63 characters. Without it, the end of the pod is noticed at the next poll instead of at once.
+    // A label value holds 63 characters. Without the label, pod completion is detected only by polling.
     if object.name_any().len() <= 63 {
         labels.insert(BACKUP_LABEL.into(), object.name_any());
     }

@@ -30,6 +30,7 @@ pub async fn create(
     }
 
     let mut child = convert::requested(policy, request);
+    // Only the backup of a tick has this label and belongs to the policy. Others must not be deleted with it.
     let is_scheduled = child.labels().contains_key(SCHEDULED_BY_LABEL);
     if policy.spec.backup_owner_reference == Some(BackupOwnerReference::Policy) && is_scheduled && !is_last {
         child.metadata.owner_references = policy.controller_owner_ref(&()).map(|owner| vec![owner]);

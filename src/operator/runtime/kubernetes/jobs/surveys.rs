@@ -32,12 +32,14 @@ pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs
         missing.extend(jobs.iter().filter_map(|job| Some((job, pod(job)?))));
     }
 
+    // Pods that exist are taken out of `missing`.
     let mut unneeded = Vec::new();
     for live in &observer.surveys.pods {
         let desired = missing
             .extract_if(.., |(_, pod)| pod.name_any() == live.name_any())
             .next();
         let is_blocked = matches!(observer.job_progress(live), Progress::Blocked(_));
+        // A pod that cannot start is also deleted if its settings have changed. A later pass creates it again.
         if desired.is_none_or(|(_, pod)| is_blocked && jobs::is_outdated(live, &pod)) {
             unneeded.push(live.clone());
         }

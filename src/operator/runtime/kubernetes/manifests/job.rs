@@ -114,8 +114,8 @@ impl JobPod {
             ..PodSpec::default()
         };
 
+        // Only backup jobs must be non-root. A job on a member's volume runs as the member's user, which may be root.
         if container == containers::BACKUP {
-            // Jobs on a member's volume run as its user instead, which may be root.
             spec.containers[0]
                 .security_context
                 .get_or_insert_default()

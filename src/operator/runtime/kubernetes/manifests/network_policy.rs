@@ -114,6 +114,7 @@ impl Render {
             .iter()
             .filter_map(|client| client.secret.namespace.as_deref());
         clients.extend(with_secret.collect::<BTreeSet<_>>().into_iter().map(namespace));
+        // Explicit selectors replace the default rules for platforms.
         if others.is_empty() {
             let is_used = |format: &SecretFormat| {
                 self.desired
@@ -135,6 +136,7 @@ impl Render {
         let tunnel = rule(vec![port(HBONE_PORT)], Some(clients.clone()));
         let mut ingress = vec![
             rule(vec![port(CLIENT_PORT)], inside.then_some(clients)),
+            // External members connect from anywhere.
             rule(vec![port(PEER_PORT)], (!external_peers).then_some(peers)),
             rule(vec![port(METRICS_PORT)], None),
         ];

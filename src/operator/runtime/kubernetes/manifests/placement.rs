@@ -50,6 +50,8 @@ pub(crate) fn remove_move_requirements(pod: &mut PodSpec) {
         constraint.when_unsatisfiable == DO_NOT_SCHEDULE && requirements.any(|requirement| requirement.key == MEMBER)
     };
 
+    // A move is recognized by its required spread that names members. Without one, the node affinity is left alone,
+    // because a zone requirement may be the template's own.
     let has_moved = pod
         .topology_spread_constraints
         .get_or_insert_default()
@@ -73,6 +75,7 @@ pub(crate) fn remove_move_requirements(pod: &mut PodSpec) {
                 .pop_if(|last| last.key == ZONE);
             term.match_expressions.take_if(|all| all.is_empty());
         }
+        // A term that is empty now is the added one. It would match no node.
         required.take_if(|required| required.node_selector_terms.contains(&Default::default()));
     }
 }

@@ -486,7 +486,8 @@ impl Render {
             all.push(format!("--peer-key-file={TLS}/peer.key"));
             all.push(format!("--peer-trusted-ca-file={TLS}/peer-ca.crt"));
             all.push("--peer-client-cert-auth=true".to_owned());
-            // With the check, a joining member would be rejected until its name is in DNS.
+            // If the peer CA signs only for this cluster, the names in certificates need no check. With the check, a
+            // joining member would be rejected until its name is in DNS.
             if self.trusts_peers_alone() {
                 all.push("--peer-skip-client-san-verification=true".to_owned());
             }
@@ -495,6 +496,7 @@ impl Render {
             if self.has_peer_client_certificate() {
                 all.push(format!("--peer-client-cert-file={TLS}/{PEER_CLIENT}.crt"));
                 all.push(format!("--peer-client-key-file={TLS}/{PEER_CLIENT}.key"));
+                // This is the name that etcd 3.5 has for the flag above.
                 if !self.trusts_peers_alone() {
                     all.push("--experimental-peer-skip-client-san-verification=true".to_owned());
                 }

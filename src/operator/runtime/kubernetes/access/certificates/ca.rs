@@ -69,7 +69,8 @@ impl CredentialManager<'_> {
 
         let ca = self.stored_ca(&secret)?;
         let mut signer = Signer { ca, policy, now };
-        // Until the first member exists, a wrong CA can be corrected.
+        // Until the first member exists, the user can correct a wrong adopted CA. After generation 1, a difference may
+        // come from a rotation instead. If the named CA cannot be read, the stored one stays in use.
         if let Some(first) = &settings.first_ca
             && self.state.members.is_empty()
             && signer.ca.generation == 1

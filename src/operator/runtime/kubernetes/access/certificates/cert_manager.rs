@@ -74,6 +74,7 @@ impl CredentialManager<'_> {
             }
 
             let mut spec = request(name, subject, san, &settings);
+            // Members take the common name as the user, which would let this client in without its password.
             if client.is_some_and(|client| client.requires_password) {
                 omit_common_name(&mut spec, subject);
             }
