@@ -282,7 +282,8 @@ impl DataDir {
         }
 
         // Upstream's tool cannot take over a file, so it makes a copy.
-        if self.programs.etcdutl == self.programs.inspector {
+        let is_own_tool = self.programs.etcdutl == self.programs.inspector;
+        if is_own_tool {
             arguments.push("--move-verified".to_owned());
         }
 

@@ -121,8 +121,8 @@ impl ExternalMembers {
         if !self.is_current(&members, source) {
             let before = self.known.clone();
             let responses = self.discover(connections, source).await;
-            let is_unknown = self.known.is_empty() && newest_list(&responses).is_none();
-            if is_unknown {
+            let was_never_found = self.known.is_empty() && newest_list(&responses).is_none();
+            if was_never_found {
                 let unidentified =
                     |(url, response): (String, Result<_, _>)| unidentified(&url, response.err(), source, at);
                 members = responses.into_iter().map(unidentified).collect();

@@ -40,6 +40,7 @@ pub(super) async fn reconcile(
     } else {
         time_until_due(object, &settings, policy.created, now)
     };
+    let is_due = wait.is_zero();
 
     // The hash includes the time of the last result, so a job becomes obsolete once its result is in the status.
     let last = status.probe.as_ref().map_or("", |last| &last.time);
@@ -64,11 +65,11 @@ pub(super) async fn reconcile(
             ConditionReason::Suspended,
             "the store is not tested while suspend is true",
         );
-    } else if is_outdated && wait.is_zero() {
+    } else if is_outdated && is_due {
         set_unknown(ConditionReason::Checking, "the store is being tested");
     }
 
-    let is_obsolete = |job: &Job| job.attempt != attempt || !wait.is_zero() || job.state == JobState::Outdated;
+    let is_obsolete = |job: &Job| job.attempt != attempt || !is_due || job.state == JobState::Outdated;
     let outcome = match runtime.probe_job(object).await? {
         Some(job) if job.terminating || is_obsolete(&job) => {
             runtime.delete_job(object, &job).await?;
@@ -82,7 +83,7 @@ pub(super) async fn reconcile(
             }
             _ => return Ok((REQUEUE_WAITING, None)),
         },
-        None if !wait.is_zero() => return Ok((wait, None)),
+        None if !is_due => return Ok((wait, None)),
         None => {
             let (why, pause) = match runtime.obstacle(object, Purpose::Probe).await? {
                 Some(obstacle) => (obstacle.describe().1.to_owned(), REQUEUE_WAITING),

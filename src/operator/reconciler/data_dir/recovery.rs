@@ -143,7 +143,9 @@ impl DataDir {
         }
         // An earlier attempt may have raised the revision already.
         let bump = recovered.start_revision - revision;
-        self.create_data(&link, member, bump, true).await?;
+        // Unlike a snapshot, a member's database has no hash at its end.
+        let skip_hash_check = true;
+        self.create_data(&link, member, bump, skip_hash_check).await?;
         Ok(files::remove(&link)?)
     }
 

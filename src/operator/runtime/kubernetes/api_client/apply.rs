@@ -105,11 +105,11 @@ impl Applied {
         let stored = match live {
             Some(live) => {
                 must_be_ours(&live, owner)?;
-                let same = self
+                let is_as_last_applied = self
                     .known
                     .get(&key)
                     .is_some_and(|known| known.hash == hash && known.resource_version == live.resource_version());
-                if same {
+                if is_as_last_applied {
                     live
                 } else {
                     write(api, object, Some(&live)).await?

@@ -73,7 +73,7 @@ impl KubernetesBackups<'_> {
             .as_ref()
             .and_then(|bootstrap| bootstrap.adopt.as_ref())
             .map(|adopt| &adopt.client_tls_secret_ref);
-        let source = spec
+        let external_tls = spec
             .external
             .as_ref()
             .map(|external| &external.client_tls_secret_ref)
@@ -120,10 +120,10 @@ impl KubernetesBackups<'_> {
             ..Origin::default()
         };
         let has_only_external = own.is_empty() && !external.is_empty();
-        if has_only_external && let Some(source) = source {
+        if has_only_external && let Some(tls_secret) = external_tls {
             return Ok(Origin {
                 endpoints: external.iter().filter_map(|member| member.client_url.clone()).collect(),
-                tls_secret: source.as_ref().map(|secret| secret.name.clone()),
+                tls_secret: tls_secret.as_ref().map(|secret| secret.name.clone()),
                 ..origin
             });
         }

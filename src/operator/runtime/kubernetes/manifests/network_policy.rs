@@ -93,13 +93,12 @@ impl Render {
 
     /// Like [`Render::network_policy`], with `others` in place of the spec's `clientSelectors`.
     pub(crate) fn network_policy_for(&self, others: &[ClientSelector], external_peers: bool) -> NetworkPolicy {
+        let operator = self.settings.operator_namespace.as_deref().map(namespace);
         let mut clients = vec![pods(LabelSelector::default())];
-        clients.extend(self.settings.operator_namespace.as_deref().map(namespace));
+        clients.extend(operator.clone());
         let mut peers = vec![pods(self.selector())];
-        if clients.len() > 1 {
-            // The operator connects to the peer port to verify the rotation of its CA.
-            peers.push(clients[1].clone());
-        }
+        // The operator connects to the peer port to verify the rotation of its CA.
+        peers.extend(operator);
 
         // Clients behind a node port or load balancer match no selector. Certificates protect the port.
         let inside = self.desired.client_service.kind == "ClusterIP";
