@@ -204,11 +204,10 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         "the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup",
     );
     let unconfirmed = journal.members.is_empty().then_some(UNCONFIRMED);
-    // One approval overrides every reason, so the user must see them all. The objections about missing members and
-    // stores may be omitted, because the plan itself describes those.
-    let approval_reason = all_reasons([spec_reason, damage, unconfirmed])
-        .or_else(|| missing_members_objection(view, journal, loss, complete))
-        .or(addition.objection);
+    // The plan itself describes the missing members, so that reason need not always be shown.
+    let own_reasons = all_reasons([spec_reason, damage, unconfirmed])
+        .or_else(|| missing_members_objection(view, journal, loss, complete));
+    let approval_reason = all_reasons([own_reasons.as_deref(), addition.objection.as_deref()]);
     Ok(Proposal::new(view, hash, from, plan, loss_bound, approval_reason))
 }
 
