@@ -65,12 +65,12 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         .min(next_probe);
 
     let status = facts.status(status, admission);
-    if let Some(obstacle) = facts.obstacle() {
-        report(runtime, object, status, obstacle).await?;
-        return Ok(pause);
+    match facts.obstacle() {
+        Some(obstacle) => report(runtime, object, status, obstacle).await?,
+        None => publish(runtime, object, status, None).await?,
     }
-    publish(runtime, object, status, event).await?;
-    if let Some(event) = probe_event {
+    // Each event marks a change of the status, so it would not come again after the obstacle.
+    for event in [event, probe_event].into_iter().flatten() {
         runtime.emit(object, &event).await;
     }
     Ok(pause)
