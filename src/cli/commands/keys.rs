@@ -216,12 +216,18 @@ fn indented(text: &str) -> String {
 
 pub(super) async fn history(selection: &Selection, options: &HistoryOptions, output: Format) -> anyhow::Result<()> {
     let (mut sources, limit) = (options.key.open(selection).await?, options.limit as usize);
-    // If the state at `--since` cannot be read, the versions are listed without a lower bound.
     let start = match options.since {
-        Some(Target::Revision(revision)) => Ok(revision),
-        Some(target) => sources.state(target).await.map(|state| state.revision + 1).or(Ok(0)),
-        None => anyhow::Ok(0),
-    }?;
+        Some(Target::Revision(revision)) => revision,
+        Some(target) => match sources.state(target).await {
+            Ok(state) => state.revision + 1,
+            // The time may precede all history, and then every version is wanted.
+            Err(error) => {
+                eprintln!("--since is ignored, because the revision at that time is unknown: {error:#}");
+                0
+            }
+        },
+        None => 0,
+    };
 
     // An excerpt is enough if it reaches back to `start`, or has more than `limit` changes.
     let is_enough =
