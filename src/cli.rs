@@ -116,7 +116,8 @@ pub enum Command {
 
 /// Runs a command and returns the exit code. `exe` is this program, which also runs the members by default.
 pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
-    // These run in pods that the operator, the plugin or a chart has just created.
+    // These commands run in pods that have just been created. The network plugin may not admit such a pod at once, so
+    // its first connections must be retried.
     if matches!(
         cli.command,
         Command::BackupJob(_) | Command::ReadHistory(_) | Command::Uninstall(_) | Command::Volume { .. }

@@ -1,5 +1,9 @@
 //! Rotation of CAs and renewal of the certificates that they signed.
 //!
+//! A rotation has two stages. In `Distributing`, the `next` CA is added to the bundle of trusted CAs. In `Replacing`,
+//! it has become `current`, and the `previous` CA is still trusted. `generation` counts the versions of the bundle. A
+//! gradual rotation is a routine one, which gives clients time in both stages.
+//!
 //! Invariants:
 //! - All members trust a new CA before it signs anything, and an old one stays trusted while a member uses it.
 //! - In a gradual rotation, members present certificates of the old CA until [`rotation_deadline`], and accept them
@@ -58,9 +62,10 @@ impl CertificateAuthority {
         bundle
     }
 
-    /// Moves the rotation to the next stage if it is due. `ready`: everyone has loaded the bundle of this generation
-    /// while the next CA is distributed, or uses a certificate signed by `current` afterwards. Returns whether the CA
-    /// has changed and must be stored.
+    /// Moves the rotation to the next stage if it is due. Returns whether the CA has changed and must be stored.
+    ///
+    /// In `Distributing`, `ready` means that everyone has loaded the bundle of this generation. In `Replacing`, it
+    /// means that everyone uses a certificate signed by `current`.
     pub fn advance(&mut self, name: &str, policy: &Policy, now: SystemTime, ready: bool) -> Result<bool, Error> {
         if self.replace_expired(name, policy, now)? {
             return Ok(true);
@@ -208,7 +213,8 @@ impl CertificateAuthority {
             return Some("the certificate cannot be parsed".to_owned());
         };
 
-        // Without the current key, only a CA that members may not trust yet can sign, so trusted certificates are kept.
+        // If the current CA's key was lost, the next CA signs, and the members may not trust it yet. A certificate from
+        // any CA in the bundle is then kept.
         let is_issuer = |ca: &str| has_issued(ca, &leaf.certificate);
         let is_kept = self.current.key.is_empty() && pem_blocks(&self.bundle()).into_iter().any(is_issuer);
         if cert.issuer() != ca.subject() && !is_kept {

@@ -181,7 +181,8 @@ fn list_branches(contents: &Contents) -> BTreeMap<ClusterId, ListedBranch> {
     branches
 }
 
-/// Takes the branches of one lineage out of `described`.
+/// Describes the lineage whose branches are `nodes`, with its latest restorable revision or the reason why it has none.
+/// `whole` is the inventory of the entire store. The details of each branch are moved out of `described`.
 fn list(
     store: &KnownStore,
     whole: &Inventory,

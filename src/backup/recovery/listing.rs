@@ -1,5 +1,9 @@
 //! Reads what a store contains, for the [catalog](crate::backup::catalog).
 //!
+//! A backup is two objects: the artifact, which contains the snapshot, and a manifest that describes it. The manifest's
+//! key is the artifact's key plus `SUFFIX`. A defect is an error that shows a backup to be unusable, unlike a request
+//! that has merely failed.
+//!
 //! Invariant: a store that cannot be read is an error, and never an empty store.
 
 mod omissions;
@@ -148,7 +152,8 @@ impl Listing {
         Ok(())
     }
 
-    /// Manifests never change, so only new ones are read.
+    /// Reads the manifests of the listed keys into `contents`. Manifests never change, so only new ones are read. An
+    /// unusable manifest is recorded in `contents.unreadable`, and a failure of the store in `self.incomplete`.
     async fn read_manifests(&mut self) -> Result<(), Error> {
         let (store, contents) = (&self.location.store, &mut self.contents);
         // Deleted manifests are forgotten. Unreadable ones are retried, unless only their owner can make them readable.
@@ -171,7 +176,8 @@ impl Listing {
             let result = fetch::read_manifest(store, &artifact).await;
             let mut stored = None;
             if result.as_ref().is_err_and(|error| error.defect().is_some()) {
-                // Whatever has damaged the manifest may have changed its time, so that of the snapshot is preferred.
+                // The modification time has to date this backup. The artifact's time is preferred, because whatever has
+                // damaged the manifest may also have changed the manifest's time.
                 let manifest = format!("{artifact}{SUFFIX}");
                 let time = store.modified(keys.get(&artifact).unwrap_or(&manifest)).await;
                 stored = time.ok().flatten().map(|time| Timestamp(catalog::milliseconds(time)));
@@ -244,7 +250,7 @@ impl Listing {
         match failure {
             // Without any manifest, a store that cannot be read would look like one without backups.
             Some(error) if contents.manifests.is_empty() => Err(error),
-            // A store that fails to list as well is down, which says nothing about single objects.
+            // Another listing shows whether only single objects fail. If the whole store is down, that is an error.
             Some(_) => Ok(store.list_each(&self.prefix, &mut drop).await?),
             None => Ok(()),
         }

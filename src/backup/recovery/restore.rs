@@ -63,12 +63,16 @@ impl std::fmt::Display for Fetched {
     }
 }
 
-/// Writes the state of a plan into a file, or reports the object that prevents it.
+/// Writes the state of a plan into a file. A route with a timeline is replayed from its snapshot and segments, and any
+/// other route only needs its snapshot downloaded.
+///
+/// The inner error reports an unusable object, which the next plan must avoid. The outer error is any other failure.
 pub async fn execute(
     location: &StoreLocation,
     plan: &RestorePlan,
     into: &Path,
 ) -> Result<Result<Fetched, Defect>, Error> {
+    // The route may use deleted objects that a bucket with versioning still has.
     let (route, location) = (&plan.route, &location.with_hidden());
     let (source, verified_revision) = if route.timeline.is_some() {
         let mut replay = Replay::open(location, route).await?;

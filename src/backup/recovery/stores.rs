@@ -1,6 +1,9 @@
 //! Collects the stores in which a cluster may find its data: the destinations of its `EtcdBackup`s, and the source of
 //! its bootstrap. Both runtimes and the command line use it. Pure.
 //!
+//! An `EtcdBackup` with a schedule is a policy, and one without is a single backup. A continuous policy also has a
+//! recorder, which uploads every write. A place is where a destination keeps its objects, such as a bucket and prefix.
+//!
 //! Invariant: a store is opened with the newest settings that name it. The spec of a backup is immutable, but its
 //! Secret, ServiceAccount or node pool may be gone.
 
@@ -40,8 +43,8 @@ pub struct ClusterStores {
 pub struct UnknownStore;
 
 impl ClusterStores {
-    /// `objects` are all known `EtcdBackup`s. Those of other clusters count only if the bootstrap refers to one of
-    /// them.
+    /// Collects the stores of `cluster`. `objects` are all known `EtcdBackup`s. Those of other clusters count only if
+    /// the bootstrap refers to one of them.
     pub fn new(cluster: &str, spec: Option<&EtcdClusterSpec>, objects: &[&EtcdBackup]) -> ClusterStores {
         let restore = spec.and_then(|spec| spec.bootstrap.as_ref()?.restore.as_ref());
         let referenced = restore
@@ -203,7 +206,8 @@ impl ClusterStores {
             if is_own {
                 store.queued_revision = store.queued_revision.max(queued);
             }
-            // A survey records the version for which it started, so a change of these inputs makes it stale.
+            // A new `version` makes the store's last survey stale. It changes when the recorder starts or stops
+            // working, when a backlog appears or drains, and when the user requests a check.
             store.version = short_hash(&format!(
                 "{} {is_archiving} {} {:?}",
                 store.version,
@@ -215,6 +219,7 @@ impl ClusterStores {
         } else {
             store.backups.extend(stored_backup(object));
             self.stores.singles.push(name);
+            // The policy may have been deleted, but its name still stands for the backups that it has taken.
             let policy = policy_name(object).filter(|policy| !self.stores.policies.contains(policy));
             self.stores.policies.extend(policy.cloned());
         }
@@ -239,8 +244,10 @@ impl ClusterStores {
         }
     }
 
-    /// A store that a policy has left cannot have later revisions than the first snapshot of that policy elsewhere. The
-    /// snapshots of other policies say nothing about its recorder.
+    /// Sets `revision_max`, the highest revision that a store can contain, for the stores that no policy uses any more.
+    ///
+    /// A policy's recorder may have written beyond the last snapshot there, but not beyond the first snapshot that the
+    /// same policy took in another store. The snapshots of other policies do not show when that recorder stopped.
     fn add_bounds(&mut self, objects: &[&EtcdBackup]) {
         let policies: BTreeMap<&String, &String> = objects
             .iter()

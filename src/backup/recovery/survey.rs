@@ -1,6 +1,9 @@
 //! Reads one store, and answers the resolver's [`Question`] about it.
 //! It runs in a pod, in a task, or in the command line.
 //!
+//! A marker is an empty object. Its name states that a branch existed at a certain time, and may include the branch's
+//! parent link, which says what the branch was restored from.
+//!
 //! Invariants:
 //! - A store that cannot be read is an error, and a part that cannot be read is named in the inventory.
 //! - The status and a restore of the latest state read the same objects.
@@ -43,10 +46,12 @@ fn place(location: &StoreLocation) -> Place {
     }
 }
 
-/// `spool` is needed only if the question records links.
+/// Surveys the store and returns its inventory. If `question.records_links` is set, it also uploads the markers that
+/// the store lacks. Only that needs the temporary directory `spool`.
 pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) -> Result<Inventory, Error> {
     let (place, mut question) = (place(location), question.clone());
-    // A path may turn out to be one file, which only the job that opens it can see.
+    // A directory store has a key if its path is really a file. The resolver could not know that, so its request for a
+    // state becomes a request for this file.
     if let (Store::Directory(_), Some(key), Request::State(target)) =
         (&location.store, &location.key, &question.request)
     {
@@ -58,8 +63,9 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
     let (question, location) = (&question, &location.with_hidden());
     let mut listing = read(location, &place, question).await?;
 
-    // Only a survey for the status records links, and only the status reports objects that a listing omits. A restore
-    // has found the objects, and need not wait for another listing.
+    // `unlisted` has keys that only the bucket's version listing returned, so the plain listing may be faulty.
+    // Confirming that takes another listing, and only the cluster's status reports it. The check is therefore limited
+    // to the surveys for the status, which are those that record links.
     let suspects = if question.records_links {
         listing.unlisted.as_slice()
     } else {
@@ -101,7 +107,7 @@ pub async fn run(location: &StoreLocation, question: &Question, spool: &Path) ->
             {
                 match revision_at(location, &key, timeline, &segment, time).await {
                     Ok(revision) => drop(lookups.insert((key, time), revision)),
-                    // A merge may have replaced it since the listing.
+                    // A merge may have replaced the segment since the listing.
                     Err(error) => {
                         listing.note_defect(&key, error)?;
                         listing.refresh().await?;
@@ -165,7 +171,7 @@ async fn read(location: &StoreLocation, place: &Place, question: &Question) -> R
 
     let denial = match listing.refresh().await {
         Ok(()) => return Ok(listing),
-        // A transient failure is left to a retry, unless a manifest was read before it and can be reported.
+        // A transient failure is left to a retry, unless a manifest has already been read and can be reported.
         Err(error) if error.retryable() && listing.contents.manifests.is_empty() => return Err(error),
         Err(error) => error,
     };
@@ -242,8 +248,8 @@ pub fn missing_markers(contents: &Contents, identity: &Identity, now: Timestamp)
     let mut markers =
         Vec::from_iter(missing.map(|link| marker(link.cluster_id, link.at.unwrap_or(now), Some(link.parent.clone()))));
 
-    // A clone looks like the successor of a cluster that has stored nothing since,
-    // until that cluster shows that it is alive.
+    // A clone is another cluster that was restored from this cluster's backups. It appears to have replaced this
+    // cluster if this one has stored nothing since. A marker that is dated after the clone's start disproves that.
     let branches = contents.branches();
     let graph = Graph::new(branches.iter().map(|branch| (0, branch)), Some(identity));
     if let Some(start) = graph.replaced_at(identity.cluster_id) {

@@ -1,5 +1,9 @@
 //! Takes one backup: stream, check, store, read back.
 //!
+//! The artifact is the snapshot as it is stored, after any compression and encryption. The manifest is a second object
+//! that describes it. The spool is a local directory for temporary files. A snapshot's `support` compares the number of
+//! members that have its hash with the largest number that share another hash.
+//!
 //! Invariants:
 //! - The snapshot is opened and compared with the hashes of the members before anything is stored. One that they
 //!   outvote is not stored, and one on which they cannot decide is stored, but not verified.
@@ -67,6 +71,7 @@ impl BackupJob {
         let (store, end) = (&self.location.store, Instant::now() + timeout);
         let late = || Error::Timeout(timeout);
 
+        // `self.keys` are the object keys that the artifact may get, in order of preference.
         let mut free = Vec::new();
         for key in &self.keys {
             match timeout_at(end, read_manifest(store, key)).await.map_err(|_| late())? {
@@ -75,13 +80,15 @@ impl BackupJob {
                 // The key is in use: it has the manifest of another backup, or one that cannot be parsed.
                 Ok(_) | Err(Error::Manifest { .. }) => {}
                 Err(Error::Missing { .. }) => free.push(key),
-                // Credentials that may only write depend on unique keys and conditional writes.
+                // Write-only credentials cannot see whether the key is in use. Unique keys and conditional writes then
+                // protect existing objects.
                 Err(error) if error.cause() == Some(ErrorCause::Undisclosed) => free.push(key),
                 Err(error) => return Err(error),
             }
         }
 
-        // Not every store refuses to replace an object, and only a key that the user has chosen may be in use.
+        // A key that the user has chosen may name an object without a manifest, and not every store would refuse to
+        // overwrite that object.
         if let Some(key) = &self.location.key {
             match store.get(key).await {
                 Ok(None) => {}
@@ -146,7 +153,7 @@ impl BackupJob {
             // The last of `self.keys` is unique to this backup, unless the user has chosen it. An object with that key
             // can only be left from an earlier attempt, so it may be deleted.
             Err(store::Error::Exists { .. }) if self.location.key.is_none() && self.keys.last() == Some(last) => {
-                // It may also have left a manifest, which these credentials cannot read.
+                // That attempt may also have left a manifest, which these credentials cannot read.
                 for key in [&format!("{last}{SUFFIX}"), last] {
                     match store.delete(key).await {
                         // Object Lock keeps the data, but the object is hidden, so its key is free again.
@@ -213,7 +220,8 @@ impl BackupJob {
             Err(error) => tracing::info!(%error, revision, "could not compare the snapshot with the member"),
         }
 
-        // etcd's hash of an empty key space depends on the progress of its compaction.
+        // etcd's hash of an empty key space depends on the progress of its compaction, so without keys a different hash
+        // is no vote against the snapshot.
         responses.retain(|(_, found)| found.hash == hash || !matches!(live_keys, Ok(0)));
         let own = HashKv {
             hash,
@@ -221,6 +229,8 @@ impl BackupJob {
             compact_revision: compacted,
         };
         let mut hash_votes = HashVotes::weigh(own, &responses);
+        // `undecided` members are already known to disagree with others. The vote is a tie unless they all confirm the
+        // snapshot.
         hash_votes.add_undecided(status.member_id, &self.undecided);
         let hexadecimal = |ids: &[u64]| ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>();
         if hash_votes.support == Ordering::Less {
@@ -282,7 +292,7 @@ impl BackupJob {
         let (store, key) = (&self.location.store, &manifest.artifact.clone());
         if let Some(verification) = self.verify {
             on_verify();
-            // From here on, what holds for the snapshot file holds for the stored artifact.
+            // This proves that the stored artifact contains the local snapshot, so the trial restore can use the file.
             fetch::read_back(&self.location, manifest, std::io::sink(), snapshot).await?;
 
             if verification == Verification::Restore {

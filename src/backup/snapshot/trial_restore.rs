@@ -107,6 +107,8 @@ fn issue_certificates(data: &Path) -> Result<Access, Error> {
     Ok(Access { ca_bundle, identity })
 }
 
+/// Waits until the temporary member serves reads, and then queries its data at `revision`. Errors are expected while
+/// the member starts, so they are retried until it exits or `timeout` has passed.
 async fn ask(
     child: &mut Child,
     url: &str,

@@ -240,6 +240,8 @@ impl Bucket {
         sent
     }
 
+    /// Sends `first` and then the rest of `from` as the parts of the multipart upload `id`. Completes the upload with a
+    /// conditional write, so that a server which supports those does not replace an existing object.
     async fn put_parts(
         &self,
         key: &str,

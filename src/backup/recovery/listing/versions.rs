@@ -4,6 +4,9 @@
 //! snapshots, and leaves each timeline after one page. The second pass lists what a replay from them can use. It can
 //! search for that, because the name of a segment starts with its first revision.
 //!
+//! A replay is the range of revisions that a restore may apply on top of a snapshot. A segment contains the revisions
+//! that follow its revision `after`.
+//!
 //! Invariants:
 //! - The end of every timeline is listed, so that writes which cannot be reached are still reported.
 //! - Within a replay, only the revisions that a listed segment has are skipped.
@@ -91,8 +94,8 @@ impl TimelinePass<'_> {
 
             // The next segments can be skipped if a listed one already has their revisions.
             let mut skip_to = page.keys.last().and_then(|key| keys.skip(key));
-            // If no replay continues after this page, jump to the start of the next one, or to the timeline's end.
-            // `searched` prevents a second search for the same target.
+            // There is a `target` only if no replay continues after this page. It is the revision at which the next
+            // replay starts, or else the timeline's end. `searched` prevents a second search for the same target.
             if let Some((first, last)) = self.segments(&page).next().zip(self.segments(&page).next_back())
                 && let Some(target) = self.next_target(keys, last.after)
                 && searched.replace(target) != Some(target)

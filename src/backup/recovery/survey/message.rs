@@ -1,7 +1,7 @@
 //! Fits an inventory into the termination message of a pod.
 //!
-//! Invariant: what is left out does not change which state the resolver chooses from this store. Only a store with
-//! dozens of restores needs that, and its oldest branches go first.
+//! Invariant: what is left out does not change which state the resolver chooses from this store. Branches are left out
+//! only if the store has seen dozens of restores, and the oldest go first.
 
 use crate::planner::ClusterId;
 use crate::planner::resolver::graph::{Graph, Node};
@@ -95,7 +95,15 @@ enum Role {
     Needed,
 }
 
-/// Rates how much the resolver depends on each branch. A branch with several roles gets the highest one.
+/// Rates how much the resolver depends on each branch, which decides what a message may leave out. `Needed` branches
+/// are kept whole, and `Path` branches without their details. `Related` and then `Joint` branches may be dropped. A
+/// branch with several roles gets the highest one.
+///
+/// - The anchor is the asking cluster's current branch, or the branch that the user has chosen for a new cluster.
+/// - The origin and the head of an incarnation are its oldest and its newest branch. These two and the origin's parent
+///   are its joints, which connect it to other incarnations.
+/// - A tip is the head of an incarnation that no other has replaced.
+/// - The rank of a branch is its highest known revision.
 fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role> {
     let (identity, anchor) = match &question.subject {
         Subject::Known(identity) => (Some(identity), Some(identity.cluster_id)),
@@ -138,7 +146,8 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
             }
         }
 
-        // The writes of a restored branch make a new cluster ask for approval before it goes back.
+        // A new cluster, which has no `identity`, needs approval to go back to a state before the writes of a restored
+        // branch. The resolver must therefore see the last such branch.
         let has_writes = |node: &&&Node<'_>| node.parent.is_some() && node.last_revision > node.start();
         if let (None, Some(written)) = (identity, lineage.iter().rfind(has_writes)) {
             assign(written.id, Role::Needed);
@@ -148,8 +157,9 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
             assign(node.id, Role::Needed);
         }
 
-        // If the head cannot be restored, the latest state comes from its nearest ancestor that can. A route beyond the
-        // cut does not count, because the head does not descend from those revisions.
+        // If the head cannot be restored, the latest state comes from its nearest ancestor that can. `cut` is the
+        // revision from which the ancestor's child was restored. A route beyond it does not count, because the head
+        // does not descend from those revisions.
         for ancestor in graph.line(head) {
             assign(ancestor.id, Role::Needed);
             let is_restorable = graph.node(ancestor.id).is_some_and(|node| {

@@ -14,6 +14,8 @@ pub(super) fn is_missing_object(error: &object_store::Error) -> bool {
 }
 
 impl Container {
+    /// Converts the error of a request for `key`. An error code that concerns only this object, which may be archived
+    /// or under retention, has its own variant. Any other failure gets a cause, a field and a remedy.
     pub(super) fn error(&self, doing: &'static str, key: &str, error: &object_store::Error) -> Error {
         let reason = root_cause(error);
         // The service's error code, such as `BlobArchived`, is only available as a word in the text.
@@ -49,6 +51,7 @@ impl Container {
         }
     }
 
+    /// Derives the cause, the field and the remedy from the HTTP status. `reason` is the text of the error.
     fn refusal(&self, error: &object_store::Error, reason: &str) -> (ErrorCause, &'static str, &'static str) {
         use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
         // Errors of listings and deletions have the status only in their text.

@@ -71,6 +71,8 @@ impl CloudContext<'_> {
         )
     }
 
+    /// Opens the bucket of `destination.gcs`. Without a Secret, a pod gets its credentials from the metadata server. On
+    /// a user's machine (`is_local`), the user's own credentials are tried before that server.
     pub fn google(&self, written: &parts::Gcs) -> Result<Container, Error> {
         let field = "destination.gcs.credentialsSecretRef";
         let invalid = |reason: String| Error::Invalid { field, reason };
@@ -86,6 +88,7 @@ impl CloudContext<'_> {
             builder = builder.with_base_url(endpoint.trim_end_matches('/'));
         }
 
+        // Only pods refuse node addresses.
         let is_local = !self.refuse_node_addresses;
         let (builder, origin) = match &written.credentials_secret_ref {
             None if is_local && let Some(found) = user::google(&builder, self.variable)? => found,
@@ -138,6 +141,7 @@ impl CloudContext<'_> {
         container((builder.build(), origin), Service::Azure, &name)
     }
 
+    /// Adds credentials to `builder` if the destination names no Secret. Also returns their origin, for error messages.
     fn azure_without_secret(
         &self,
         builder: &MicrosoftAzureBuilder,

@@ -17,6 +17,8 @@ pub(super) const PATH_REMEDY: &str = "remove the bucket or any other path from t
 type Diagnosis = (ErrorCause, &'static str, &'static str);
 
 impl Bucket {
+    /// Converts the error of a request for `key`. An error code that concerns only this object, which may be archived
+    /// or under retention, has its own variant. Any other failure gets a cause, a field and a remedy.
     pub(super) fn error<E>(&self, doing: &'static str, key: &str, error: SdkError<E>) -> Error
     where
         E: ProvideErrorMetadata + std::error::Error + 'static,

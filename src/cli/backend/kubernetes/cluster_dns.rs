@@ -70,6 +70,7 @@ pub async fn resolve(pods: &Api<Pod>, host: &str, port: u16) -> anyhow::Result<O
     let pods = Api::<Pod>::namespaced(client, name.namespace);
     let running = ListParams::default().labels(&selector).fields("status.phase=Running");
     let selected = pods.list(&running).await.context("listing pods")?;
+    // `HOST.SERVICE.NAMESPACE.svc` names one pod. Without `HOST`, any pod of the Service will do.
     let hostname = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.hostname.clone());
     let pod = (selected.iter())
         .find(|pod| name.host.is_none() || hostname(pod).as_deref() == name.host)

@@ -114,6 +114,7 @@ async fn connect_external(
         login = Some(Login::new(external.user.as_deref().unwrap_or(ROOT), password?));
     }
 
+    // The endpoints in the spec are used only while the status has no client URLs of members.
     let written = external.endpoints.iter().map(|url| MemberEndpoint {
         name: url.clone(),
         url: url.clone(),

@@ -206,6 +206,8 @@ async fn apply_dry(
         };
     };
 
+    // The dry run imitates how the object was applied before: server-side with the same field manager, or else
+    // client-side, as a patch against the last applied configuration.
     let applied = match server_side_manager(&live) {
         Some(manager) => {
             let params = PatchParams {

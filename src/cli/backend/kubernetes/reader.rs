@@ -109,6 +109,7 @@ async fn settings(client: &Client, namespace: &str, policy: &EtcdBackup) -> anyh
         return Ok(settings);
     }
 
+    // Each operator release that manages clusters in this namespace has a Lease, which leads to its running pod.
     for (namespace, lease) in releases(client, namespace).await? {
         let lease = Api::<Lease>::namespaced(client.clone(), &namespace).get(&lease).await?;
         let holder = lease.spec.and_then(|spec| spec.holder_identity).unwrap_or_default();
@@ -194,7 +195,8 @@ impl Reader {
         }
     }
 
-    /// Appends the excerpt to `out`, and the progress to stderr.
+    /// Runs a history query in the pod. Appends the excerpt, which has the changes of the queried keys, to `out`, and
+    /// forwards the pod's progress to stderr.
     async fn query(&self, query: &Query, out: &File) -> anyhow::Result<Response> {
         self.wait_for_start().await?;
         let command = [

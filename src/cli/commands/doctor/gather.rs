@@ -152,6 +152,8 @@ fn opened_by(spec: &EtcdClusterSpec) -> Option<String> {
     is_open.then(|| format!("{policy}, Service of type {service:?}"))
 }
 
+/// Summarizes the scheduled policies, the state of the continuous ones, and the most recently verified backup.
+/// `problem` and `warning` come from the cluster's status, so [`add_status`] sets them.
 fn backups(objects: &[EtcdBackup]) -> Backups {
     let policies = objects.iter().filter_map(|object| {
         Some(Policy {
@@ -243,6 +245,8 @@ async fn add_hashes(connections: &MemberConnections, members: &mut [MemberFacts]
     }
 }
 
+/// Queries one member for its status, metrics, server certificate and flags, and tests whether it admits anonymous
+/// clients. A fact that cannot be read stays unset.
 async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFacts {
     let mut facts = MemberFacts {
         name: endpoint.name.clone(),
@@ -289,7 +293,8 @@ async fn ask(members: &MemberConnections, endpoint: &MemberEndpoint) -> MemberFa
         match members.get(endpoint, "/health", without_certificate).await {
             Ok(_) if members.requires_login(endpoint).await => AnonymousAccess::NeedsPassword,
             Ok(_) => AnonymousAccess::Allowed,
-            // It responded with a client certificate, so it refuses clients without one.
+            // The member has responded to the request for `/metrics`, which had a client certificate. It is therefore
+            // reachable, and refuses clients without one.
             Err(_) if facts.certificate.is_some() => AnonymousAccess::Denied,
             Err(_) => AnonymousAccess::Unknown,
         }
