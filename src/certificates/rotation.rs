@@ -216,7 +216,8 @@ impl CertificateAuthority {
         // If the current CA's key was lost, the next CA signs, and the members may not trust it yet. A certificate from
         // any CA in the bundle is then kept.
         let is_issuer = |ca: &str| has_issued(ca, &leaf.certificate);
-        let is_kept = self.current.key.is_empty() && pem_blocks(&self.bundle()).into_iter().any(is_issuer);
+        let is_key_lost = self.current.key.is_empty();
+        let is_kept = is_key_lost && pem_blocks(&self.bundle()).into_iter().any(is_issuer);
         if cert.issuer() != ca.subject() && !is_kept {
             return Some("the CA was rotated".to_owned());
         }

@@ -156,8 +156,9 @@ impl CloudContext<'_> {
             Some((builder, AZURE_FIELD))
         };
 
-        // This flag is set in pods, which must not look for a user's credentials.
-        if self.refuse_node_addresses {
+        // A pod must not look for a user's credentials.
+        let is_in_pod = self.refuse_node_addresses;
+        if is_in_pod {
             return identity().ok_or_else(|| Error::Invalid {
                 field: AZURE_FIELD,
                 reason: "name a Secret with accountKey, or give the pod's service account a workload identity \
