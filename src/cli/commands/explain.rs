@@ -174,6 +174,8 @@ fn is_abnormal(condition: &Condition) -> bool {
     }
 }
 
+/// Formats the explanation. `stale` is why the operator does not update the status, and `approve` is how to approve a
+/// pending recovery.
 fn text(
     explained: &Explanation,
     status: &EtcdClusterStatus,
@@ -218,7 +220,7 @@ fn text(
     let wide = output == Format::Wide;
     if wide {
         for condition in &explained.conditions {
-            // Most conditions repeat the reason above.
+            // Most conditions have a message that an earlier line already shows.
             let is_new = !condition.message.is_empty() && !text.contains(&condition.message);
             let message = if is_new {
                 format!(": {}", condition.message)

@@ -84,7 +84,7 @@ pub(super) async fn follow(
         };
 
         let progress = progress(&known);
-        // The estimate alone is not news.
+        // A new estimate of the remaining time alone does not print another line.
         let news = (line, progress.map(|progress| progress.done));
         if news != printed {
             let progress = progress.map_or(String::new(), |progress| format!("{progress}: "));

@@ -1,5 +1,8 @@
 //! Gives a cluster to external members: shows every step with its state, and requests those of the operator.
 //!
+//! External members are those that the user runs. A migration is either such a handover, or an adoption, in which the
+//! operator takes a cluster over. The operator's part of a handover is requested with an annotation.
+//!
 //! Invariant: the steps are derived from the members and the status each time. Nothing is remembered.
 
 use super::follow::{ChangeOptions, follow, settled};
@@ -69,6 +72,7 @@ struct Step {
     commands: Vec<String>,
 }
 
+/// Requests `--join`, `--leave` or `--cancel`. Without them, issues any requested certificates and prints the steps.
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
     let cluster = options.request.cluster.as_deref();
     let backend = selection.backend().await?;
@@ -114,7 +118,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     table::print(&handover, output, |colors| handover.text(colors))
 }
 
-/// Requests the next goal, and waits until it is reached.
+/// Requests `--join`, `--leave` or `--cancel`, and waits until the operator has carried it out.
 async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, output: Format) -> anyhow::Result<()> {
     let (value, stage, action) = match (options.join, options.leave) {
         (true, _) => ("Join", Some(MigrationStage::Joined), "let external members join"),
@@ -151,6 +155,7 @@ async fn change(backend: &dyn Backend, known: &KnownCluster, options: &Options, 
 
     let is_done = |known: &KnownCluster| match &known.status.migration {
         Some(migration) if stage.is_some() => migration.stage() == stage && settled(known),
+        // `--cancel` has no stage to reach. It is done when the external members are gone.
         _ => stage.is_none() && settled(known) && known.external_members().next().is_none(),
     };
     follow(backend, &known.name, wait, |_| None, is_done).await?;
@@ -245,6 +250,8 @@ impl NewMember {
         }))
     }
 
+    /// Returns the shell commands that add this member, unless `members` lists it already, and start it. `directory`
+    /// holds its certificates.
     fn commands(&self, members: &[Listed], directory: Option<&PathBuf>) -> Vec<String> {
         let NewMember {
             name,
@@ -312,7 +319,8 @@ fn required_version(known: &KnownCluster) -> String {
     })
 }
 
-/// `command` runs this command for the cluster.
+/// Returns the checklist of the handover. `command` is the `handover` command line for this cluster, and `directory`
+/// holds the certificates of `new_member`.
 fn steps(
     command: &str,
     known: &KnownCluster,
@@ -437,7 +445,7 @@ impl Handover {
     }
 }
 
-/// Writes certificates that both sides of the cluster accept, signed by its CAs.
+/// Writes the new member's certificates for its peer port and its client port, each signed by that side's CA.
 async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, directory: &Path) -> anyhow::Result<()> {
     ensure!(
         new.peer_url.starts_with("https://"),
@@ -454,7 +462,7 @@ async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, dir
     };
     let now = SystemTime::now();
 
-    // etcd compares addresses in the certificate of a peer with the caller's.
+    // The peer certificate must name the member's host, because etcd compares it with the address of a calling peer.
     let mut names = vec![new.host.clone()];
     for side in [PEER, CLIENT] {
         if side == CLIENT {

@@ -4,6 +4,10 @@
 //! sources   chooses between the members and the stores     live   reads the history that the members have
 //! reader    the pod that reads a store                     retry  waits at a limit                         undelete
 //! ```
+//!
+//! An excerpt is a file with the history of the selected keys. Each of its parts comes from one source, and covers the
+//! revisions from `first` to `last`.
+//!
 //! Invariant: every result names its source.
 
 mod live;
@@ -214,6 +218,7 @@ fn indented(text: &str) -> String {
     text.lines().map(|line| format!("    {line}\n")).collect()
 }
 
+/// Prints the newest `--limit` versions since `--since`, including those that a rollback has discarded.
 pub(super) async fn history(selection: &Selection, options: &HistoryOptions, output: Format) -> anyhow::Result<()> {
     let (mut sources, limit) = (options.key.open(selection).await?, options.limit as usize);
     let start = match options.since {
@@ -239,6 +244,7 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
     let (changes, has_more) = excerpt.newest(limit)?;
     let version = |change: &Change| Version::new(change, options.key.show_secrets);
     let mut versions: Vec<Version> = changes.iter().map(version).collect();
+    // A restore changes keys without a write, so `changes` lacks these versions.
     versions.extend(excerpt.restorations()?.iter().map(|change| Version {
         restored: true,
         ..version(change)
@@ -269,7 +275,8 @@ pub(super) async fn history(selection: &Selection, options: &HistoryOptions, out
     table::print(&shown, output, |colors| history_text(&shown.versions, colors))
 }
 
-/// A short value is shown in its row, and a long one as the difference from the version before.
+/// Formats the versions as a table. A short value is shown in its row, and a long one below it, as the difference from
+/// the previous version.
 fn history_text(versions: &[Version], colors: bool) -> String {
     let short = |version: &Version| Some(version.text()).filter(|text| text.len() <= 80 && text.lines().count() <= 1);
     let row = |version: &Version| {

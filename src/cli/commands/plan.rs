@@ -87,6 +87,7 @@ pub fn text_of(plan: &ClusterPlan) -> String {
 
     let mut because = "";
     for (number, step) in (1..).zip(plan.steps.iter().chain(&plan.once_replacing)) {
+        // `once_replacing` starts here: the steps of an adoption that wait until the user changes its goal.
         if number == plan.steps.len() + 1 {
             let time = total(&plan.once_replacing);
             line(format_args!("  once bootstrap.adopt.goal is Replace, {time}:"));

@@ -278,6 +278,7 @@ pub(super) async fn annotate(
     Ok(())
 }
 
+/// Sets the annotation, waits until `done` returns true unless `--no-wait` is set, and prints the outcome.
 async fn request_and_wait(
     backend: &dyn Backend,
     known: &KnownCluster,
@@ -297,7 +298,8 @@ async fn request_and_wait(
     }
     annotate(backend, known, annotation, &value).await?;
 
-    // If the approved data is unusable, the operator offers another plan and waits.
+    // For a recovery, `value` is the hash of the approved plan. If that plan's data is unusable, the operator offers
+    // another plan. Unless it is already `acting` on the new one, it needs a new approval, so waiting must end.
     let other_plan = |now: &KnownCluster| {
         let offer = now.status.recovery.clone();
         offer.filter(|offer| annotation == RECOVER_ANNOTATION && offer.hash != value && !offer.acting)

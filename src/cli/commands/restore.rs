@@ -6,6 +6,11 @@
 //! manifest   `--manifest`: a new EtcdCluster, which the user applies
 //! in_place   `--in-place`: rolls the cluster back
 //! ```
+//!
+//! A `Run` is one backup, and a policy is an EtcdBackup with a schedule. `Lineage` has the cluster's current ID, and
+//! distinguishes its backups from those of an earlier cluster with the same name. `current` is the revision that the
+//! members report now, if they respond.
+//!
 //! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
 
 mod choice;
@@ -115,6 +120,7 @@ impl Plan {
     }
 }
 
+/// Chooses the data to restore, and either rolls the cluster back or prints the manifest of a new cluster.
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
     let backend = selection.backend().await?;
     let known = backend.one(options.cluster.as_deref()).await?;
@@ -272,7 +278,8 @@ async fn current_revision(backend: &dyn Backend, known: &KnownCluster) -> Option
     tokio::time::timeout(MEMBERS_TIMEOUT, revision).await.ok()?
 }
 
-/// `at` is the target as the user has given it.
+/// Describes the chosen data and the loss for the user. `at` is the value of `--at`. `chosen.snapshot` is the
+/// EtcdBackup of the route's snapshot, and is `None` if the snapshot exists only in a store.
 fn plan(
     known: &KnownCluster,
     chosen: Chosen,
@@ -325,6 +332,7 @@ fn plan(
     Ok(plan)
 }
 
+/// Describes a restore of this backup alone, without the archive. Fails unless the backup is in phase `Completed`.
 fn snapshot_plan(
     known: &KnownCluster,
     backup: &EtcdBackup,
@@ -369,7 +377,7 @@ fn snapshot_plan(
             .and_then(|at| i64::try_from(at.0 / 1000).ok())
             .map(|at| now() - at),
         revision_known: highest,
-        // A restore changes the cluster id, and skips revisions.
+        // A restore changes the cluster ID and skips revisions, so only revisions of one ID can be subtracted.
         revisions_lost: if lineage.owns(&run) && run.stored.cluster_id == lineage.cluster_id {
             highest.map(|highest| (highest - artifact.revision).max(0))
         } else {

@@ -21,7 +21,8 @@ use std::fmt::Display;
 /// Minimum number of observations for a meaningful p99.
 const OBSERVATIONS_MIN: u64 = 100;
 
-/// Runs all checks in the order of the guide.
+/// Returns the problems in the cluster's status, the health checks, and then the checks of the guide for running etcd
+/// under Kubernetes, in its order.
 pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let checks = [
         health::members,

@@ -107,6 +107,7 @@ impl Live {
         }
     }
 
+    /// Writes the changes after revision `first`, up to and including `last`.
     async fn read_changes(&self, range: &Range, (first, last): (i64, i64), writer: &mut Writer) -> anyhow::Result<()> {
         let mut watch = self.keys.watch(range, first + 1).await?;
         let (mut received, mut progress) = (Instant::now(), Progress::new());
@@ -125,7 +126,8 @@ impl Live {
                 );
             }
 
-            // The response that confirms the watch has the current revision, but precedes the older events.
+            // `reached` is the revision up to which all events have arrived. The response that confirms the watch does
+            // not count: it has the current revision, but precedes the older events.
             let mut reached = match response.header {
                 Some(header) if !response.created => header.revision,
                 _ => 0,

@@ -1,5 +1,8 @@
 //! Chooses where history comes from: the members if they reach back far enough, else the archive, else snapshots.
 //!
+//! "Live" history is read from the members, and "stored" history from backups. An excerpt is a file with the history of
+//! the selected keys. Each of its parts comes from one source, and covers the revisions from `first` to `last`.
+//!
 //! Invariant: a source that fails is reported. Its absence is never taken for an empty history.
 
 use super::live::Live;
@@ -84,6 +87,8 @@ fn scratch() -> anyhow::Result<File> {
 }
 
 impl Sources {
+    /// Connects to the members, and opens the location that `--source` or `--file` names, or else the cluster's stores.
+    /// A location needs no cluster, so the members are then used only if an option selects them.
     pub async fn open(
         selection: &Selection,
         cluster: Option<&str>,
@@ -201,8 +206,9 @@ impl Sources {
         State::new(Excerpt::open(file)?, 0, None)
     }
 
-    /// Returns the changes up to now, from further and further back until they are enough. `is_live_enough` judges
-    /// the history of the members alone, and `is_enough` an excerpt that includes the stores.
+    /// Returns the changes up to now. Tries the live history, unless the user asked for backups, then the recent stored
+    /// history, then all of it. `is_live_enough` accepts the first excerpt, and `is_enough` the others. If none is
+    /// accepted, returns the last one that could be read.
     pub async fn changes(
         &mut self,
         discarded: Discarded,

@@ -125,12 +125,13 @@ impl Stored {
         }
     }
 
-    /// Replaces the content of `out` with an excerpt.
+    /// Replaces the content of `out` with an excerpt: the history of the keys in `filter` during `span`.
     pub async fn read(&mut self, filter: &Filter, span: Span, out: &File) -> anyhow::Result<()> {
         let target = match span {
             Span::At(target) => target,
             Span::Since(..) => Target::Latest,
         };
+        // The user has named one snapshot, so there is nothing to resolve.
         if let Some((location, key)) = &self.file {
             return Ok(query::read_file(location, key, target, Writer::new(filter, out.try_clone()?)?).await?);
         }
@@ -138,7 +139,8 @@ impl Stored {
             bail!("there is no EtcdBackup; --source can name backups");
         }
 
-        // Each failed read is noted on its store. The excerpt then starts again, from what the resolver has left.
+        // A failed read marks one object (`defects`) or its whole store (`failure`) as unusable. The excerpt then
+        // starts again, and the resolver chooses among the rest.
         'resolve: loop {
             out.set_len(0)?;
             let History { reads, caveats, unread } = self.resolve(span, &Request::State(target), out).await?;
@@ -152,7 +154,7 @@ impl Stored {
                 };
                 match store.query(&query, out).await {
                     Ok(Response::Part) => continue,
-                    // The resolver has not avoided a known defect. Failing the store prevents an endless loop.
+                    // The resolver chose a defective object again. Failing the store prevents an endless loop.
                     Ok(Response::Unusable(defect)) if store.defects.contains(&defect) => {
                         store.failure = Some(defect.cause)
                     }

@@ -50,6 +50,8 @@ impl Chooser<'_> {
         all
     }
 
+    /// Resolves the request and checks the chosen snapshot, until one passes or no alternative is left. If the check
+    /// had no result, `Chosen::unchecked` has the reason.
     pub async fn choose(mut self) -> anyhow::Result<Chosen> {
         let subject = self
             .backend
@@ -76,7 +78,8 @@ impl Chooser<'_> {
                 bail!("there is no usable backup");
             };
 
-            // A policy's name stands for all stores of its cluster, so any policy will do if this store has none.
+            // A restore that names a policy (a scheduled EtcdBackup) searches all stores of that policy's cluster. So
+            // any policy will do if none writes to the chosen store.
             let store = all.stores.known.iter().find(|store| store.id == plan.store);
             let policies = store
                 .into_iter()
@@ -101,7 +104,7 @@ impl Chooser<'_> {
             let is_its_object = |object: &&mut EtcdBackup| {
                 object.name_any() == snapshot.backup && object.artifact_key() == Some(&snapshot.key)
             };
-            // A check is requested through the snapshot's EtcdBackup. A snapshot from before a rebuild has none.
+            // A check is requested through an EtcdBackup, so a snapshot that exists only in a store cannot get one.
             let Some(object) = self.objects.iter_mut().find(is_its_object) else {
                 return Ok(chosen);
             };
@@ -174,8 +177,8 @@ impl Chooser<'_> {
         store
     }
 
-    /// Reads the stores, which may hold more than the status knows: an earlier destination,
-    /// or backups whose objects are lost.
+    /// Resolves the request from the stores, which may hold more than the status knows: an earlier destination, or
+    /// backups whose objects are lost. `by_status` is why the status alone gave no result.
     async fn by_stores(
         &self,
         all: &ClusterStores,

@@ -76,6 +76,7 @@ pub(super) async fn run(
     };
     if !options.change.no_wait {
         let now = wait_until_restored(backend, known, &options.change, &offer).await?;
+        // The rollback has succeeded, so a store that has not recorded it yet causes only a warning.
         outcome.warning = wait_until_recorded(backend, now.clone()).await;
         (outcome.done, outcome.revision) = (true, now.status.revision);
     }
@@ -225,7 +226,8 @@ fn refusal<'a>(known: &'a KnownCluster, hash: Option<&str>) -> Option<&'a str> {
         .map(|known| known.message.as_str())
 }
 
-/// Waits for the operator's plan for a request, and asks the user.
+/// Waits for the operator's offer, which is its plan for `request`, and returns it once the user has confirmed it.
+/// `known` is the cluster as it was before the request.
 async fn confirm(
     backend: &dyn Backend,
     known: &KnownCluster,

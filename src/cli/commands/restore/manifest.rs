@@ -18,7 +18,8 @@ pub(super) fn check_name(into: &str) -> anyhow::Result<()> {
     }
 }
 
-/// `spec` is that of the old cluster, and `objects` are its EtcdBackups.
+/// Adds the manifests of the new cluster `into` and its backup policies to `plan`. `known` is the old cluster, `spec`
+/// is its spec, and `objects` are its EtcdBackups.
 pub(super) fn add(
     plan: &mut Plan,
     known: &KnownCluster,
@@ -36,9 +37,10 @@ pub(super) fn add(
         ));
     }
 
+    // The spec of an external cluster does not describe its members, because the operator does not run them.
     let mut spec = match spec.filter(|spec| spec.external.is_none()) {
         Some(mut spec) => {
-            // These concern the state of the old cluster.
+            // The new cluster must not inherit a pause, or the choices for a recovery of the old one.
             (spec.recovery.acknowledge, spec.recovery.backup_ref, spec.recovery.from) =
                 (None, None, RecoverySource::Survivor);
             spec.recovery.target = None;

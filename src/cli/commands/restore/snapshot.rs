@@ -15,20 +15,21 @@ use std::time::Duration;
 /// Time for the operator to check a backup.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Lets the operator check that the backup can still be restored.
-/// Returns the object afterwards, and a warning if that is unknown.
+/// Lets the operator check that the backup can still be restored. Returns the EtcdBackup, whose status has the result,
+/// and a warning if the check had no result.
 pub(super) async fn check(
     backend: &dyn Backend,
     cluster: &KnownCluster,
     backup: &EtcdBackup,
     options: &Options,
 ) -> (EtcdBackup, Option<String>) {
-    // A check annotates the EtcdBackup, and starts a job.
+    // A check annotates the EtcdBackup and starts a job, which a dry run must not do.
     if options.change.dry_run {
         return (backup.clone(), Some("a dry run does not check the store".to_owned()));
     }
 
-    // An in-place restore is refused without the check, whose pod may have to wait for a node or an image.
+    // An in-place restore is refused without a result, so it gives the check's pod the whole `--timeout` to get a node
+    // and an image.
     let limit = Duration::from_secs(if options.in_place { options.change.timeout } else { 0 }).max(CHECK_TIMEOUT);
     let (name, request) = (backup.name_any(), jiff::Timestamp::now().as_millisecond().to_string());
     let checked = async {

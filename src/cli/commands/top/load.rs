@@ -46,6 +46,7 @@ pub(super) async fn show(members: &MemberConnections, by: By, options: &Options,
 
 fn text(shown: &LoadOutput, colors: bool) -> String {
     let headline = shown.rows.first().map_or("no requests".to_owned(), Row::headline);
+    // Only rates below 10 get a decimal place.
     let rate = |rate: f64| plain(format!("{rate:.*}", usize::from(rate < 10.0)));
     let size = |size: u64| plain(bytes(size));
     let name = |name: &Option<String>| plain(name.as_deref().unwrap_or("-").escape_debug().to_string());
@@ -138,6 +139,7 @@ fn text(shown: &LoadOutput, colors: bool) -> String {
         ),
     };
 
+    // If no member has statistics, the load is sampled with a watch, which sees only writes.
     let sampled = shown
         .sampled
         .then(|| format!("these are the writes of {SAMPLE_TIME:?}, from a watch"));

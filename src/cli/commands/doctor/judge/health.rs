@@ -1,4 +1,7 @@
-//! Health checks that are not in the guide.
+//! Health checks that are not in the guide for running etcd under Kubernetes.
+//!
+//! `facts.list` is etcd's member list, and `facts.members` has the result of querying each member. `facts.managed` is
+//! set if Quorate runs the members. A check without data has the verdict `Unseen`.
 
 use super::super::facts::{Facts, MemberFacts};
 use super::super::{Finding, Section, Verdict};
@@ -85,7 +88,8 @@ pub(super) fn members(facts: &Facts) -> Finding {
     finding(Section::Health, check, pass_if(good), seen.join("; "), fix)
 }
 
-/// Uses the condition `Spread` if Quorate runs the cluster. Otherwise, only the peer URLs show where members run.
+/// Checks that a quorum survives the loss of any node. Uses the condition `Spread` if Quorate runs the cluster.
+/// Otherwise, only the peer URLs show where members run.
 pub(super) fn spread(facts: &Facts) -> Finding {
     const CHECK: &str = "the cluster survives the loss of any node";
     if facts.managed.is_none() && facts.list.is_empty() {
@@ -208,6 +212,7 @@ pub(super) fn same_data(facts: &Facts) -> Finding {
     finding
 }
 
+/// Compares the members' hashes, which is possible only if all have the same revision and compaction revision.
 fn same_hashes(facts: &Facts) -> Finding {
     let hashes: Vec<_> = facts
         .members
@@ -260,7 +265,7 @@ fn same_hashes(facts: &Facts) -> Finding {
 
 pub(super) fn certificates(facts: &Facts) -> Finding {
     let check = "certificates are good for 30 days or more";
-    // The status also knows the CAs, and the certificates of clients.
+    // A problem that the operator reports comes first, because the operator also checks CAs and client certificates.
     if let Some(found) = facts
         .problems
         .iter()

@@ -1,4 +1,4 @@
-//! Checks of the guide's monitoring table.
+//! Checks of the monitoring table in the guide for running etcd under Kubernetes.
 
 use super::super::facts::Facts;
 use super::super::{Finding, Section, Verdict};
@@ -130,6 +130,7 @@ pub(super) fn outliers(facts: &Facts) -> Finding {
 
     let fix = "kubectl quorate top --by client shows what it does: docs/runbooks/noisy-client.md";
     let found = load.outliers();
+    // `unknown` describes what is missing from the statistics. An outlier could be hidden there.
     if found.is_empty() && !load.unknown.is_empty() {
         return unseen(Section::Monitoring, check, &load.unknown.join("; "), fix);
     }

@@ -1,4 +1,7 @@
-//! Checks of the guide's security checklist.
+//! Checks of the security checklist in the guide for running etcd under Kubernetes.
+//!
+//! `facts.managed` is set if Quorate runs the members. Published flags are the command line that a member shows at
+//! `/debug/vars`. A check without data has the verdict `Unseen`.
 
 use super::super::facts::{AnonymousAccess, Facts, Managed, Policy, Stored};
 use super::super::{Finding, Section, Verdict};
@@ -92,6 +95,8 @@ pub(super) fn peer_tls(facts: &Facts) -> Finding {
     finding(Section::Security, check, verdict, seen, fix)
 }
 
+/// Checks that etcd does not share the Kubernetes CA, with which it would accept Kubernetes client certificates.
+/// `shares_kubernetes_ca` compares the CA certificates, and is `None` if either is unknown.
 pub(super) fn separate_ca(facts: &Facts) -> Finding {
     let check = "a PKI of etcd's own, apart from Kubernetes'";
     let issuers: BTreeSet<&str> = facts
@@ -233,6 +238,7 @@ pub(super) fn reachable(facts: &Facts) -> Finding {
     finding(Section::Security, check, verdict, seen, fix)
 }
 
+/// Checks that a recent backup was verified by restoring it. A policy is an EtcdBackup with a schedule.
 pub(super) fn backups(facts: &Facts) -> Finding {
     let check = "automated daily backups, tested by restoring them";
     let fix = if facts.managed.is_some() {
@@ -260,6 +266,7 @@ pub(super) fn backups(facts: &Facts) -> Finding {
         format!("{seen}; continuous backup {archive}")
     });
 
+    // A recent backup is not enough if the operator reports, for example, that the latest state cannot be restored.
     if let Some(problem) = &facts.backups.problem {
         return finding(
             section,

@@ -1,4 +1,7 @@
-//! Checks of the guide's tuning table.
+//! Checks of the tuning table in the guide for running etcd under Kubernetes.
+//!
+//! Published flags are the command line that a member shows at `/debug/vars`. A check without data has the verdict
+//! `Unseen`.
 
 use super::super::facts::Facts;
 use super::super::{Finding, Section, Verdict};
@@ -22,6 +25,7 @@ fn milliseconds(facts: &Facts, flag: &str, default: u64) -> BTreeSet<u64> {
         .collect()
 }
 
+/// Checks that all members have the same heartbeat interval, of at least etcd's default and the round-trip time.
 pub(super) fn heartbeat(facts: &Facts) -> Finding {
     let check = "--heartbeat-interval (default 100ms, on slow networks 250ms)";
     let default_ms = 100;
@@ -117,7 +121,7 @@ pub(super) fn quota(facts: &Facts) -> Finding {
     let verdict = match quota {
         QUOTA_GOOD.. => Verdict::Pass,
         QUOTA_DEFAULT if !is_set => Verdict::Fail,
-        // The user chose this quota.
+        // A quota below the recommendation passes if the user chose it, unless it is very small.
         GIB.. => Verdict::Pass,
         _ => Verdict::Warn,
     };

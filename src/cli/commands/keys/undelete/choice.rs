@@ -1,4 +1,11 @@
 //! Chooses the old values: those of one run of deletions, or those of the moment that `--at` names.
+//!
+//! A run is a group of deletions that belong together. Its shape is one transaction, one Kubernetes namespace, single
+//! keys in quick succession, or the keys that disappeared in a gap of the history. A key is pending while it still has
+//! to be restored, and a run without pending keys is undone.
+//!
+//! An excerpt is a file with the history of the selected keys. Each of its parts comes from one source, and covers the
+//! revisions from `first` to `last`.
 
 use super::Options;
 use super::plan::{Group, Object, Plan, describe};
@@ -59,6 +66,7 @@ fn group(excerpt: &Excerpt, run: &Run, keys: &[&DeletedKey], named: usize) -> an
     })
 }
 
+/// Chooses the run that `--deletion` names, or else the newest that is not undone, and describes it in `plan`.
 pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Plan) -> anyhow::Result<Choice> {
     let (filter, has_archive) = (sources.filter.clone(), sources.has_archive);
     let criteria = Criteria {
@@ -73,7 +81,8 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         let start = found.selected.map(|index| found.runs[index].start);
         anyhow::Ok(start.filter(|start| !start.is_partial).map(|start| start.shape))
     };
-    // Only the archive has the timestamps that tell runs apart. The deletion of a namespace does not need them.
+    // The members' history lacks the timestamps that separate runs. It is enough only if backups would add neither
+    // older revisions nor an archive's timestamps, or if the run is a namespace, which needs no timestamps.
     let is_live_enough = |excerpt: &Excerpt| {
         let has_all_history = excerpt.parts.iter().all(|part| part.first <= 1);
         Ok((has_all_history && !has_archive) || shape_if_complete(excerpt)? == Some(Shape::Namespace))
@@ -86,7 +95,6 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
 
     let Deletions { runs, selected, .. } = search(sources, &excerpt, criteria.clone()).await?;
     let searched = source_names(&excerpt).join(", and in ");
-    // If all runs are undone, the plan shows that for the newest.
     let selected = match (selected, options.deletion) {
         (Some(selected), _) => selected,
         (None, Some(revision)) => bail!(
@@ -94,6 +102,7 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
              --dry-run without it lists the candidates"
         ),
         (None, None) if runs.is_empty() => bail!("no deletion in {filter} was found in {searched}"),
+        // All runs are undone. The plan shows that the newest one has nothing left to restore.
         (None, None) => runs.len() - 1,
     };
 
@@ -135,6 +144,7 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
     Ok(Choice { excerpt, keys })
 }
 
+/// Chooses all keys that existed at `target`, with the values that they had then, and describes them in `plan`.
 pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Plan) -> anyhow::Result<Choice> {
     let state = sources.state(target).await?;
     ensure!(
@@ -145,8 +155,8 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
     );
     (plan.revision, plan.source) = (state.revision, state.source.clone());
 
-    // The state has the values. The changes show when the keys were deleted, and which objects an interrupted undelete
-    // has left without owner references (detached). The keys can be restored without that.
+    // The later changes show when the keys were deleted, and which objects an interrupted undelete has left without
+    // owner references (detached). `state` already has the values, so unreadable changes cause only a warning.
     let (revision, mut detached) = (state.revision, HashSet::new());
     let reaches = move |excerpt: &Excerpt| anyhow::Ok(excerpt.parts.iter().any(|part| part.first <= revision));
     match sources.changes(Discarded::Omit, &reaches, &reaches).await {

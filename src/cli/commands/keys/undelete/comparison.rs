@@ -14,6 +14,8 @@ use history::{Filter, display};
 use proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
 
+/// Returns the writes that restore the keys of `choice`, and counts the skipped keys in `plan`. `live` reads the
+/// present values from the members. Only Kubernetes objects have metadata.
 pub(super) async fn compare(
     live: &Live,
     choice: &Choice,
@@ -42,7 +44,8 @@ pub(super) async fn compare(
             // be completed.
             let is_detached = candidate.is_detached && is_same_object;
 
-            // The old value alone does not show whether the object was deleted gracefully.
+            // Some objects, such as Events, are skipped whatever their present value is. So are gracefully stopped pods
+            // that a controller recreates, but only the history shows those, through `candidate.skip`.
             let was_stopped = false;
             let fixed_skip = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, was_stopped));
             let skip = fixed_skip.or(match &present {
@@ -66,6 +69,7 @@ pub(super) async fn compare(
             if !is_same_object {
                 gone_uids.extend(metadata.map(|metadata| metadata.uid));
             }
+            // A terminating object still occupies the key. Skipping it is a failure, because it will soon be missing.
             if let Some(current) = current.filter(|current| skip == Skip::Exists && current.is_terminating) {
                 ensure!(
                     current.builtin_kind() != Some("Namespace"),

@@ -1,5 +1,9 @@
 //! Writes the keys of a plan, and checks afterwards that they stayed.
 //!
+//! A detached object is a Kubernetes object that is written without its owner references, so that the garbage collector
+//! does not delete it before it has seen the restored owners. Every put is guarded: it succeeds only if the key still
+//! has the `expected` revision.
+//!
 //! Invariant: every key ends up as restored or as a failure. A key that a member rejects does not stop the others.
 
 use super::plan::{KeyFailure, Plan};
@@ -50,7 +54,8 @@ struct Execution<'a> {
     missing: HashSet<&'a str>,
 }
 
-/// Records the result in the plan. An error means that the keys could not all be written and checked.
+/// Writes the old values from `excerpt`, and records each key's result in the plan. `settle` is the pause after each
+/// stage of writes. An error means that the keys could not all be written and checked.
 pub(super) async fn run(
     keys: &KeySpace,
     excerpt: &Excerpt,
@@ -162,13 +167,14 @@ impl Execution<'_> {
             .flatten())
     }
 
+    /// Writes the old values of `batch`, which has indexes into `writes`, and records their outcomes.
     async fn put(&mut self, batch: &[usize], is_detached: bool) -> anyhow::Result<()> {
         let mut puts = Vec::new();
         for write in batch.iter().map(|index| &self.writes[*index]) {
             let Change {
                 key, mut value, lease, ..
             } = self.excerpt.change(write.offset)?;
-            // A detached object is written without its owner references. `attach` adds them in a later step.
+            // For a detached object, `attach` checks later that an owner exists.
             if is_detached {
                 value = kubernetes::with_owners(&value, None).context(MALFORMED)?
             } else {
@@ -184,11 +190,11 @@ impl Execution<'_> {
 
         let results = retry(|| self.keys.put_guarded(puts.clone())).await?;
         for ((&index, put), succeeded) in batch.iter().zip(&puts).zip(results) {
-            // The guard also fails if an earlier attempt took effect without a response.
             let write = &self.writes[index];
             // The UID identifies our write only if the object did not exist before the undelete.
             let is_ours =
                 |present: KeyValue| present.value == put.value || (!write.is_present && has_uid(&present, &write.uid));
+            // A failed guard is not a conflict if our own earlier attempt took effect and its response was lost.
             if succeeded || self.get(&put.key).await?.is_some_and(is_ours) {
                 self.outcomes[index] = Outcome::Written
             } else {
@@ -198,6 +204,7 @@ impl Execution<'_> {
         Ok(())
     }
 
+    /// Adds the old owner references to a detached object. Retries if another client changes the object meanwhile.
     async fn attach(&mut self, index: usize) -> anyhow::Result<()> {
         let write = &self.writes[index];
         self.ensure_owner(write)?;

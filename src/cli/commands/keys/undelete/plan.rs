@@ -144,6 +144,7 @@ fn groups(title: &str, groups: &[Group], limit: usize) -> Vec<String> {
 }
 
 impl Plan {
+    /// Formats the plan for the user to confirm. `limit` shortens the lists of objects.
     pub fn text(&self, limit: usize) -> String {
         let mut lines: Vec<String> = self.deletion.iter().cloned().collect();
         lines.push(format!("source: {}", self.source));
@@ -153,6 +154,7 @@ impl Plan {
             (keys, overwrites) => format!("{keys} keys to restore, of which {overwrites} replace current values:"),
         });
 
+        // Objects that were deleted after the chosen deletion get their own section, and must not be listed twice.
         let later = self.deleted_later.iter().flat_map(|group| &group.objects);
         let later: HashSet<&String> = later.map(|object| &object.key).collect();
         lines.extend(names(
