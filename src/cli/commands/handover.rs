@@ -338,13 +338,13 @@ fn steps(
         .collect();
     let alarms: Vec<&String> = all.iter().flat_map(|m| &m.alarms).collect();
     let is_healthy = unhealthy.is_empty() && alarms.is_empty();
-    let healthy_outside: Vec<&MemberStatus> = known.external_members().filter(|m| m.is_healthy_voter()).collect();
-    let own = all.len() - known.external_members().count();
+    let healthy_external: Vec<&MemberStatus> = known.external_members().filter(|m| m.is_healthy_voter()).collect();
+    let managed_count = all.len() - known.external_members().count();
     let left = stage == Some(MigrationStage::Left);
     // As many members must join as will leave. After the operator's members have left, one is still required.
-    let desired = own.max(1);
-    let has_joined = new_member.is_none_or(|new| healthy_outside.iter().any(|member| member.name == new.name));
-    let names: Vec<&str> = healthy_outside.iter().map(|member| member.name.as_str()).collect();
+    let desired = managed_count.max(1);
+    let has_joined = new_member.is_none_or(|new| healthy_external.iter().any(|member| member.name == new.name));
+    let names: Vec<&str> = healthy_external.iter().map(|member| member.name.as_str()).collect();
 
     let list = |items: &[&str], separator| {
         if items.is_empty() {
@@ -388,11 +388,11 @@ fn steps(
         ),
         step(
             "your members join, one at a time",
-            Some(healthy_outside.len() >= desired && has_joined),
+            Some(healthy_external.len() >= desired && has_joined),
             format!(
                 "{} of {desired} are healthy voters ({}); the operator promotes each when it has caught up. Between \
                  two additions, etcd returns \"unhealthy cluster\" for a few seconds: retry the command",
-                healthy_outside.len(),
+                healthy_external.len(),
                 list(&names, ", ")
             ),
             match new_member {
@@ -409,7 +409,7 @@ fn steps(
         step(
             "the operator's members leave",
             Some(left),
-            format!("{own} are left"),
+            format!("{managed_count} are left"),
             request("--leave"),
         ),
         step(

@@ -76,7 +76,7 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
         Some(_) => Vec::new(),
     };
 
-    let mut output_of = Vec::new();
+    let mut outputs = Vec::new();
     let backups = backend.backups_of_each(&known).await?;
     for (mut cluster, backups) in known.into_iter().zip(backups) {
         // The local runtime stores the journal in the status. It is internal, and does not belong in the output.
@@ -86,7 +86,7 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
         } else {
             None
         };
-        output_of.push(ClusterOutput {
+        outputs.push(ClusterOutput {
             title: namespace.as_ref().map_or(cluster.name.clone(), |namespace| {
                 format!("{namespace}/{}", cluster.name)
             }),
@@ -106,22 +106,20 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
         });
     }
 
-    table::print(&output_of, output, |colors| {
+    table::print(&outputs, output, |colors| {
         let mut texts: Vec<String> = Vec::new();
-        if !output_of.is_empty() {
+        if !outputs.is_empty() {
             let mut text = format!("{}\n", operator.describe(SystemEnvironment.timestamp()));
             if let Some(refused) = backend.manifest_error() {
                 let _ = writeln!(text, "manifest: {refused}\nthe last valid version remains in effect");
             }
             texts.push(text);
         }
-        if output_of.len() > DETAILED_MAX && output == Format::Table {
-            let clusters = output_of
-                .iter()
-                .map(|cluster| (cluster.title.as_str(), &cluster.status));
+        if outputs.len() > DETAILED_MAX && output == Format::Table {
+            let clusters = outputs.iter().map(|cluster| (cluster.title.as_str(), &cluster.status));
             texts.push(overview(clusters, colors));
         } else {
-            texts.extend(output_of.iter().map(|cluster| text(cluster, now(), output, colors)));
+            texts.extend(outputs.iter().map(|cluster| text(cluster, now(), output, colors)));
         }
         if !standalone.is_empty() {
             texts.push(format!(

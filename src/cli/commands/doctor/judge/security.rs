@@ -68,7 +68,7 @@ pub(super) fn peer_tls(facts: &Facts) -> Finding {
     let check = "TLS among members, with certificates on both sides";
     let plain = plain(facts.list.iter().flat_map(|member| &member.peer_urls));
     // `--peer-auto-tls` does not count: it encrypts, but accepts any peer.
-    let open =
+    let accepts_any_peer =
         published_flags(facts).any(|flags| flags.get("peer-client-cert-auth").is_none_or(|value| value == "false"));
 
     let (verdict, seen) = if facts.list.is_empty() {
@@ -77,7 +77,7 @@ pub(super) fn peer_tls(facts: &Facts) -> Finding {
         (Verdict::Fail, format!("without TLS: {}", joined(plain)))
     } else if published_flags(facts).next().is_none() {
         (Verdict::Unseen, format!("all peer URLs use https, but {NO_FLAGS}"))
-    } else if open {
+    } else if accepts_any_peer {
         (Verdict::Fail, "a member does not require peer certificates".to_owned())
     } else {
         (
@@ -111,7 +111,8 @@ pub(super) fn separate_ca(facts: &Facts) -> Finding {
         .collect();
     // kubeadm names the cluster CA "kubernetes" and the CA of etcd "etcd-ca".
     let mut certificates = facts.members.iter().filter_map(|member| member.certificate.as_ref());
-    let cluster_ca = certificates.any(|certificate| certificate.issuer_common_name.as_deref() == Some("kubernetes"));
+    let has_kubeadm_ca_name =
+        certificates.any(|certificate| certificate.issuer_common_name.as_deref() == Some("kubernetes"));
 
     let issuer = joined(&issuers);
     let (verdict, seen) = match facts.shares_kubernetes_ca {
@@ -119,7 +120,7 @@ pub(super) fn separate_ca(facts: &Facts) -> Finding {
             Verdict::Fail,
             format!("the members' certificates are issued by the API server's CA ({issuer})"),
         ),
-        _ if cluster_ca => (Verdict::Fail, format!("issued by {issuer}, the Kubernetes CA")),
+        _ if has_kubeadm_ca_name => (Verdict::Fail, format!("issued by {issuer}, the Kubernetes CA")),
         Some(false) => (Verdict::Pass, format!("issued by {issuer}")),
         None if issuers.is_empty() => (Verdict::Fail, "there are no certificates".to_owned()),
         None if facts.managed.is_some() => (Verdict::Pass, format!("issued by {issuer}, this cluster's CA")),
@@ -208,13 +209,14 @@ pub(super) fn reachable(facts: &Facts) -> Finding {
         .filter_map(|flags| flags.get("listen-client-urls"))
         .flat_map(|urls| urls.split(','))
         .collect();
-    let open = listens.iter().any(|url| is_any_address(url));
+    let listens_everywhere = listens.iter().any(|url| is_any_address(url));
     let allows_anonymous = facts
         .members
         .iter()
         .any(|member| matches!(member.anonymous, AnonymousAccess::Allowed | AnonymousAccess::PlainText));
 
-    let (verdict, seen) = match (published_flags(facts).next().is_some(), open, allows_anonymous) {
+    let are_flags_known = published_flags(facts).next().is_some();
+    let (verdict, seen) = match (are_flags_known, listens_everywhere, allows_anonymous) {
         (_, true, true) => (
             Verdict::Fail,
             format!(

@@ -47,8 +47,9 @@ pub(super) async fn compare(
             // Some objects, such as Events, are skipped whatever their present value is. So are gracefully stopped pods
             // that a controller recreates, but only the history shows those, through `candidate.skip`.
             let was_stopped = false;
-            let fixed_skip = (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, was_stopped));
-            let skip = fixed_skip.or(match &present {
+            let unconditional_skip =
+                (candidate.skip).or(undelete::skip_reason(&old, metadata.as_ref(), filter, was_stopped));
+            let skip = unconditional_skip.or(match &present {
                 Some(_) if is_detached => None,
                 Some(present) if present.value == old.value => Some(Skip::Unchanged),
                 Some(_) if !overwrite => Some(Skip::Exists),
