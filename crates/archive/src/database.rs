@@ -194,7 +194,8 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    /// `path` must be missing or empty.
+    /// Starts a snapshot at `path`, which must be missing or empty, with everything from `base` except its key records.
+    /// With `compaction`, the new snapshot is marked as compacted at that revision.
     pub fn create(path: &Path, base: &Snapshot, compaction: Option<Survivors>) -> Result<SnapshotWriter, Error> {
         let db = Db::open(
             RealDisk,

@@ -2,6 +2,9 @@
 //!
 //! Segments may overlap, because two recorders may run at once, and a merge writes before it deletes.
 //!
+//! A segment has the revisions above `after` up to `last`, and covers the times `from` to `to`. A base is a snapshot
+//! from which a replay may start.
+//!
 //! Invariant: revisions connect snapshots and segments. Times matter only where a cluster may have used a revision
 //! twice.
 
@@ -170,15 +173,16 @@ impl Timeline {
     pub fn bases<'a>(&self, all: &'a [Base]) -> Vec<&'a Base> {
         let is_candidate = |base: &&Base| base.cluster_id == self.id.cluster_id;
 
-        // For each segment, this is the highest revision that it or an earlier one reaches.
+        // This table shows by binary search whether any segment covers a revision. The segments are sorted by their
+        // start, and each entry is the highest revision that the segments up to that index reach.
         let mut highest = i64::MIN;
         let reached: Vec<i64> = Vec::from_iter(self.segments.iter().map(|segment| {
             highest = highest.max(segment.last);
             highest
         }));
 
-        // The last revisions are sorted in descending order, each with the earliest time at which it or a higher one
-        // was recorded.
+        // This table shows when the timeline first passed a revision. It has the last revision of each segment, highest
+        // first, with the earliest time at which that revision or a higher one was recorded.
         let mut ends: Vec<(i64, u64)> = self.segments.iter().map(|segment| (segment.last, segment.to)).collect();
         ends.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
         let mut earliest = u64::MAX;
@@ -198,8 +202,8 @@ impl Timeline {
             let is_contradicted = ends[..ending_after]
                 .last()
                 .is_some_and(|(_, to)| to.saturating_add(SKEW) < base.started);
-            // A snapshot is ambiguous if the cluster may have used its revision twice. Only then do times count: it
-            // must neither precede the start of the timeline nor be contradicted by it.
+            // A snapshot is ambiguous if the cluster may have used its revision twice. Only then do times count.
+            // `may_precede` includes that check: it holds for an ambiguous snapshot that is older than the timeline.
             is_contained && !self.may_precede(base) && !(self.is_ambiguous(base) && is_contradicted)
         };
 

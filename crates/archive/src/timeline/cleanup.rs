@@ -1,5 +1,8 @@
 //! The segments of a timeline that can be merged or deleted.
 //!
+//! A segment has the revisions above `after` up to `last`, and covers the times `from` to `to`. Its `clock` counts the
+//! jumps of the recorder's clock. A late segment was recorded with a delay, so the times of its changes are unknown.
+//!
 //! Invariant: a segment is deleted only if a verified one contains it, or if it is older than the retention window and
 //! a snapshot has a higher revision.
 
@@ -41,7 +44,8 @@ impl Timeline {
             let fits = |merged: &Segment| {
                 // The result has only one value for each of these, which must be true of all its parts.
                 let attributes = |part: &Segment| (period(part), part.auth, part.clock, part.kind == Kind::Late);
-                // Recent restores repeat the exact compaction that the cluster had.
+                // A merge keeps only the last compaction revision. Only old segments may lose theirs, so that a restore
+                // of the last minutes has the hash that the cluster had. `LONGEST_MERGE_DELAY` ensures that age.
                 let is_old = period(segment).is_some_and(|(length, _)| length == MERGE_PERIOD_MAX);
                 attributes(merged) == attributes(segment)
                     && (merged.compacted == segment.compacted || is_old)

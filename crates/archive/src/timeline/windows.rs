@@ -1,5 +1,8 @@
 //! The revisions and times that a timeline can restore.
 //!
+//! A segment has the revisions above `after` up to `last`, and covers the times `from` to `to`. Its `clock` counts the
+//! jumps of the recorder's clock. A late segment was recorded with a delay, so the times of its changes are unknown.
+//!
 //! Invariant: a window is backed by a snapshot and by segments without a hole. Its times come from one clock.
 
 use super::{Base, Timeline};
@@ -41,6 +44,8 @@ impl Timeline {
         windows
     }
 
+    /// Returns the windows that can be restored from the snapshot `base`. A timed window can be restored by time or by
+    /// revision, and any other only by revision.
     fn windows_from(&self, base: &Base) -> Vec<Window> {
         let revisions = base.revision..=self.reach(base.revision);
         let segments = || self.segments.iter().filter(|segment| revisions.contains(&segment.last));

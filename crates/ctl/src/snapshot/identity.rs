@@ -34,6 +34,8 @@ pub(super) struct Identity {
 }
 
 impl Identity {
+    /// Validates `--name`, `--initial-cluster` and `--initial-advertise-peer-urls` against each other, and derives the
+    /// member and cluster ids from them and from `--initial-cluster-token`.
     pub fn from_flags(name: &str, cluster: &str, token: &str, advertised: &str) -> Result<Identity, FlagError> {
         let split: Vec<&str> = advertised.split(',').collect();
         let advertised = parse_urls(&split).map_err(|error| FlagError::Urls {

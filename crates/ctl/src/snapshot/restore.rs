@@ -170,6 +170,8 @@ pub fn replay_log(copy: &Path, original: Option<&Path>) -> Result<CatchUp, Resto
 /// Makes the database in the snapshot a durable file with this path.
 type Transfer = fn(&RestoreConfig, &Path) -> Result<(), RestoreError>;
 
+/// Validates the configuration and creates the data directory. `transfer` copies or moves the snapshot's database into
+/// it.
 fn restore_by(config: &RestoreConfig, transfer: Transfer) -> Result<RestoreSummary, RestoreError> {
     let identity = Identity::from_flags(
         &config.name,
@@ -433,6 +435,8 @@ fn conf_state(identity: &Identity) -> ConfState {
     }
 }
 
+/// Writes the initial Raft state: a log with one committed entry that adds each member, and a `.snap` file at the last
+/// of those entries.
 fn write_log(identity: &Identity, snap_dir: &Path, wal_dir: &Path) -> Result<(), RestoreError> {
     if let Some(parent) = wal_dir.parent() {
         RealDisk.create_dir_all(parent).map_err(io_error("create", parent))?;

@@ -73,6 +73,8 @@ struct Tally {
 }
 
 impl Tally {
+    /// Adds the next item of the database to the status. The name of a bucket precedes its pairs. Key records arrive in
+    /// revision order, so the last one determines the revision, and whether its key still exists.
     fn add(&mut self, item: Item) -> Result<(), state_machine::Error> {
         let status = &mut self.status;
         let (key, value) = match item {

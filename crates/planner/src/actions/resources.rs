@@ -122,7 +122,8 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     if state.services.iter().all(|service| service.name != spec.name) {
         all.push(Ensure::ClientService(spec.client_service.clone()));
     }
-    // The members of an adopted StatefulSet find each other by these names.
+    // Ordinal names are the DNS names of a StatefulSet's pods, pointed to the client Service. The members of an adopted
+    // StatefulSet find each other by these names, so the names are taken over only after those members have left.
     if !spec.client_service.ordinal_names {
         all.push(Ensure::NoOrdinalNames);
     } else if !spec.has_external_members(journal) {

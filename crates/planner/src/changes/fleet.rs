@@ -1,5 +1,9 @@
 //! Decides which cluster may start an update, from what all clusters of one operator report about theirs.
 //!
+//! A cluster's spec assigns it to a numbered stage. A cluster that has not started a change is `Ready`, `Later` (it
+//! waits for its maintenance window or other work) or a `Follower` (it cannot test the change). After the start it is
+//! `Exposed`, until the change has `Failed` or is `Proven` by staying healthy for long enough.
+//!
 //! Invariants for a change that comes from the operator, such as a new default image:
 //! - In each stage, one more cluster is exposed to it than have stayed healthy with it.
 //! - No cluster starts while another one reports a failure.

@@ -63,7 +63,8 @@ impl Revocation {
 pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     let token = &view.spec.revoke_token;
     if !token.is_empty() && journal.revocation.as_ref().is_none_or(|last| last.token != *token) {
-        // A request that is older than the cluster's journal revokes nothing.
+        // A journal has no conditions before its first plan. A request that exists by then came with the new cluster,
+        // so it revokes nothing.
         let is_new_cluster = view.state.journal.conditions.is_empty();
         journal.revocation = Some(Revocation {
             token: token.clone(),
@@ -84,14 +85,16 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     let running: BTreeSet<String> = running.map(|member| member.name.clone()).collect();
     revocation.restarts.retain(|name| running.contains(name));
 
-    // A restore brings back old passwords, so connections are ended again where a password suffices.
+    // A new cluster id indicates a restore, which brings back old passwords. If a password suffices to log in, the
+    // passwords must be reset and the connections ended again.
     let is_restored = view.cluster_id().filter(|_| view.quorate).is_some_and(|id| {
         let before = revocation.cluster.replace(id.to_string());
         before.is_some() && before != revocation.cluster
     });
     let password_suffices = view.spec.passwords.is_some() && !view.spec.tls.client_cert_auth;
 
-    // `revoked_cas` is `None` until the Secrets and etcd's users are up to date.
+    // `revoked_cas` is `None` until the Secrets and etcd's users are up to date. Revoked CAs keep `Signing` until all
+    // members trust the new CAs, and are `Gone` once no member's Secret has them.
     match (revocation.stage, view.state.credentials.revoked_cas) {
         (Stage::EndingConnections | Stage::Done, _) if is_restored && password_suffices => {
             revocation.stage = Stage::ResettingPasswords;
@@ -193,7 +196,8 @@ pub fn user_managed_fields(spec: &ClusterSpec) -> Vec<String> {
     fields
 }
 
-/// Returns the condition if a revocation was requested. The message starts with the request's token.
+/// Returns `CredentialsRevoked` if a revocation was requested. An inherited request came with a new cluster and revokes
+/// nothing, so it has no condition. The message starts with the request's token, the value of its annotation.
 pub(crate) fn condition(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
     let revocation = journal
         .revocation

@@ -1,6 +1,10 @@
 //! Rolls out changed settings, images and volume sizes, one member at a time: unhealthy members first, then followers,
 //! the leader last after transferring leadership.
 //!
+//! A `template` is the hash of member settings. The target settings are those that the rollout gives to members.
+//! Settings are withdrawn if a member still has them, but they are neither the working settings nor the candidate any
+//! more.
+//!
 //! Invariants:
 //! - A healthy member is restarted only if all others are healthy and caught up, and have been for
 //!   `updateStrategy.minReadySeconds`, so a bad change stops at the first member. [`super::update`] decides when that
@@ -49,14 +53,15 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
     let is_stuck = |member: &&Member| {
         let is_outdated = member.template.as_ref().is_some_and(|own| *own != template) && !member.volume.deleted;
         let candidate = view.update.updates.as_ref().and_then(Updates::active_candidate);
-        // `swaps` counts how often the working settings have failed too, so that the candidate was tried again.
+        // The member was returned to the working settings, but those have failed too (`swaps` counts how often), so it
+        // needs the candidate again.
         let went_back_in_vain = candidate.is_some_and(|spec| spec.swaps > 0 && spec.was_taken_from(member));
         // With `OnDelete`, the operator restarts a member only to replace settings that have failed.
         let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some() || went_back_in_vain;
         let has_failed = went_back_in_vain || !has_working_settings(view, member);
         let is_urgent = !view.quorate || (has_failed && is_voter(view, member));
 
-        // A recovery decides which of the other members run.
+        // During a recovery, only the member with the recovered or restored data may be restarted.
         let may_run = journal.recovery.as_ref().is_none_or(|recovery| {
             member.volume.recovered.as_ref() == Some(&recovery.hash)
                 || recovery.from.replacement().is_some_and(|new| new.member == member.name)

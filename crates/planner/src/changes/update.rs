@@ -6,6 +6,17 @@
 //!
 //! Then it is the [candidate](Candidate), until all voters serve with it.
 //!
+//! Terms:
+//! - A `template` is the hash of member settings. The started settings are the candidate, or else the working settings.
+//! - The `origin` of an operator's change is the default image or release that caused it. An edit has none.
+//! - A trial runs the new settings in a separate pod, before any member gets them. A change is admitted to its trial
+//!   once it has passed the window and the turn.
+//! - A hold is what a change waits for.
+//! - A probation watches whether the cluster stays healthy with an operator's change, from the trial until after the
+//!   rollout. If it fails, the change is halted: other clusters do not start it.
+//! - `rollout_status` is what this cluster reports to the others, and how it requests a turn.
+//! - A cluster is asleep if it hibernates, or has not served since it woke.
+//!
 //! Invariants:
 //! - Until a change has started, no member gets any part of it.
 //! - A change that has started waits for neither the window nor other clusters, unless it was started for a new member.
@@ -106,6 +117,8 @@ impl Change {
     }
 }
 
+/// Judges the change in progress, and starts the next one or determines its hold. `selected` is the engine, version and
+/// image that the members should run.
 pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     let (spec, journal) = (view.spec, &view.state.journal);
     let has_joined = migration::adoption(view).is_none() || own_members(view).any(|m| m.data == Data::Present);
@@ -200,6 +213,8 @@ fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Pr
         Some(edit) if edit.is_user_edit() && edit.settings.program.image != selected.image => &updates.working.program,
         _ => &updates.started().program,
     };
+    // Only the operator's default image has changed. That is a separate change, so `edited` keeps the current image,
+    // while `desired` has both the edit and the new image.
     let has_new_default = view
         .state
         .operator
@@ -349,6 +364,7 @@ impl Decision {
         let urgency = urgency::of(view, updates, is_edit);
         let since = updates.pending.wait(view.now);
         let closed = closed_window(view, since).filter(|_| urgency == Urgency::CanWait && !is_revert);
+        // A deferred change does not make the cluster less ready than its spec demands.
         self.is_deferred = closed.is_some() || !is_edit;
 
         // A failed trial halts other clusters, so it is also retried outside the window.
@@ -378,7 +394,8 @@ impl Decision {
         }
     }
 
-    /// Admits a change to its trial, or returns the window or the turn that it waits for.
+    /// Admits a change to its trial, or returns the window or the turn that it waits for. `closed` is the maintenance
+    /// window, if the change has to wait for it.
     fn admit(
         &mut self,
         view: &ClusterView<'_>,
@@ -388,6 +405,9 @@ impl Decision {
         closed: Option<&Window>,
     ) -> Option<Hold> {
         updates.withdraw_admission();
+        // The phase is `Follower` (not the Raft role) if the cluster cannot test a change, for example because it is
+        // broken or restarts no members. Otherwise it is `Ready`, or `Later` while the window is closed or other work
+        // is unfinished.
         let phase = phase(view, updates, closed.is_some());
         let what = describe(updates, change);
         let hold = match (wait_for_turn(view, change, phase, what.clone()), closed) {
@@ -403,8 +423,10 @@ impl Decision {
         // operator's change waits and only a user's edit does not.
         let skips_turn = urgency == Urgency::AllMembers || (urgency == Urgency::NewMember && change.is_user_edit());
         if hold.is_some() && !skips_turn {
+            // `has_edit` and `change` request a turn. While the window is closed, a turn would go unused and be
+            // withheld from other clusters. `Later` is never granted a turn, but an edit or a `Follower` could be, so
+            // they request none.
             self.rollout_status.has_edit = change.is_user_edit() && closed.is_none();
-            // A turn that cannot be used would be withheld from the others.
             let can_use_turn = phase != RolloutPhase::Follower || closed.is_none();
             self.rollout_status.change = change
                 .origin
@@ -418,8 +440,8 @@ impl Decision {
             since: updates.pending.wait(view.now),
             template: change.settings.template.clone(),
         };
-        // A `Follower` is broken or restarts no members, so it cannot prove a change. It gets a probation only in place
-        // of one that has failed.
+        // A `Follower` cannot prove a change, so it gets a probation only to replace the failed probation of an earlier
+        // change.
         if let Some(origin) = change.origin.clone()
             && (updates.has_failed_upgrade() || phase != RolloutPhase::Follower)
         {
@@ -428,7 +450,8 @@ impl Decision {
         None
     }
 
-    /// The requested settings have started. If that was for a new member, the other members still wait for the window.
+    /// Handles requested settings that have already started: refreshes their record and ends their wait. If they
+    /// started early for a new member, the other members still wait for the window.
     fn continue_started(&mut self, view: &ClusterView<'_>, updates: &mut Updates, change: &Change) {
         updates.withdraw_admission();
         // The hash does not cover the version, and settings that were read from a pod are not exact.

@@ -1,5 +1,8 @@
 //! Backup scheduling and retention. Cron expressions are evaluated outside and passed in as ticks.
 //!
+//! A policy is a backup schedule, a tick is one of its times, and a run is one backup. A run is inherited if it was
+//! taken from an earlier cluster, and disputed if the members could not decide whether its data is right.
+//!
 //! Invariants:
 //! - A tick creates at most one backup: the name is derived from policy and tick, and creating an existing name fails.
 //!   Only the replacement of a backup that has not started has another name.
@@ -381,6 +384,8 @@ pub fn plan(policy: &Policy, runs: &[Run], cluster_created: Option<Timestamp>, n
     }
 }
 
+/// Determines whether a backup is due. Only the latest tick since the last run counts, so earlier ones are not caught
+/// up. With `immediate`, the creation of the policy counts as a tick.
 fn schedule_state(policy: &Policy, runs: &[Run], now: Timestamp) -> ScheduleState {
     if policy.suspended {
         return ScheduleState::Suspended;
@@ -441,6 +446,7 @@ fn prune(policy: &Policy, runs: &[&Run], now: Timestamp) -> Vec<String> {
     let (mut good, mut doubtful) = (0, 0);
     for run in &stored {
         let is_good = run.phase == Phase::Completed && !run.is_disputed();
+        // Only newer good backups displace a good one. A doubtful one is displaced by enough newer ones of either kind.
         let newer = if is_good { good } else { good.max(doubtful) };
         let young = retention.max_age.is_none_or(|age| now.since(run.taken()) <= age);
         let is_retained = newer < retention.min_keep || (newer < retention.keep_last && young);

@@ -335,7 +335,8 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     };
 
     let newest = journal.defragmented.iter().map(|d| d.at).max();
-    // The pause limits the impact of members that block, and a user is waiting for the result.
+    // A pause between members limits the impact on clients. It is skipped if a user waits for the result and the member
+    // keeps serving while it is defragmented.
     let settle = if requested(member) && !blocks_while_defragmented(view, member) {
         Duration::ZERO
     } else {

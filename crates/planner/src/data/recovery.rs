@@ -116,7 +116,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return Some(Next::Blocked { reason });
     }
 
-    // Act only on a decision that was read back.
+    // Act only on a decision that was read back from the stored journal, so that a restarted operator continues it.
     if let Some(mut decision) = view.state.journal.recovery.clone() {
         // Decisions of earlier releases have no input hash.
         if decision.input_hash.is_empty() {
@@ -158,6 +158,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         }
     }
 
+    // Members may only be restarting. The wait is longer if an unreachable voter may still return.
     let grace = if loss.may_return(view) {
         GRACE_SILENT
     } else {
@@ -217,6 +218,9 @@ struct QuorumLoss<'a> {
 }
 
 impl<'a> QuorumLoss<'a> {
+    /// Classifies each voter as proven lost (`gone`), `alive` or `unreachable`. A voter is alive if it responds, runs
+    /// or can be started on its data. It counts as unreachable if it is hung: it has had a process for `repair.after`,
+    /// and still cannot take part in a quorum.
     fn new(view: &'a ClusterView<'_>) -> QuorumLoss<'a> {
         let mut loss = QuorumLoss {
             voters: 0,

@@ -64,7 +64,8 @@ impl Updates {
         {
             // A password is generated only if the client's Secret has none.
             client.password.get_or_insert(PasswordSource::Generated);
-            // If only the members demand a certificate, a new one must not work without the password.
+            // A certificate that names its user logs in without a password. If the spec has dropped `clientCertAuth`, a
+            // client keeps such a certificate if it has one, but a new certificate names no user (`requires_password`).
             client.keeps_named_certificate = !spec.tls.client_cert_auth && !client.requires_password;
             client.requires_password |= client.keeps_named_certificate;
         }

@@ -269,7 +269,8 @@ impl Candidate {
         self.failure_since(view, member, self.attempt.since, patience)
     }
 
-    /// How a member has failed to serve since `start`, with whatever settings it has.
+    /// Returns how a member has failed to serve since `start`, with whatever settings it has. `patience` is how long it
+    /// may take to start. Returns `None` if it serves, still has time, or waits for a node that is down or drained.
     pub(super) fn failure_since(
         &self,
         view: &ClusterView<'_>,

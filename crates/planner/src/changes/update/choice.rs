@@ -41,6 +41,7 @@ impl Updates {
         }
     }
 
+    /// Chooses between the working settings and the candidate for the next start of `member`.
     pub(crate) fn settings_for(&self, view: &ClusterView<'_>, member: &Member) -> &MemberSettings {
         let Some(candidate) = self.active_candidate() else {
             return &self.working;
@@ -66,12 +67,15 @@ impl Updates {
                     | ReplacementCause::ZoneExcluded(_)
             )
         });
+        // The scope includes new members once the working settings have failed to start one, or if every start uses the
+        // candidate.
         let joins_with_it = is_learner && (is_for_edit || candidate.scope >= Scope::NewMembers);
         if is_on_trial || joins_with_it {
             return &candidate.settings;
         }
 
-        // Admission may refuse either set, so every fourth attempt to create the pod uses the other one.
+        // Kubernetes admission may refuse a pod with the working settings or with the candidate, so every fourth
+        // attempt to create the pod uses the settings that are not the default.
         let refusal = view.state.journal.start_failure(&member.name);
         let uses_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
         match self.default_settings(view) {

@@ -1,6 +1,12 @@
 //! Judges the return to the working settings by its outcome, and retries a candidate that has failed. Settings that
 //! have worked can stop working: data outgrows a limit, and images and nodes disappear.
 //!
+//! Terms:
+//! - A swap is a return to the candidate because the working settings have failed too.
+//! - A failure is `Confirmed` if the member that crashed with the candidate serves with the working settings again.
+//! - A candidate's `scope` is which starts use it: the rollout's restarts, also new members, or all starts and jobs.
+//! - A candidate has an `origin` if it comes from an operator upgrade, and none if it is a user's edit.
+//!
 //! Invariants:
 //! - One member goes back at a time.
 //! - The fallback ends when a member fails with the working settings too. If both keep failing, they take turns, and
@@ -27,6 +33,8 @@ pub(super) const RETURN_TIME: Duration = Duration::from_secs(45);
 const RUNNING_TIME: Duration = Duration::from_secs(10);
 
 impl Candidate {
+    /// Makes a failed candidate active again if the working settings do no better, or if a retry is due, the
+    /// maintenance window is open and all voters serve.
     pub(super) fn judge_fallback(&mut self, view: &ClusterView<'_>, working: &MemberSettings) {
         let Some(mut failure) = self.attempt.failure.clone() else {
             return;

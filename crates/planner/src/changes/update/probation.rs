@@ -1,5 +1,8 @@
 //! Watches a cluster after a change of the operator, to learn whether the change is safe for other clusters.
 //!
+//! This watch is the probation. The change is proven once all voters have stayed healthy with it for the soak time. A
+//! `template` is the hash of member settings.
+//!
 //! Invariants:
 //! - Only a member with the new settings can fail the change. A node that is lost or reboots only delays the result.
 //! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice
@@ -100,6 +103,8 @@ pub(super) fn is_evidence(crash: &Crash) -> bool {
     !crash.was_killed || crash.count >= KILLS_MAX
 }
 
+/// Updates the verdict of the probation. A crash or a difference in the data fails the change, but is blamed on it only
+/// within `ATTRIBUTION_TIME` of its start.
 pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     let Some(operator) = &view.state.operator else { return };
     let is_complete = is_complete(view, updates);
@@ -123,8 +128,9 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         .as_ref()
         .filter(|found| found.since > probation.since);
     let mut failure = updated.find_map(|member| probation.crash_of(view, member));
-    // The candidate and the probation share a failure, so that members go back and other clusters halt. After a swap,
-    // going back has already done no better, so the same crash must not fail the candidate again.
+    // The candidate and the probation share a failure, so that members return to the working settings and other
+    // clusters halt. If that return has already done no better (`swaps > 0`), the same crash must not fail the
+    // candidate again.
     if let Some(candidate) = &mut updates.candidate
         && candidate.settings.template == probation.template
         && (candidate.swaps == 0 || candidate.has_failed())

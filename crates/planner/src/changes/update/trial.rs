@@ -1,5 +1,9 @@
 //! Holds a change until a pod of its own has shown that a node can run the new image and settings, and that the
 //! server accepts the flags.
+//!
+//! That pod is the trial. It may find no room on the nodes or in a quota (`NoRoom`), or be refused by a policy
+//! (`Rejected`). If it fails with a change of the operator, the verdict in `probation` halts that change in other
+//! clusters.
 
 use crate::prelude::*;
 use core::fmt;
@@ -45,7 +49,7 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
 
     let has_new_image = new.program.image != working.program.image;
     let is_rolling_edit = change.is_user_edit() && view.spec.update.rolling;
-    // The other flags are validated with the spec.
+    // Only extra arguments need a trial, because all other flags are validated with the spec.
     let has_new_flags = new
         .flags
         .iter()
@@ -67,7 +71,8 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
         Some(Trial::NoRoom(_)) if view.voters().count() > 2 || !view.quorate || !view.spec.update.rolling => {
             return None;
         }
-        // A wrong flag costs only the seconds until the fallback.
+        // Only flags have changed. A wrong flag costs just the seconds until the member returns to the working
+        // settings.
         Some(Trial::NoRoom(_) | Trial::Rejected(_)) if !has_new_image && !operator.needs_trial => return None,
         Some(Trial::NoRoom(why) | Trial::Rejected(why)) => why,
         Some(Trial::Failed(why)) => {

@@ -1,6 +1,10 @@
 //! Adds to a recovery from a survivor what only the stores have. A survivor that was cut off lacks the writes that the
 //! others have acknowledged and a recorder has archived.
 //!
+//! Terms:
+//! - A doubtful tail is the uncommitted end of the survivor's log, which a later leader may have replaced.
+//! - Concerns are the risks of a plan that its recovery hash covers. An objection is a reason why it needs approval.
+//!
 //! Invariants:
 //! - The survivor is compared with the stores after its whole log was applied, because only then is its revision known.
 //! - The uncommitted writes of a deposed leader never outweigh stored ones: its successor may have used the same

@@ -1,4 +1,12 @@
 //! Carries out a recovery that was decided and read back.
+//!
+//! Terms:
+//! - A decision is the recovery plan in the journal. It is read back from the stored journal before it takes effect.
+//!   Its `input_hash` covers the recovery settings and the approval in the spec. It has a `request` if it is a rollback
+//!   that a user has requested.
+//! - To withdraw a decision is to drop it, so that the next plan starts from the observed state.
+//! - A survivor is a voter that still has its data. The recovery modifies one survivor to make it the only member.
+//! - A replacement is a new member into which a backup or salvaged data is restored.
 
 use super::proposal::{self, completeness};
 use super::{QuorumLoss, REQUEUE, archived, in_place, input_hash, stall, stores, wait_for_members, withdraw};
@@ -57,6 +65,8 @@ pub(super) fn take(step: Step, decision: &RecoveryDecision) -> Next {
     Next::Take { step, reason }
 }
 
+/// Returns the next step of a recovery from one of the survivors named in `candidates`: stop all members, read the
+/// logs, record what may be lost, and recover the most complete survivor. Drops a decision that no longer applies.
 fn resume_with_survivor(
     view: &ClusterView<'_>,
     journal: &mut Journal,
@@ -70,14 +80,16 @@ fn resume_with_survivor(
         .filter(|(_, m)| candidates.contains(&m.name) && m.data == Data::Present)
         .copied()
         .collect();
-    // A survivor that the recovery has started to change no longer counts towards a quorum.
+    // A survivor that the recovery has started to modify no longer counts towards a quorum.
     let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
-    // A member that was hung looks alive once it is stopped. It counts only if it responds and is not far behind.
+    // `loss.alive` includes stopped members that could be started, even those that were hung until this recovery
+    // stopped them. Those count only once they respond and are not far behind.
     let is_back = |m: &Member| m.report.is_some() && !super::needs_snapshot(view, m);
     let is_available = |m: &Member| !changed(m) && (is_back(m) || !decision.hung.contains(&m.name));
     let available = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
 
-    // A withdrawal gives up a changed survivor. Only a rollback justifies that, and only if the recovery keeps failing.
+    // An edit of the recovery settings withdraws the decision. A survivor that is already modified could then never be
+    // started again, which is accepted only if the recovery keeps failing and a user has requested a rollback.
     let has_changed_data = view.state.members.iter().any(changed);
     let yields_to_rollback = stall::keeps_failing(view, journal) && in_place::open_request(view, journal).is_some();
     if decision.input_hash != input_hash(view, &decision.hash) && (yields_to_rollback || !has_changed_data) {
@@ -107,17 +119,19 @@ fn resume_with_survivor(
         return Some(take(Step::InspectLog { member }, decision));
     }
 
-    // Only one survivor may be changed, so an interrupted recovery continues with the same one.
+    // Only one survivor may be modified, so an interrupted recovery continues with the same one.
     survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((changed(m), completeness(journal, listed, m))));
     let (listed, survivor) = survivors.first()?;
+    // Upstream etcd drops the uncommitted entries of the log in a recovery, so their number is added to the stated
+    // loss.
     if let Some(updated) = dropped_tail(view, survivor, decision) {
         // This decision is read back before it is carried out, too.
         journal.recovery = Some(updated.clone());
         let what = format!("the data loss of recovery {}: {}", updated.hash, updated.loss_bound);
         return Some(take(Step::Record { what }, &updated));
     }
-    // The later comparison with the stores must know which entries were uncommitted. The recovery commits them, so this
-    // is recorded first.
+    // Quorate's server commits those entries instead, although a later leader may have replaced them. The comparison
+    // with the backup stores must know which entries are in doubt, so they are recorded before the recovery.
     let doubtful_tail = archived::doubtful_tail(view, journal, listed, survivor);
     let survivor_index = archived::applied_index(view, survivor);
     if doubtful_tail != decision.doubtful_tail || survivor_index != decision.survivor_index {
@@ -149,7 +163,8 @@ fn propose_other_source(view: &ClusterView<'_>, journal: &mut Journal) -> Option
     is_chosen.then(|| proposal::propose(view, journal, &QuorumLoss::new(view)))
 }
 
-/// Starts a survivor on which the recovery has completed, or restores what a store has beyond it.
+/// Starts a survivor on which the recovery has completed, or restores what a backup store has beyond it. `check` is the
+/// state of the comparison with the stores. A user can give up the stores' later writes by approving the `waiver` hash.
 fn resume_recovered(
     view: &ClusterView<'_>,
     journal: &mut Journal,
@@ -236,7 +251,8 @@ fn resume_replacement(
     } else {
         None
     };
-    // Once the data is restored, members may have been stopped for it.
+    // An expired rollback is withdrawn only before its data is restored. After that, members may have been stopped for
+    // it.
     if restored.is_none() && request.is_some_and(|request| request.expired(view.now).is_some()) {
         return withdraw(journal, decision, "the request has expired");
     }

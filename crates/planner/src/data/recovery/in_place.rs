@@ -63,6 +63,8 @@ pub fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
     })
 }
 
+/// Determines how far the requested rollback has come. Returns `None` if there is no request to act on, or if a
+/// recovery is already decided.
 fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     let spec = view.spec;
     if journal.recovery.is_some() {
@@ -143,6 +145,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     );
     proposal.decision.request = Some(request.0.clone());
     if !view.quorate {
+        // The recovery must know these members, because it may be unable to stop them.
         proposal.decision.hung = QuorumLoss::new(view).hung(view);
     }
 
@@ -203,7 +206,8 @@ pub fn backup(view: &ClusterView<'_>, journal: &Journal) -> Option<Request> {
         .then_some(request)
 }
 
-/// Reports what a request waits for, unless `next` is a step.
+/// Replaces `next` with what a rollback request waits for. A step is kept, so that the request delays no repair, and so
+/// is the report of a split brain.
 pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
     if matches!(
         next,
