@@ -79,9 +79,10 @@ fn without_variables(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
+/// Builds a client that reaches the API server through the HTTP or SOCKS5 proxy at `url`.
 fn through_proxy(config: &Config, tls: ClientConfig, tcp: HttpConnector, url: &Uri) -> anyhow::Result<Builder> {
     let shown = proxy::without_credentials(url);
-    // The matcher decodes the credentials.
+    // This matcher accepts every destination. It is used only to decode the credentials in `url`.
     let proxy = Matcher::builder()
         .all(url.to_string())
         .build_lossy()

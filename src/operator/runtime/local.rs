@@ -268,8 +268,8 @@ impl MemberRuntime for LocalRuntime {
                 self.store_first_cas(tls, has_members).map_err(Error::runtime)?;
                 let running: Vec<Timestamp> = self.observer.start_times();
                 let mut desired = ClusterSpec::clone(&self.observer.desired);
-                // While the engine changes, some members may still run upstream etcd. It reads its CAs only at its
-                // start, so a rotation must wait for restarts.
+                // A member with outdated settings may still run upstream etcd, which reads its CAs only when it starts.
+                // Assuming that engine makes a CA rotation wait for restarts.
                 if !self.all_run(&template(&desired)) {
                     desired.engine = Engine::Etcd;
                 }

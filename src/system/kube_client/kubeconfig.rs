@@ -36,7 +36,8 @@ fn without_excerpt(error: KubeconfigError, file: PathBuf) -> KubeconfigError {
     KubeconfigError::ReadConfig(std::io::Error::other(first_line), file)
 }
 
-/// In Go, an empty string is the same as a field that is not set.
+/// Rewrites a kubeconfig so that kube interprets it as client-go does. In particular, Go treats an empty string as an
+/// unset field.
 pub(super) fn normalize(file: &mut Kubeconfig) {
     let drop_if_empty = |text: &mut Option<String>| drop(text.take_if(|text| text.is_empty()));
     // kube has already made an empty path absolute, which gives the kubeconfig's directory.

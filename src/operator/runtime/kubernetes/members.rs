@@ -1,5 +1,8 @@
 //! Creates, starts, resizes and stops members: one pod and one PersistentVolumeClaim each.
 //!
+//! The state of a volume has two marks: `started` once a process was started on it, and `wrote` once it has held data.
+//! An empty volume with `wrote` set has lost its data.
+//!
 //! Invariants:
 //! 1. A pod is deleted by uid and resource version.
 //! 2. A member is started only when no other pod uses its volume.
@@ -51,6 +54,7 @@ pub(crate) struct Members<'a> {
 }
 
 impl Members<'_> {
+    /// Creates a member's claim, restores data to it if `create` says so, and adds the volume to the record.
     pub(super) async fn create(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
         let state = VolumeState::created(create);
         let claim = self.observer.render.claim(member, &state);
@@ -97,12 +101,14 @@ impl Members<'_> {
         Ok(())
     }
 
+    /// Creates a member's pod, after it has deleted the pods that are left on the volume and stored the volume's
+    /// `state`.
     pub(super) async fn start(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
         let pods: Api<Pod> = self.writer.api();
         let present = pods.list(&pods::of_member(member)).await?;
         for pod in present.items.into_iter().filter(|pod| self.observer.is_ours(pod)) {
             let ended = containers::have_all_ended(&pod) || containers::termination(&pod, containers::JOB).is_some();
-            // The job of an abandoned recovery is deleted; a member's pod is in use.
+            // A job that still runs belongs to an abandoned recovery and can be deleted. A running member must stay.
             if !ended && !pods::is_data_job(&pod) {
                 return Err(Error::refused(format!(
                     "pod {} has not ended, and two processes must not share a volume; the member starts when that pod \
@@ -120,8 +126,8 @@ impl Members<'_> {
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
 
         let mut pod = self.observer.render.pod(member, start);
-        // Only a move sets `apart_from`. If its pod tolerates every taint, it could be scheduled on the node that is
-        // being drained.
+        // `apart_from` (the members whose nodes to avoid) is set only for a move. If the new pod tolerates the taints
+        // of a drain, it could be scheduled on the very node that is being drained.
         if matches!(start, StartMode::Join { placement, .. } if !placement.apart_from.is_empty())
             && let Some(spec) = &mut pod.spec
             && spec.tolerations.iter().flatten().any(scheduling::tolerates_drains)
@@ -206,7 +212,7 @@ impl Members<'_> {
             let has_just_started =
                 first.as_ref().is_some_and(|first| pods::address(first).is_none()) && pods::address(&pod).is_some();
             if has_just_started {
-                // The quorum may now depend on it.
+                // The deletion was planned while the member was down. Now that it runs, the quorum may depend on it.
                 return Err(Failure::Other(format!(
                     "pod {member} has just started, so it is not deleted"
                 )));

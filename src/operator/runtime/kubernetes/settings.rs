@@ -52,7 +52,8 @@ impl Settings {
         ))
     }
 
-    /// The operator's settings, as far as the members of a cluster show them.
+    /// Infers the operator's default image and cluster domain from the newest member pod, for previews on the command
+    /// line. An image that the spec sets says nothing about the default.
     pub fn from_members(cluster: &EtcdCluster, members: &[Pod]) -> Settings {
         let mut settings = Settings::default();
         let newest = members.iter().max_by_key(|pod| creation_time(*pod));

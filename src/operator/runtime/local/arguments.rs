@@ -55,8 +55,8 @@ pub fn arguments(desired: &ClusterSpec, layout: &Layout, name: &str, ports: &Por
             all.push(format!("--initial-cluster-token={token}"));
         }
         StartMode::Join { initial_cluster, .. } => initial(initial_cluster, "existing"),
-        // The data has precedence. Without data, the flag must not bootstrap a new cluster (etcd
-        // server/etcdserver/bootstrap.go, bootstrapCluster).
+        // A member with data ignores these flags. If the data is gone, `existing` keeps it from bootstrapping a new
+        // cluster (etcd server/etcdserver/bootstrap.go, bootstrapCluster).
         StartMode::Resume => initial(&[(name.to_owned(), peer.clone())], "existing"),
     }
 

@@ -259,6 +259,8 @@ impl LocalBackups {
     }
 }
 
+/// Returns how to reach the cluster that `object` backs up: at the endpoints in its spec or, with a `clusterRef`, at
+/// the healthy voters that `sources` lists for that cluster.
 fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Result<SourceCluster, Obstacle> {
     let Some(cluster) = object.spec.cluster_ref.as_ref().map(|of| &of.name) else {
         let connections = Connections::new();
@@ -273,6 +275,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             connections.log_in(Some(login.map_err(|error| Obstacle::SecretMissing(error.to_string()))?));
         }
 
+        // No EtcdCluster gives the cluster a name, so it is named after the policy that scheduled the backup, if any.
         let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
         return Ok(SourceCluster {
             cluster: policy.unwrap_or_else(|| object.name_any()),

@@ -38,7 +38,8 @@ impl LocalRuntime {
         }
     }
 
-    /// Returns the directories of the client.
+    /// Writes a client's credentials, with a certificate if the operator issues them. Returns the names of the
+    /// directories that it wrote, one for each Secret.
     fn publish_client(&self, client: &Client, password: Option<Entries>) -> Result<Vec<String>, Error> {
         let (layout, desired) = (&self.observer.layout, &self.observer.desired);
         let directory = layout.file("clients");

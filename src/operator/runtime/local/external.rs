@@ -1,4 +1,6 @@
-//! External members, here or on other machines.
+//! External members: those that the operator does not run. They belong to an external cluster, to a cluster that the
+//! operator takes over (an adoption), or to whoever takes over the operator's cluster (a handover). They may run on
+//! other machines.
 
 use super::LocalObserver;
 use super::{LocalRuntime, now, secure};
@@ -93,7 +95,8 @@ impl LocalObserver {
         // Without a source in the spec, as after a handover, external members are reached like the operator's own.
         let credentials = external.map_or(Credentials::Own, |_| Credentials::Other(access));
 
-        // The preconditions of an adoption are checked until the first new member has joined.
+        // Until the first new member has joined, an adoption checks the old members' auth tokens, and whether they
+        // accept the new members' peer certificate.
         let is_checking = desired.adopts() && own.iter().all(|m| m.id().is_none());
         let source = ExternalCluster {
             checks_tokens: is_checking,
@@ -106,7 +109,8 @@ impl LocalObserver {
             own_endpoints: self.endpoints.values().cloned().collect(),
             peer: match &desired.tls.peer {
                 Some(side) if is_checking => {
-                    // The members connect from this machine too.
+                    // etcd compares a peer's certificate with its source address. The probe can pass that check,
+                    // because it connects from the same machine as the members.
                     let probe = |access| PeerProbe {
                         access,
                         is_bound_to_members: false,

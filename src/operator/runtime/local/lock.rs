@@ -31,7 +31,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Creates the directory if it does not exist.
+    /// Locks `directory`, which is created if necessary, and writes this process's pid to the lock file.
     pub async fn take(directory: &Path) -> Result<Lock, Error> {
         files::make_directory(directory)?;
         let path = directory.join("lock");
@@ -44,7 +44,8 @@ impl Lock {
             .open(&path)
             .map_err(failed("open", &path))?;
 
-        // The lock is retried, because `holder` or the child of a killed operator may have it for a moment.
+        // Retry, because the lock can be held briefly without an operator: by a process that calls `holder` to test it,
+        // or by a child that a killed operator was just starting.
         let start = clock::now();
         let mut file = loop {
             match Flock::lock(unlocked, FlockArg::LockExclusiveNonblock) {

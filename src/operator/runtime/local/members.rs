@@ -52,7 +52,8 @@ impl LocalRuntime {
         }
 
         let mut ports = Ports::find(self.observer.layout.root(), &self.ports_in_use()).map_err(Error::runtime)?;
-        // One machine has no Service. A member that replaces all others takes over an address that clients know.
+        // A recovery replaces all members, and no Service redirects their clients. The new member therefore takes over
+        // the client port of the oldest one.
         let previous = self
             .observer
             .record
@@ -157,6 +158,8 @@ impl LocalRuntime {
             .collect()
     }
 
+    /// Starts a member's process and stores its volume's `state`. A member that resumes must have its own write-ahead
+    /// log, and one that bootstraps or joins must have none.
     pub(super) async fn start(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
         if self.observer.find_process(member).is_some() {
             return Err(Error::refused(format!("{member} is running")));
@@ -199,7 +202,7 @@ impl LocalRuntime {
         let previous = self.observer.process_record(member)?;
         let template = template(&self.observer.desired);
         let record = ProcessRecord {
-            // Exits with other settings say nothing about these.
+            // `template` is the hash of the settings. Exits under previous settings do not count against new ones.
             restarts: if previous.template == template {
                 previous.restarts
             } else {
@@ -229,7 +232,8 @@ impl LocalRuntime {
             .forget(&arguments::client_url(&self.observer.desired, &volume.ports));
 
         if !resumes {
-            // From its first write on, an empty directory is a loss, so the next observation would be too late.
+            // Record the first write at once. If the data vanished before the next observation, the empty directory
+            // would look new instead of lost.
             self.wait_for_first_write(member).await?;
         }
         Ok(())

@@ -1,4 +1,8 @@
 //! Observes a cluster on this machine: its directories, its processes, and what the members report.
+//!
+//! Data is `refused` if the server has rejected it as corrupt or foreign, and `refused_print` is its fingerprint at
+//! that time. A process is `desired` if it was started and not stopped on purpose. Its `template` is the hash of the
+//! settings that it was started with.
 
 use super::presence::{self, Presence};
 use super::records::ProcessRecord;
@@ -24,6 +28,7 @@ const READY: &str = "ready to serve client requests";
 const READY_RESTARTS_MAX: u32 = 3;
 
 impl LocalObserver {
+    /// Builds the planner's input. Errors that leave the rest of the observation usable are reported in `problems`.
     pub(super) async fn observe_cluster(&mut self) -> Result<ClusterState, Error> {
         self.record.adopt_volumes(&self.layout)?;
         let desired = Arc::clone(&self.desired);
@@ -91,6 +96,8 @@ impl LocalObserver {
             .filter_map(convert::run)
             .collect();
 
+        // If the journal has no working settings yet, they are read from a member that serves with other settings than
+        // the spec's.
         observed.running_settings = running_settings::source(&desired, &observed).and_then(|member| {
             let journal = &observed.journal;
             // This member does not have the desired settings yet, so during an upgrade it runs the previous program.
@@ -239,7 +246,8 @@ impl LocalObserver {
         Ok(files::read_json(&self.layout.of(name, "process.json"))?.unwrap_or_default())
     }
 
-    /// How a process ended that should be running. Recorded by the first observation that notices.
+    /// Describes the exit of a process that should be running. The first observation that notices the exit records its
+    /// cause and updates `restarts`, which determines the back-off.
     fn exited(&mut self, name: &str, record: &mut ProcessRecord, journal: &Journal, at: Timestamp) -> Seen {
         if record.ended.is_none() {
             let exit = self.processes.remove(name).map(|known| known.exit).unwrap_or_default();
@@ -249,13 +257,13 @@ impl LocalObserver {
             record.ended = Some(at);
             record.has_crashed = exit.has_crashed();
 
-            // A member that served is restarted at once; one that did not come up, with a growing back-off.
+            // The back-off starts over if the member was seen healthy or has run for a while.
             let served = self
                 .health
                 .get(name)
                 .is_some_and(|health| health.status == HealthStatus::Healthy);
             let settled = served || at.since(record.since) >= EARLY_EXIT;
-            // It may have served between two observations. Its count, and so its back-off, then stays low.
+            // The log shows whether the member became ready between two observations. If so, its back-off is capped.
             let came_up = settled || process::log_contains(&self.layout.of(name, "log"), record.log_from, READY);
             let more = record.restarts.saturating_add(1);
             record.restarts = match (settled, came_up) {

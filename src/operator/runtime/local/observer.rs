@@ -82,6 +82,7 @@ impl LocalObserver {
     /// Sets the desired state, with the metadata that an API server would add. Call it before each reconciliation.
     pub fn update(&mut self, cluster: &EtcdCluster, manifests: Arc<Manifests>) -> Result<(), Error> {
         let mut cluster = cluster.clone();
+        // Commands store their requests as annotations in a separate file. These override the manifest's annotations.
         let mut requests = up::requests(&self.layout)?;
         let deleted = requests.remove(up::DELETED_AT).and_then(|at| at.parse().ok());
         cluster.metadata.deletion_timestamp = deleted.map(Time);
@@ -140,7 +141,8 @@ impl LocalObserver {
         desired.rejected = rejected;
         self.record.accepted = serde_json::to_value(convert::Accepted::of(&cluster)).ok();
 
-        // On one machine, the version alone selects the program of upstream etcd.
+        // Members restart for a new image, but not for a new version. There are no images here, so upstream etcd's
+        // version stands in for one. The same applies to the intermediate versions (`via`) of a migration.
         if desired.engine == Engine::Etcd {
             desired.image = Some(desired.program().to_string());
         }

@@ -41,12 +41,14 @@ pub fn of_log(layout: &Layout, name: &str, own_disk: bool) -> Presence {
         Err(error) => return inaccessible(&log, &error),
     }
 
-    // A recovery was interrupted between its two renames, and its next attempt finishes them.
+    // A recovery was interrupted after it moved the old data away. The mark shows that the new data in `data.after` is
+    // complete, and the next attempt renames it into place.
     if layout.of(name, "data.after.mark").exists() && layout.of(name, "data.after").is_dir() {
         return Presence::Present;
     }
 
-    // There is no log. Find where the path ends, from the cluster's directory downward.
+    // There is no log, but a broken link or an unmounted disk may be hiding it. Find the deepest part of its path that
+    // exists.
     let mut deepest = layout.root().to_owned();
     let below = log.strip_prefix(layout.root()).unwrap_or(&log).to_owned();
     for part in &below {

@@ -100,6 +100,9 @@ pub fn ensure(
     Ok(rotated)
 }
 
+/// Issues and renews the certificates of one side (client or peer), and advances the rotation of its CA. A rotation
+/// first distributes the next CA, then signs with it, and finally drops the previous one. `running` has the start times
+/// of the members.
 fn ensure_side(
     layout: &Layout,
     desired: &ClusterSpec,
@@ -130,6 +133,7 @@ fn ensure_side(
     // A rotation advances only after all members have read the files of its current stage. The stage began no later
     // than the last change of the CA file.
     let changed = std::fs::metadata(&file).and_then(|meta| meta.modified()).ok();
+    // A revocation does not wait for clients to reload their files.
     let reload_time = if ca.is_revoking { REVOCATION_PAUSE } else { RELOAD_TIME };
     let all_read = changed.is_some_and(|changed| match (desired.engine, ca.stage()) {
         // Upstream reads its bundle of CAs once, at its start (etcd client/pkg/transport/listener.go).

@@ -53,6 +53,7 @@ impl LocalObserver {
         })
     }
 
+    /// Keeps one task for each of `jobs`: starts the missing tasks and aborts all others.
     pub(super) fn keep_surveys(&mut self, jobs: &[SurveyJob]) -> Result<(), files::Error> {
         self.surveys.retain(|id, _| jobs.iter().any(|job| job.id == *id));
         if self.surveys.len() == jobs.len() {
@@ -103,8 +104,9 @@ impl LocalObserver {
         fetched.map_err(Error::Unusable)
     }
 
-    /// The objects of this cluster, those of the other clusters in the directory if the bootstrap needs them, and those
-    /// that are only in the manifest so far. A policy counts only while it is in the manifest.
+    /// Lists the stored `EtcdBackup`s of this cluster, and those that are only in the manifest so far. A bootstrap may
+    /// restore another cluster's backup, so the readable ones of the whole directory are then included. A policy (an
+    /// object with a schedule) of this cluster counts only while it is in the manifest.
     fn backup_objects(&self) -> Result<Vec<EtcdBackup>, files::Error> {
         let mut all = objects(&self.layout)?;
         let mut others = Vec::new();
@@ -133,7 +135,7 @@ impl LocalObserver {
             let is_own_policy = object.spec.schedule.is_some() && object.is_of(&self.desired.name);
             !is_own_policy || in_manifest(object).is_some()
         });
-        // The file of a policy follows an edit of the manifest a moment later.
+        // The stored policy lags behind an edit of the manifest, so the manifest's spec is used.
         for policy in all.iter_mut().filter(|object| object.spec.schedule.is_some()) {
             if let Some(written) = in_manifest(policy) {
                 policy.spec = written.spec.clone();

@@ -96,7 +96,7 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
         });
         deleted.retain(|name| good.clusters.contains_key(name));
         apply(&manifests, options, &directory, &stop, &mut running, &deleted, &sources)?;
-        // The directories of the clusters exist now.
+        // The backup task starts once, after `apply` has created the cluster directories in which it stores objects.
         backup_task = backup_task.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(backups.take()?.run()))));
 
         tokio::select! {
@@ -113,7 +113,7 @@ pub async fn up(options: &Options, mut stop: watch::Receiver<bool>) -> Result<()
             }
         });
         let edited = edited.map_err(|error| error.to_string());
-        // A file that is being written changes from one reading to the next.
+        // Act only on two equal reads in a row, because the file may still be being written.
         if edited != last {
             last = edited;
             continue;

@@ -11,8 +11,8 @@ use kube::api::PostParams;
 use serde_json::json;
 
 impl Members<'_> {
-    /// Fails if a fact about a member's data cannot be stored. Returns the other failures, which do not affect the
-    /// plan.
+    /// Executes the writes that the last observation has queued. Fails if a fact about a member's data cannot be
+    /// stored. Returns the other failures, which do not affect the plan.
     pub(crate) async fn do_chores(&mut self) -> Result<Vec<String>, Failure> {
         let mut problems = Vec::new();
         for chore in std::mem::take(&mut self.observer.chores) {

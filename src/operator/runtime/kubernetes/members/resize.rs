@@ -1,4 +1,7 @@
 //! Changes the resources of a running member without a restart.
+//!
+//! Two pod annotations identify a member's settings. `TEMPLATE` is the hash by which the planner finds outdated
+//! members. `SHAPE` covers only the settings that cannot change without a restart.
 
 use super::Members;
 use crate::operator::reconciler::runtime::{Error, Observer};
@@ -21,8 +24,8 @@ use std::time::Duration;
 const RESIZE_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Members<'_> {
-    /// Updates a running pod if it needs no restart: nothing changes, or only its resources and the API server supports
-    /// that. Returns false if the pod must be replaced instead, and fails with a [`Veto`] if it cannot be.
+    /// Brings a running pod up to date without a restart, which is possible if at most its resources change. Returns
+    /// false if the pod must be replaced instead. Fails with a [`Veto`] if its replacement could not run.
     pub(crate) async fn resize(&mut self, member: &str) -> Result<bool, Error> {
         let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(false);
@@ -31,6 +34,7 @@ impl Members<'_> {
         let admitted = self.preflight().admit_successor(&live, &next).await?;
 
         let desired = &admitted.resources;
+        // Only a pod whose container runs has an address here. Any other pod is replaced.
         if pods::address(&live).is_none() || live.metadata.deletion_timestamp.is_some() {
             return Ok(false);
         }
@@ -42,7 +46,6 @@ impl Members<'_> {
             return Ok(false);
         }
 
-        // The shape covers the settings that only a restart can change.
         let same_shape = live.annotations().get(SHAPE) == next.annotations().get(SHAPE);
         // An earlier attempt may have changed the spec of the pod, and not its container.
         let is_unchanged = resources::equal(&current, desired) && !pods::is_resizing(&live);
@@ -61,9 +64,10 @@ impl Members<'_> {
         Ok(true)
     }
 
-    /// False if the API server or the kubelet does not change the resources of a running pod. It then has its `current`
-    /// ones. Fails if the only node that the member can use has no room. After a wait, the restart is planned again,
-    /// because it may no longer be safe.
+    /// Requests the `desired` resources for a running pod, and waits until it has them. Returns false if the pod needs
+    /// a restart instead. A timeout restores `current` and fails: with a [`Veto`] if the only node that the member can
+    /// use has rejected the resize, and otherwise with `InProgress`. The restart is then planned again, because it may
+    /// no longer be safe after the wait.
     async fn resize_pod(
         &mut self,
         member: &str,

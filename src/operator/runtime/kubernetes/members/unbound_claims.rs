@@ -16,7 +16,8 @@ use kube::ResourceExt;
 use kube::api::Api;
 
 impl Members<'_> {
-    /// Deletes unusable claims. The planner creates their members again, under the same names.
+    /// Deletes the unbound claims with an outdated StorageClass, or all unbound claims if a user has deleted one. The
+    /// planner creates their members again, under the same names.
     pub(crate) async fn recreate_unusable_claims(&mut self, store: &mut RecordStore) -> Result<(), Failure> {
         let Some(record) = self.observer.record.clone() else {
             return Ok(());

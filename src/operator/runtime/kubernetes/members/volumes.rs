@@ -98,6 +98,7 @@ impl Members<'_> {
         Ok(())
     }
 
+    /// Requests a size of `bytes` for a member's claim. Does nothing if the member has no recorded volume.
     pub(crate) async fn expand(&self, member: &str, bytes: u64) -> Result<(), Failure> {
         let Some(volume) = self.observer.recorded_volume(member) else {
             return Ok(());

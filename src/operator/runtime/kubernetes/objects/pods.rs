@@ -70,7 +70,7 @@ fn container_of(pod: &Pod) -> Option<&ContainerStatus> {
     containers::status(pod, containers::MEMBER)
 }
 
-/// The process of a member.
+/// Derives the state of a member's process from its pod and that pod's node. `at` is the time of the observation.
 pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process {
     let Some(pod) = pod else { return Process::Absent };
     let created = creation_time(pod);
@@ -78,7 +78,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
     let scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     match node {
         NodeState::NotReady(since) if scheduled => return Process::Unknown { since },
-        // Its status is out of date, and no kubelet will confirm its end.
+        // The pod's status is stale, and no kubelet will confirm that the process has ended.
         NodeState::Deleted | NodeState::OutOfService if scheduled => return Process::Unknown { since: at },
         NodeState::Ready | NodeState::NotReady(_) | NodeState::Deleted | NodeState::OutOfService => {}
     }
@@ -154,7 +154,8 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
         let reason = ended.reason.clone().unwrap_or_default();
         return Process::Exited {
             at: to.unwrap_or(at),
-            // This counts consecutive early exits, whereas the kubelet counts all restarts.
+            // The planner expects the number of consecutive early exits, but the kubelet counts all restarts. Its count
+            // is therefore used only if the last run was short.
             restarts: if soon { count } else { 1 },
             message: exit_message(&reason, ended.exit_code, &log),
             restarts_automatically: true,

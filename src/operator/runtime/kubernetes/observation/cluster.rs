@@ -1,5 +1,9 @@
 //! Observes a cluster: its volumes, its pods, their nodes, and what the members report.
 //!
+//! The recorded state of a volume says whether a process was `started` on it, whether one `wrote` data, whether that
+//! data was `lost`, and whether the server has `refused` it as corrupt or foreign. `salvage` is what can still be read
+//! from refused data. A chore is a write that is queued until the observation is complete.
+//!
 //! Invariants:
 //! 1. Pods, claims and nodes may come from the watch caches. [`super::source`] makes sure that stale ones change
 //!    nothing.
@@ -50,6 +54,8 @@ impl KubernetesObserver {
         Ok(())
     }
 
+    /// Builds the planner's input and queues the chores. Errors that leave the rest of the observation usable are
+    /// reported in `problems`.
     pub(crate) async fn observe_once(&mut self) -> Result<ClusterState, Failure> {
         let at = self.now();
         self.chores.clear();
@@ -68,6 +74,7 @@ impl KubernetesObserver {
         self.restore_labels(&mut pods).await?;
         let mut claims: Claims = claims.into_iter().map(|claim| (claim.name_any(), claim)).collect();
 
+        // The predecessor is what is left of an earlier cluster with the same name.
         let predecessor = self.observe_predecessor(&claims, &pods).await?;
         problems.extend(self.observe_jobs(&pods));
         self.find_stale_pods(&pods, &claims);
@@ -115,6 +122,8 @@ impl KubernetesObserver {
             ..ClusterState::default()
         };
 
+        // If the journal has no working settings yet, they are read from a member that serves with other settings than
+        // the spec's.
         if let Some(member) = running_settings::source(&render.desired, &state) {
             // The cache omits the spec of a pod.
             let pod = self.find::<Pod>(&member.name).await?;
@@ -295,6 +304,7 @@ impl KubernetesObserver {
         });
     }
 
+    /// Describes a member as its claim, pod and node show it, without querying the member itself.
     async fn observe_member(
         &mut self,
         name: &str,
@@ -381,7 +391,8 @@ impl KubernetesObserver {
         next.annotations().get(SHAPE) == pod.annotations().get(SHAPE)
     }
 
-    /// Notes what a member's response or exit shows about its volume, and since when its health is what it is.
+    /// Updates a volume's state from its member's response (`report`) or exit. Also carries over the time at which the
+    /// member's health last changed.
     fn update_volume(&mut self, member: &mut Member, claim: Option<&PersistentVolumeClaim>, pod: Option<&Pod>) {
         let Some(volume) = self.recorded_volume(&member.name).cloned() else {
             return;

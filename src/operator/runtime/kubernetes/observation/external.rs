@@ -1,4 +1,5 @@
-//! External members.
+//! External members: those that the operator does not run. They belong to an external cluster, to a cluster that the
+//! operator takes over (an adoption), or to whoever takes over the operator's cluster (a handover).
 //!
 //! Invariant: addresses of the operator's node are never called, whoever wrote them.
 
@@ -44,7 +45,8 @@ impl KubernetesObserver {
             Some(external) => Credentials::Other(self.external_access(external, field).await?),
             None => Credentials::Own,
         };
-        // The preconditions of an adoption are checked until the first new member has joined.
+        // Until the first new member has joined, an adoption checks the old members' auth tokens, and whether they
+        // accept the new members' peer certificate.
         let is_checking = render.desired.adopts() && own.iter().all(|m| m.id().is_none());
         let peer = match &render.desired.tls.peer {
             Some(side) if is_checking => Some(self.peer_probe(side, at).await),

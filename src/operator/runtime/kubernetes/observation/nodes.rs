@@ -88,6 +88,8 @@ impl KubernetesObserver {
         })
     }
 
+    /// Returns where a claim's PersistentVolume can be used: anywhere (the default, also while there is no volume), in
+    /// one zone, or on one node.
     pub(crate) async fn binding(&mut self, claim: &PersistentVolumeClaim) -> Binding {
         let name = claim.spec.as_ref().and_then(|spec| spec.volume_name.clone());
         let Some(name) = name.filter(|name| !name.is_empty()) else {
@@ -157,7 +159,8 @@ impl KubernetesObserver {
         !node.is_empty() && self.observe_node(node, at).await.state != NodeState::Ready
     }
 
-    /// See [`state::ClusterState::eligible_nodes`]. Whether they have enough resources is up to the scheduler.
+    /// Lists the nodes that the spec allows for members, including those that are down, cordoned or full. Returns
+    /// `None` if they cannot be listed, or if no member has a reason to move.
     pub(crate) async fn eligible_nodes(&mut self, members: &[Member]) -> Option<Vec<state::Node>> {
         let placed = || {
             members

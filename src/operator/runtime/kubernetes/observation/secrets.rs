@@ -34,7 +34,8 @@ impl Secrets {
 }
 
 impl KubernetesObserver {
-    /// The certificate in a user's Secret. With `side`, it must be valid for the members on that side.
+    /// Reads the certificate, key and CA from the user's Secret `name`, which the spec names in `field`. `side` is set
+    /// if members serve the certificate on their client or peer port, so that it must cover their host names.
     pub(crate) async fn user_material(
         &mut self,
         name: &str,

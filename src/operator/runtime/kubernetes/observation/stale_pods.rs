@@ -40,8 +40,8 @@ impl KubernetesObserver {
         }
     }
 
-    /// Finds the jobs and the unfinished volume of a recovery that was withdrawn, and inspections that nothing waits
-    /// for. They hold no data that exists nowhere else.
+    /// Queues the deletion of restore pods and partly restored claims that no bootstrap or recovery can use any more,
+    /// and of unneeded salvage pods. None of them holds the only copy of any data.
     pub(crate) fn find_abandoned_restores(&mut self, pods: &[Pod], claims: &BTreeMap<String, PersistentVolumeClaim>) {
         // Without a stored journal, a restore that is still needed would look abandoned.
         let Some(record) = self.record.as_ref().filter(|record| !record.missing) else {
@@ -53,8 +53,9 @@ impl KubernetesObserver {
             .as_ref()
             .and_then(|decision| decision.from.replacement());
 
-        // A restore starts again on a claim with the corrected class or size, unless its first attempt may still
-        // succeed. Unlike an expansion, that works with every class.
+        // If the spec's storage class or size was corrected, the claim is deleted so that the restore starts again on a
+        // new one. Unlike an expansion, that works with every class. A bound claim whose restore has not failed is
+        // kept, because that attempt may still succeed.
         let storage = &self.render.desired.storage;
         let is_outdated = |claim: &PersistentVolumeClaim| {
             let is_small = requested_bytes(claim).is_some_and(|bytes| bytes < storage.size_bytes);
@@ -82,7 +83,8 @@ impl KubernetesObserver {
             {
                 self.chores.push(Chore::DeleteClaim(Box::new(claim.clone())));
             }
-            // A salvage pod is needed only while refused data has not been inspected yet.
+            // A salvage pod finds out what can be read from data that the server has refused. It is needed only until
+            // its result is recorded.
             let awaits_inspection = record
                 .volumes
                 .get(name)

@@ -51,7 +51,8 @@ impl Preflight<'_> {
         Ok(())
     }
 
-    /// What the API server would make of `next` in place of `live`. Fails unless it would admit that pod.
+    /// Creates `next` in a dry run, and returns it with the changes made by admission. Fails unless the API server
+    /// would admit it once `live` is gone.
     pub(crate) async fn admit_successor(&self, live: &Pod, next: &Pod) -> Result<Admitted, Failure> {
         let mut probe = next.clone();
         probe.metadata.name = Some(format!("{}-probe", next.name_any()));
@@ -65,7 +66,7 @@ impl Preflight<'_> {
         let (resources, pod) = match admission::create_pod(&self.writer.client, &dry, &probe).await {
             Ok(admitted) => (resources::of_pod(&admitted).map_or(rendered, with_defaults), admitted),
             Err(_) if mutant::planted(Bug::TakeDryRunErrorAsPermission) => (rendered, probe),
-            // It may only lack room for both pods at once.
+            // The dry run counts both pods against the quota, so check whether `next` fits without `live`.
             Err(error) if quota::is_exceeded(&error) => {
                 let expected = self.with_limit_ranges(rendered.clone()).await?;
                 self.check_quotas(live, &expected_pod(live, next, &expected), error)
@@ -131,12 +132,13 @@ impl Preflight<'_> {
         Ok(self.observer.binding(&claim).await.host)
     }
 
-    /// Fails unless a node could run the next pod of a member. Beside other members, one that is free to move may wait
-    /// for a node: an autoscaler adds one only for a pending pod.
+    /// Fails unless a node could run the next pod of a member.
     pub(crate) async fn check_nodes(&mut self, member: &str, live: &Pod, next: &Admitted) -> Result<(), Failure> {
         let only = self.only_node(member).await?;
         let mut candidates: Vec<Node> = match &only {
             Some(name) => self.observer.node(name).await?.into_iter().collect(),
+            // The volume is not bound to one node, and other members serve meanwhile, so the pod may wait for a node.
+            // An autoscaler adds one only for a pending pod.
             None if self.observer.render.desired.replicas > 1 => return Ok(()),
             None => {
                 self.observer

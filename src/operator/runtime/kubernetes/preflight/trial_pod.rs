@@ -42,6 +42,8 @@ fn template_of(pod: &Pod) -> Option<&String> {
 }
 
 impl Render {
+    /// Builds the pod that tries `settings`. Its annotations identify the image and the settings (by their hash,
+    /// `template`), so that a later observation can tell what was tried.
     fn trial_pod(mut self, settings: &MemberSettings) -> Pod {
         self.use_spec(Arc::new(settings.apply_to(&self.desired)));
         let program = &settings.program;

@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A repeated event about an object is one event with a count, updated at most every [`UPDATE_INTERVAL`].
 //! - One object cannot flood the API server: beyond [`BURST`] events it gets one more every [`REFILL_INTERVAL`].
-//! - Emitting never fails and never delays a reconciliation: errors are logged.
+//! - Emitting never fails: errors are logged. It delays a reconciliation by at most [`WRITE_TIMEOUT`].
 
 use crate::operator::reconciler::runtime::Event;
 use crate::planner::cause::abridge;
@@ -72,6 +72,8 @@ struct Correlator {
 }
 
 impl Correlator {
+    /// Decides how to write an event. A repetition adds to the count of its series. A new event uses up one unit of its
+    /// object's budget, which is a token bucket.
     fn correlate(&mut self, key: &Key, now: Instant) -> Write {
         if self
             .pruned
@@ -152,6 +154,7 @@ impl Recorder {
         }
     }
 
+    /// Logs an event, and writes it to the API server within the rate limits.
     pub async fn emit(&self, about: &ObjectReference, event: &Event) {
         let key = Key {
             uid: about.uid.clone().unwrap_or_default(),

@@ -34,6 +34,8 @@ impl RecordStore {
         self.has_finalizer = false;
     }
 
+    /// Writes the observer's record with `journal` and the accepted spec. Then emits a warning for stored state that
+    /// could not be read.
     pub async fn persist(
         &mut self,
         observer: &mut KubernetesObserver,

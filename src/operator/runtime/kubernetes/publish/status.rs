@@ -115,7 +115,7 @@ impl Published {
         now: Timestamp,
     ) -> Result<(), kube::Error> {
         let since = *self.failing_since.get_or_insert_with(clock::now);
-        // Without a last status, the cluster may belong to another release of the operator.
+        // If this process has never published a status, the cluster may belong to another release of the operator.
         let is_expired = self.last.is_some() && clock::since(since) >= VALID_FOR;
         if !is_expired {
             return Ok(());
@@ -297,7 +297,7 @@ fn without_progress(status: &EtcdClusterStatus) -> EtcdClusterStatus {
         member.raft_index_lag = None;
         member.message = member.message.as_deref().map(without_numbers);
         if member.volume.is_none() {
-            // Without a volume the time is that of the observation.
+            // For a member without a volume, the planner sets this field to the time of each observation.
             member.health_since = String::new();
         }
     }
