@@ -64,9 +64,9 @@ impl Members<'_> {
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 // A restore that was interrupted continues on its own claim.
                 let live = api.get(member).await?;
-                let ours = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.desired.uid)
+                let is_ours_and_unused = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.desired.uid)
                     && state_of(&live).is_some_and(|state| !state.started);
-                if !ours || !matches!(create, CreateMode::Restored { .. }) {
+                if !is_ours_and_unused || !matches!(create, CreateMode::Restored { .. }) {
                     return Err(Error::refused(format!("PersistentVolumeClaim {member} exists")));
                 }
                 if live.metadata.deletion_timestamp.is_some() {

@@ -262,14 +262,14 @@ impl LocalObserver {
                 .health
                 .get(name)
                 .is_some_and(|health| health.status == HealthStatus::Healthy);
-            let settled = served || at.since(record.since) >= EARLY_EXIT;
+            let was_stable = served || at.since(record.since) >= EARLY_EXIT;
             // The log shows whether the member became ready between two observations. If so, its back-off is capped.
-            let came_up = settled || process::log_contains(&self.layout.of(name, "log"), record.log_from, READY);
-            let more = record.restarts.saturating_add(1);
-            record.restarts = match (settled, came_up) {
+            let came_up = was_stable || process::log_contains(&self.layout.of(name, "log"), record.log_from, READY);
+            let incremented = record.restarts.saturating_add(1);
+            record.restarts = match (was_stable, came_up) {
                 (true, _) => 1,
-                (false, true) => more.min(READY_RESTARTS_MAX),
-                (false, false) => more,
+                (false, true) => incremented.min(READY_RESTARTS_MAX),
+                (false, false) => incremented,
             };
             self.exits.insert(name.to_owned(), record.clone());
 

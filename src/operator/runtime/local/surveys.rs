@@ -63,9 +63,13 @@ impl LocalObserver {
         let stores = self.cluster_stores()?;
         for job in jobs {
             // A job whose store is no longer known gets no task.
-            let (Ok(access), false) = (stores.access(&job.store), self.surveys.contains_key(&job.id)) else {
+            let Ok(access) = stores.access(&job.store) else {
                 continue;
             };
+            if self.surveys.contains_key(&job.id) {
+                continue;
+            }
+
             let (location, question, spool) = (
                 self.manifests.location(&access.store),
                 job.question.clone(),

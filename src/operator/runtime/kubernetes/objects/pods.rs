@@ -148,7 +148,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             ended.started_at.as_ref().map(timestamp),
             ended.finished_at.as_ref().map(timestamp),
         );
-        let soon = matches!((from, to), (Some(from), Some(to)) if to.since(from) < EARLY_EXIT);
+        let is_early_exit = matches!((from, to), (Some(from), Some(to)) if to.since(from) < EARLY_EXIT);
         let count = u32::try_from(container.restart_count).unwrap_or(0).saturating_add(1);
         let log = ended.message.clone().unwrap_or_default();
         let reason = ended.reason.clone().unwrap_or_default();
@@ -156,7 +156,7 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             at: to.unwrap_or(at),
             // The planner expects the number of consecutive early exits, but the kubelet counts all restarts. Its count
             // is therefore used only if the last run was short.
-            restarts: if soon { count } else { 1 },
+            restarts: if is_early_exit { count } else { 1 },
             message: exit_message(&reason, ended.exit_code, &log),
             restarts_automatically: true,
             was_killed: was_killed(&ended),

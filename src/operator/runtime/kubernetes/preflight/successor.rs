@@ -134,8 +134,8 @@ impl Preflight<'_> {
 
     /// Fails unless a node could run the next pod of a member.
     pub(crate) async fn check_nodes(&mut self, member: &str, live: &Pod, next: &Admitted) -> Result<(), Failure> {
-        let only = self.only_node(member).await?;
-        let mut candidates: Vec<Node> = match &only {
+        let bound_node = self.only_node(member).await?;
+        let mut candidates: Vec<Node> = match &bound_node {
             Some(name) => self.observer.node(name).await?.into_iter().collect(),
             // The volume is not bound to one node, and other members serve meanwhile, so the pod may wait for a node.
             // An autoscaler adds one only for a pending pod.
@@ -175,7 +175,7 @@ impl Preflight<'_> {
             }
         }
 
-        let veto = match only {
+        let veto = match bound_node {
             None if has_matching_node => Veto::NoNodeWithRoom { pod: member.to_owned() },
             None => Veto::NoMatchingNode { pod: member.to_owned() },
             Some(node) if has_matching_node => Veto::BoundNodeFull { node },
