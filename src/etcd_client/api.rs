@@ -98,7 +98,8 @@ impl Connection {
         Ok(Connection { client, channel })
     }
 
-    /// Uses the generated client, because `etcd_client` drops the response metadata.
+    /// Returns the member's status. Uses the generated client, because `etcd_client` drops the response metadata, in
+    /// which our server reports when it last verified (scrubbed) all checksums of its database.
     pub(super) fn status(&self) -> ResponseFuture<'_, Status> {
         let mut client = MaintenanceClient::new(self.channel());
         Box::pin(async move {

@@ -47,7 +47,8 @@ pub async fn compare(members: Vec<(MemberId, Result<Member, Error>)>) -> Compari
         }
     }
 
-    // Followers come first: they are not the source of a learner, and reading their keys does not load the leader.
+    // Keys are read from the first member of each group with equal hashes, preferably a follower. That spares the
+    // leader, and checks a learner against another member than the leader, from which it got its data.
     responding.sort_by_key(|(_, status)| (status.is_learner, status.leader == status.member_id));
     let (mut groups, is_overtaken) = group_by_hash(&responding).await;
     // A compaction or a write made a hash incomparable. Hashing again is cheaper than reading all keys.
@@ -61,10 +62,11 @@ pub async fn compare(members: Vec<(MemberId, Result<Member, Error>)>) -> Compari
 
     // The hashes do not prove that the members agree, so the keys of one member from each group are read.
     let scan = scan::scan(&groups.iter().map(|group| group.first).collect::<Vec<_>>()).await;
-    // The hash of an empty key space depends on the progress of its compaction, and old releases of etcd hash deletions
-    // differently.
+    // Different hashes do not always prove different data: the hash of an empty key space depends on the progress of
+    // its compaction, and old releases of etcd hash deletions differently. Then only the digests of the keys decide.
     let is_one_version = responding.windows(2).all(|pair| pair[0].1.version == pair[1].1.version);
     let are_hashes_exact = is_one_version && !scan.is_empty;
+    // The list of differing keys is complete only if every group could be read.
     result.keys = scan.digests.iter().all(Result::is_ok).then_some(scan.keys);
 
     let evidence = groups.into_iter().zip(scan.digests).map(|(group, digest)| Evidence {

@@ -93,8 +93,8 @@ impl Row {
 }
 
 impl Load {
-    /// Queries all members. If none has statistics, watches the writes under a prefix for some time, if `sample` is
-    /// set.
+    /// Adds up the statistics of all members. Upstream etcd has none: then the writes are watched instead, if `sample`
+    /// gives a prefix and a duration. A failed query is an error only if no member responds.
     pub async fn measure(members: &[(String, Member)], sample: Option<(&str, Duration)>) -> Result<Load, Error> {
         let responses = join_all(members.iter().map(|(_, member)| member.statistics())).await;
         let (mut tables, mut has_statistics) = (<[Table; 3]>::default(), false);
@@ -183,6 +183,8 @@ fn merge(table: &mut Table, rows: Vec<pb::Row>, seconds: f64) {
     let scale = |count: &mut u64| *count = (*count as f64 * PERIOD_SECONDS / seconds.max(1.0)).round() as u64;
     for mut row in rows {
         let counts = row.counts.get_or_insert_default();
+        // A row names its dominant key and client, each found by a weighted majority vote. The weights are later
+        // compared with the counts, so they need the same scale.
         let votes = [&mut row.key, &mut row.client].into_iter().flatten();
         votes.map(|vote| &mut vote.weight).for_each(scale);
 

@@ -143,7 +143,8 @@ pub struct Context {
 }
 
 impl Context {
-    /// `namespace` is that of the Lease.
+    /// Builds the state that all workers share. `identity` names this process in events, and `namespace` contains the
+    /// Lease.
     fn new(
         options: &Options,
         environment: &Arc<dyn Environment>,
@@ -171,6 +172,7 @@ impl Context {
             watched: Watched::default(),
             fleet: kubernetes::fleet::Fleet::new(clusters.clone()),
             update_soak: Duration::from_secs(options.update_soak_seconds.into()),
+            // Other installations (releases) of the operator recognize this one by its Lease.
             release: options
                 .leader_elect
                 .then(|| format!("{namespace}/{}", options.lease_name)),
@@ -236,7 +238,8 @@ fn connect(mut config: kube::Config, guard: &Guard) -> anyhow::Result<Client> {
     Ok(builder.with_layer(guard).with_layer(&limit).build())
 }
 
-/// As [`run`], in another environment and with API clients from `connect`. `namespace` is the default of the Lease.
+/// Runs the operator until `stop` is set or the lease is lost. Unlike [`run`], it takes the environment, and gets API
+/// clients from `connect`. The Lease is in `namespace` unless the options name another one.
 pub async fn run_in(
     mut options: Options,
     environment: Arc<dyn Environment>,
@@ -251,12 +254,14 @@ pub async fn run_in(
     let metrics = Arc::new(Metrics::default());
     let namespace = options.operator_namespace.clone().unwrap_or(namespace);
     let identity = identity(&options, environment.as_ref());
+    // A `Guard` lets its client write only while this gate is open. The election opens the gate for the leader.
     let gate = if options.leader_elect {
         Gate::default()
     } else {
         Gate::without_election()
     };
 
+    // Each client has its own limit on concurrent requests, so that repairs do not queue behind other work.
     let guarded = |gate: Gate| connect(Guard::new(gate, Arc::clone(&metrics)));
     let client = guarded(gate.clone())?;
     let routine = Guard::new(gate.clone(), Arc::clone(&metrics));
@@ -300,7 +305,7 @@ pub async fn run_in(
     );
 
     let leadership = if options.leader_elect {
-        // Writes of the lease itself are not guarded.
+        // This client has a gate that is always open, because it must write the lease in order to acquire it.
         let client = dedicated.enter(|| guarded(Gate::without_election()))?;
         let leases = Api::<Lease>::namespaced(client, &namespace);
         let config = LeaseConfig::new(&options.lease_name, &identity);

@@ -126,7 +126,8 @@ pub async fn observe(observer: &mut impl Observer) -> Result<ClusterState, Error
     Ok(observed)
 }
 
-/// Reconciles a cluster once.
+/// Reconciles a cluster once. `memory` lasts between calls: it has the running data comparison, and what was already
+/// reported, so that events are not repeated.
 pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -> Result<Outcome, Error> {
     let observed = observe_fully(runtime, memory).await?;
     let (desired, now) = (runtime.observer().desired(), runtime.observer().now());
@@ -134,7 +135,8 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     if let Some(migration) = &mut plan.status.migration {
         forecast::describe_migration(migration, &desired, &observed, now);
     }
-    // If the plan is based on a stale cache or an outdated turn, the cluster is observed again at once.
+    // The plan is discarded if it is based on a stale cache, or if the cluster's turn to update or move members has
+    // changed since. The cluster is then observed again at once.
     if !runtime.confirm(&plan).await? {
         return Ok(Outcome::idle(false, Duration::ZERO));
     }
@@ -142,6 +144,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     memory.comparer.note_persisted();
     runtime.use_spec(Arc::clone(&plan.effective));
 
+    // Complaints are failures that do not stop the reconciliation. Each new one becomes a warning event.
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
     complaints.extend(publish(runtime, &observed, &plan).await?);
     let secrets = apply_objects(runtime, memory, &plan, &mut complaints).await;
@@ -151,7 +154,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     memory.space(runtime, &plan.next).await;
 
     let requeue = match &plan.next {
-        // The step would start a process without its certificates or its token key.
+        // A Secret could not be applied, so the step would start a member without its certificates or its token key.
         Next::Take { step, .. } if secrets.prevents(step, &observed, now) => {
             // The step is not executed, so the planner learns of the exceeded quota only from this note.
             if let Some(error) = secrets.exceeded_quota() {

@@ -56,6 +56,7 @@ pub(super) async fn run_steps(stage: &mut Stage, writer: &mut Writer) -> anyhow:
         super::delete(stage, &member.name)?;
     }
     let (age, since) = (paused.elapsed().as_secs_f64(), Instant::now());
+    // A restore creates a new cluster ID. The status from before the loss is ready too, and must not end the wait.
     let is_restored =
         |status: &crate::api::status::EtcdClusterStatus| ready(3)(status) && status.cluster_id != before.cluster_id;
     stage

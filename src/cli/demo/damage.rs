@@ -18,7 +18,8 @@ pub async fn run_step(stage: &mut Stage, writer: &mut Writer) -> anyhow::Result<
     let first = endpoints(&layout)?.pop().context("no endpoint in client.env")?;
     let mut client = etcd_client::connect(&[&first], Some(&access)).await?;
     client.put(KEY, VALUE, None).await?;
-    // The member writes its last page again from memory until that is full, which would repair the damage.
+    // The member rewrites its last database page from memory until the page is full. The padding fills the page with
+    // `KEY`, so that no rewrite repairs the damage.
     for _ in 0..4 {
         client.put("/padding", [b'.'; 4096], None).await?;
     }

@@ -68,6 +68,8 @@ pub fn ready(members: i32) -> impl Fn(&EtcdClusterStatus) -> bool {
 }
 
 impl Stage {
+    /// Creates `directory`, which must not exist because the demo removes it at the end. The operator starts later,
+    /// with the first manifest.
     pub async fn open(directory: &Path, exe: &Path, verbose: bool) -> anyhow::Result<Stage> {
         ensure!(
             !directory.exists(),

@@ -180,6 +180,7 @@ async fn client(layout: &Layout) -> anyhow::Result<(Client, Vec<String>)> {
     Ok((client, endpoints))
 }
 
+/// Writes one key after another. While `paused` is set, it sets `idle` to confirm that no write is in flight.
 async fn write(layout: Layout, history: Arc<Mutex<History>>, paused: Arc<AtomicBool>, idle: Arc<AtomicBool>) {
     let mut connected: Option<(Client, Vec<String>)> = None;
     loop {

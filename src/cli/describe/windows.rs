@@ -1,4 +1,6 @@
 //! Describes what the continuous backup of a policy can restore, for `status`, `doctor` and the status page.
+//!
+//! A revision is proven if a replay of the archive up to that revision had the same hash as a snapshot.
 
 use super::quoted;
 use crate::api::EtcdBackup;

@@ -1,5 +1,8 @@
 //! Gathers the data of the page.
 //!
+//! `Listed` is a cluster as it was last read. `Known` is what is kept between reads: database sizes and the results of
+//! background tasks. One such task is the forecast, which predicts the operator's remaining steps.
+//!
 //! Invariants:
 //! 1. However many browsers show the page, clusters are read at most once a second,
 //!    and plans are forecast only while one is open.
@@ -231,6 +234,7 @@ impl Collector {
             let Some(known) = state.clusters.get_mut(&key) else {
                 continue;
             };
+            // Each forecast reads from the API server, so only the first clusters get one. The worst are listed first.
             if !listed.is_settled() && forecasts < FORECASTS_MAX {
                 forecasts += 1;
                 self.forecast(&listed.cluster, known);
@@ -326,6 +330,7 @@ impl Collector {
         }
     }
 
+    /// Assembles what the page shows of one cluster.
     fn cluster<'a>(&self, listed: &'a Listed, known: &Known) -> ClusterData<'a> {
         let (cluster, status) = (&listed.cluster, &listed.cluster.status);
         // The last forecast is kept when it is no longer renewed, so it may describe steps that are done. Without a
@@ -354,6 +359,7 @@ impl Collector {
             name: cluster.name.clone(),
             verdict: &listed.verdict,
             next: match listed.stale {
+                // The operator is not updating the status, so its next action may be outdated.
                 Some(_) => view::Next::unknown(),
                 None => view::next(status, plan),
             },

@@ -46,6 +46,7 @@ pub fn timelines(backups: &[EtcdBackup], undelete: &str, now: Timestamp) -> Vec<
     let time = |text: &str| parse_rfc3339(text).unwrap_or_default().0;
     let timeline = |policy: &EtcdBackup| {
         let archive = policy.archive().cloned().unwrap_or_default();
+        // The activity is a histogram of writes and deletions. A step is one of its time intervals.
         let activity = archive.activity.unwrap_or_default();
         let (start, step) = (
             time(&activity.from),

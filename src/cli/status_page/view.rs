@@ -214,7 +214,8 @@ fn sentence(text: &str) -> String {
     }
 }
 
-/// `others` are problems that the status does not have.
+/// Rates the cluster's health, and chooses its headline. `others` are problems that the status does not report, such as
+/// a failed backup.
 pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
     let is_true = |kind| status.condition(kind).is_some_and(|condition| condition.is_true());
     let has_alarm = |alarm: &str| {
@@ -227,6 +228,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
     let available = status.condition(ConditionType::Available);
     // `Started` tells an outage from a cluster that is not meant to serve, or not yet.
     let is_unavailable = available.is_some_and(|found| found.is_false()) && is_true(ConditionType::Started);
+    // A recovery that is in progress (`acting`) but keeps failing is shown as a plain loss of quorum.
     let is_recovering =
         status.recovery.as_ref().is_some_and(|recovery| recovery.acting) && stalled_restore(status).is_none();
 
@@ -299,7 +301,8 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
     }
 }
 
-/// `plan` has all remaining steps, if they were forecast.
+/// Describes what the operator does next. `status.plan` has only the current action. The argument `plan` is the
+/// forecast of all remaining steps, if there is one.
 pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
     let Some(current) = &status.plan else {
         return Next::unknown();
@@ -322,7 +325,7 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
         .condition(ConditionType::Progressing)
         .map(|progressing| sentence(&progressing.message));
 
-    // The plan starts with the current step, unless the operator waits.
+    // If a step is being executed, the forecast starts with it. `text` already describes that step.
     let current_steps = usize::from(matches!(current.activity(), Activity::Step(_)));
     let steps = plan.map(|plan| {
         let steps = plan.steps.iter().skip(current_steps);
@@ -334,7 +337,7 @@ pub fn next(status: &EtcdClusterStatus, plan: Option<&ClusterPlan>) -> Next {
     });
     let then = plan.and_then(|plan| {
         let reason = plan.waiting_for.as_ref()?;
-        // A plan without steps only repeats what it waits for.
+        // Without steps, the forecast ends in the current wait, which `text` already describes.
         let first = match (plan.steps.is_empty(), plan.end) {
             (true, _) => return None,
             (false, Ending::Blocked) => "Then it is blocked",
@@ -382,12 +385,14 @@ fn writes_fail(status: &EtcdClusterStatus) -> bool {
     status.phase() == Some(ClusterPhase::QuorumLost) || status.members.iter().any(|member| !member.alarms.is_empty())
 }
 
-/// `approve` is how the pending recovery is approved; `others` are problems that the status does not have.
+/// Lists what the user has to do. `approve` is the command that approves a pending recovery. `others` are problems that
+/// the status does not report, such as a failed backup.
 pub fn todo(status: &EtcdClusterStatus, approve: Option<String>, others: &[String]) -> Vec<Task> {
     let mut tasks = Vec::new();
     let blocked = status.plan.as_ref().and_then(|plan| plan.blocked_by.as_deref());
     let blocked = blocked.or(stalled_restore(status).map(|stall| stall.message.as_str()));
     match (&status.recovery, blocked) {
+        // The recovery has not started, and waits for approval. Unless the quorum is lost, it is a requested restore.
         (Some(recovery), Some(_)) if !recovery.acting => {
             let first = match status.phase() {
                 Some(ClusterPhase::QuorumLost) => {

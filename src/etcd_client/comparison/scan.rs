@@ -35,6 +35,7 @@ struct Part {
 /// The digests of entries by key.
 type Content = BTreeMap<Vec<u8>, u64>;
 
+/// Returns the keys in which the members differ, and for each member a digest of all its keys or its read error.
 pub(super) async fn scan(members: &[&Member]) -> Scan {
     let mut scan = Scan {
         digests: vec![Ok(0); members.len()],
@@ -67,6 +68,7 @@ pub(super) async fn scan(members: &[&Member]) -> Scan {
 
         scan.add(&readable, &contents);
         (after, attempt) = (part.last, 1);
+        // Only the final part has no upper bound.
         if after.is_none() {
             break;
         }

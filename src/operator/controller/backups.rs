@@ -1,6 +1,9 @@
 //! The worker of an `EtcdBackup`: it decides when the object is reconciled. [`queue`] spreads out and limits scheduled
 //! backups.
 //!
+//! A policy is an `EtcdBackup` with a schedule. A check is a job that tests whether a stored backup can still be
+//! restored.
+//!
 //! Invariant: between reconciliations, only a pod that is starting or running holds a slot in the queue or a permit for
 //! checks.
 
@@ -76,11 +79,14 @@ fn may_have_pod(object: &EtcdBackup, now: Timestamp) -> bool {
     ended.is_none_or(|ended| now.since(ended) < Duration::from_secs(600))
 }
 
+/// Reconciles one object in a loop, until it is gone, nothing is left to do, or the operator shuts down. `slot` is set
+/// if the backup is already running.
 async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut slot: Option<Slot>) {
     let count_attempt = |result: &str| context.metrics.backup(result);
     let (mut failures, mut permit) = (0u32, None);
     loop {
         let pass = Box::new(Pass::new(&context, &key, &count_attempt));
+        // Only scheduled backups queue. Others are exempt, because a user, a deletion or a restore is waiting for them.
         let must_wait = || slot.is_none() && (context.backups.get(&key)).is_some_and(|cached| pass.must_queue(&cached));
         // Boxed, so that the workers of thousands of completed backups do not hold the memory of these futures.
         match requeue.queue(Box::pin(pass.enter_queue()), must_wait).await {
@@ -134,7 +140,8 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue, mut s
             }
         };
 
-        // Each new status wakes this worker, so an error whose text varies could cause a hot loop.
+        // A rejected pod and repeated failures are reported in the status, and each new status wakes this worker.
+        // Without a minimum pause, an error whose text varies could cause a hot loop.
         let min_pause = if activity == Some(Activity::Rejected) || failures >= REPORTED_FAILURES {
             REJECTED_PAUSE
         } else {
@@ -230,18 +237,22 @@ impl<'a> Pass<'a> {
             && matches!(self.runtime.origin(cached), Err(Obstacle::NoMember(why)) if reported == Some(&why))
     }
 
-    /// Acquires `permit` before it starts a check.
+    /// Reconciles the object, unless the cache shows that there is nothing to do now. Returns the pause until the next
+    /// pass, or `None` if none is needed. Acquires `permit` before it starts a check.
     async fn reconcile(
         &self,
         cached: &EtcdBackup,
         permit: &mut Option<SemaphorePermit<'a>>,
     ) -> Result<Option<Duration>, Error> {
+        // The object is left alone if another operator manages its cluster, if undecodable fields could cause a stored
+        // backup to be deleted or taken again, or if its status already reports that no member is healthy.
         if is_managed_elsewhere(self.context, cached)
             || self.runtime.skips_undecodable(cached).await
             || self.waits_for_member(cached)
         {
             return Ok(Some(RESYNC));
         }
+        // An interrupted `kubectl quorate history` leaves its reader pod behind.
         self.runtime.delete_abandoned_readers(cached).await;
         if cached.spec.schedule.is_some() {
             return self.runtime.reconcile_policy(cached).await;

@@ -61,6 +61,7 @@ pub fn starts_serving(change: &Change<'_, EtcdCluster>) -> bool {
     change.now.is_some_and(serves) && !change.before.is_some_and(serves)
 }
 
+/// Reconciles the cluster until its object is gone or the operator shuts down.
 async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
     let mut worker: Option<Box<ClusterWorker>> = None;
     let mut failures = 0u32;
@@ -101,8 +102,9 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         let result = result.unwrap_or_else(|_| Err(anyhow::anyhow!("timed out after {RECONCILE_TIMEOUT:?}")));
         drop(handle);
 
-        // The fleet gives out turns for updates from each cluster's report, which a complete reconciliation has sent. A
-        // cluster that this operator does not work on gets an empty report, so that it does not hold up the others.
+        // `fleet` decides in which order clusters update their members, and needs a report from each. A complete
+        // reconciliation has already sent one. A cluster that is invalid, ignored or managed by another operator gets
+        // an empty report, so that it does not hold up the others.
         let is_elsewhere = context.runtime.managed_elsewhere.contains(&key.namespace, &key.name);
         match &result {
             Ok(Reconciled::Done(_)) => {}
@@ -113,7 +115,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
         context.metrics.reconcile(label(&result), clock::since(started));
 
         let (pause, min_pause) = match &result {
-            // The object disappears in a moment, and its worker with it.
+            // The cluster's deletion is complete. The object disappears in a moment, and its worker with it.
             Ok(Reconciled::Done(outcome)) if outcome.released => (Duration::from_secs(5), Duration::ZERO),
             Ok(reconciled) => {
                 failures = 0;

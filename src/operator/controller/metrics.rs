@@ -327,7 +327,11 @@ impl Objects {
         Ok(())
     }
 
+    /// Encodes the phases, schedules and verification times of backups and of policies, which are `EtcdBackup`s with a
+    /// schedule.
     fn encode_backups(&self, encoder: &mut DescriptorEncoder, all: &[Arc<EtcdBackup>]) -> Result<(), std::fmt::Error> {
+        // First find the newest verification for each cluster and policy, and the newest completed backups, which hide
+        // earlier failures. A backup that has become unusable no longer counts as verified.
         let mut verified_by_cluster: BTreeMap<(String, String), f64> = BTreeMap::new();
         let mut verified_by_policy = verified_by_cluster.clone();
         let mut completed: BTreeMap<_, Timestamp> = BTreeMap::new();

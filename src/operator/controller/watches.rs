@@ -206,6 +206,8 @@ struct Watch<K, V, F> {
 }
 
 impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
+    /// Lists and watches one kind of object forever, applies the events to the cache, and reports failures to `health`.
+    /// Each round of the outer loop starts with a new list.
     async fn run(mut self, api: Api<Decoded<K>>, config: watcher::Config) {
         let config = config.timeout(WATCH_SECONDS).page_size(100);
         let mut failure: Option<WatchFailure> = None;
@@ -216,6 +218,7 @@ impl<K: Kind, V, F: Fn(Change<'_, V>)> Watch<K, V, F> {
 
         loop {
             let mut events = pin!(watcher(api.clone(), config.clone()));
+            // The keys that the current list has returned. Cached objects that it lacks at its end were deleted.
             let mut seen = BTreeSet::new();
             // Each watch derives an offset from its name, so that they do not all relist at once.
             let spread = u64::from_str_radix(&short_hash(&self.name), 16).unwrap_or_default();

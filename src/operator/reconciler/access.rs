@@ -86,7 +86,8 @@ impl AccessSync {
             }
 
             let mut state = converge(&member, &users).await?;
-            // Passwords can be checked only now that authentication is enabled.
+            // `converge` returns the state from before its changes. Passwords are checked by logging in, so they are
+            // unknown if authentication was still disabled. It is enabled now, and a second round can check them.
             if state
                 .passwords
                 .values()
@@ -147,7 +148,8 @@ fn check_identity(connections: &Connections) -> Result<(), Error> {
     )))
 }
 
-/// All users and roles, with the details that the decision needs.
+/// Reads the current state for a comparison with `desired`. Only the desired users and roles are read in detail,
+/// because all others are either deleted or left alone.
 async fn read(member: &Member, desired: &Users) -> Result<AccessState, etcd_client::Error> {
     let clients = &desired.clients;
     let names = member

@@ -7,6 +7,10 @@
 //! ```
 //! A runtime stores the objects and runs [`Job`]s: as pods, or as tasks.
 //!
+//! A policy is an `EtcdBackup` with a schedule. A backup's jobs take it, check that it can still be restored, or remove
+//! it from its store. An obstacle is a reason why a job cannot start, such as a missing Secret. To protect an object is
+//! to add its finalizer, and to release it is to let its deletion complete.
+//!
 //! Invariants:
 //! 1. Schedules are carried out in [`policy`] and nowhere else.
 //! 2. The status explains what a backup waits for, with the field and the remedy.
@@ -277,9 +281,10 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
     Ok(Some(Duration::ZERO))
 }
 
+/// Starts the job for `attempt`, or reports why it cannot start. Returns the pause until the next reconciliation.
 async fn start(runtime: &impl BackupRuntime, object: &EtcdBackup, attempt: &Attempt) -> Result<Duration, Error> {
-    // A check or a removal uses the policy's current credentials and pod settings, because those in the backup's
-    // immutable spec may be gone by now.
+    // Jobs that do not read the cluster, which are checks and removals, use the policy's current credentials and pod
+    // settings. Those in the backup's immutable spec may be gone by now.
     let policy = if attempt.purpose.reads_cluster() {
         None
     } else {

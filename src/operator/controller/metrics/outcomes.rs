@@ -79,6 +79,9 @@ fn policy_problems(backups: &[Arc<EtcdBackup>]) -> Samples<4> {
     }
 }
 
+/// Returns when each cluster's next verified backup is due: the earliest time that one of its policies schedules after
+/// the last verification of a usable backup. Policies that do not verify could never meet that deadline, and are
+/// ignored.
 fn due_times(backups: &[Arc<EtcdBackup>]) -> Samples<2> {
     let cluster = |backup: &EtcdBackup| {
         let name = backup.spec.cluster_ref.as_ref()?.name.clone();

@@ -1,5 +1,9 @@
 //! Decides the next action for one backup from its object and its job. Pure.
 //!
+//! Each job is one attempt to take the backup, to check that the stored file (the artifact) can still be restored, or
+//! to remove that file. A defect is a finding that it cannot be restored. A check is due periodically, and when the
+//! input hash changes, which covers the encryption key's version and a user's request for a check.
+//!
 //! Invariants:
 //! 1. No second job starts while the first may be running: two writers of one key could store an artifact that does not
 //!    match its manifest.
@@ -56,8 +60,9 @@ pub enum Next {
     Release,
 }
 
+/// Determines which attempt the backup needs now, if any, and returns the next action towards it. `job` is the backup's
+/// existing job. `Next::Release` lets the object be deleted.
 pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Timestamp) -> Next {
-    // A stored backup is checked again when this changes: with a new encryption key, or a new request.
     let input_hash = format!("{key_version}{}", request_suffix(object.annotation(CHECK)));
     let until_check = next_check(object, &input_hash).map(|at| at.since(now));
     let status = object.status.clone().unwrap_or_default();
@@ -65,8 +70,9 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
     let deletes = object.spec.deletion_policy == DeletionPolicy::Delete;
 
     let purpose = match object.phase() {
+        // The policy's retention sets `PRUNE` on a backup that has expired.
         _ if object.annotation(PRUNE).is_some() || (is_deleted && deletes) => Some(Purpose::Remove),
-        // The job is deleted with its owner.
+        // The artifact is retained. A running job needs no cleanup, because it is deleted with the object.
         _ if is_deleted => return Next::Release,
         BackupPhase::Completed | BackupPhase::Unusable => {
             (until_check == Some(Duration::ZERO)).then_some(Purpose::Check)
@@ -179,6 +185,7 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
         ),
     };
     set_condition(status, ConditionType::Restorable, value, reason, &message, now);
+    // The job also reports whether a restore of the latest state would find this backup.
     for found in &outcome.status.conditions {
         set_condition(status, &found.kind, found.status(), &found.reason, &found.message, now);
     }
@@ -198,6 +205,7 @@ fn record_check(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp
         Some(message)
     };
 
+    // Checks recur, so only a new problem gets a warning.
     if status.message == before {
         return None;
     }
@@ -306,7 +314,7 @@ pub fn record(
             why,
             now,
         );
-        // Without it, tools that follow kstatus would wait for a success that never comes.
+        // Without `Stalled`, tools that follow the kstatus conventions would wait for a success that never comes.
         set_condition(
             &mut status,
             ConditionType::Stalled,
@@ -364,10 +372,11 @@ fn record_failure(
     now: Timestamp,
 ) -> Event {
     let pause = backoff(status.failures).as_secs();
-    // A missing entry may be added to its Secret later, so those attempts are not limited.
+    // If a Secret lacks an entry that the job needs, attempts are not limited, because the entry may be added later.
     let may_retry = outcome.waits_for_secret || (outcome.retryable && status.failures < ATTEMPTS_MAX);
 
     match (attempt.purpose, outcome.locked_until) {
+        // The store's Object Lock forbids the deletion until then.
         (Purpose::Remove, Some(until)) => {
             if let Some(artifact) = &mut status.artifact {
                 artifact.store.insert(LOCKED_UNTIL.to_owned(), until.to_string());

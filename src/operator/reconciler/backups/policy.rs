@@ -1,5 +1,9 @@
 //! Carries out the schedule and the retention of a policy, and publishes its status. [`decision`] decides; this module
 //! only reads and writes.
+//!
+//! A policy is an `EtcdBackup` with a schedule. It creates a backup, its child, at each scheduled time (tick). An
+//! obstacle is a reason why no backup job can start, such as a missing Secret. The recorder runs the continuous backup,
+//! and the probe tests the store as a restore would use it.
 
 mod decision;
 
@@ -12,12 +16,13 @@ use decision::Facts;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Returns the requeue interval.
+/// Prunes and creates backups, runs the recorder and the probe, and publishes the status. A policy that is being
+/// deleted runs neither the recorder nor the probe. Returns the requeue interval.
 pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Result<Duration, Error> {
     let now = runtime.now();
     let mut status = object.status.clone().unwrap_or_default();
 
-    // An obstacle is reported now, not at the next tick. But members that are down may be back by then.
+    // Obstacles are reported before the next tick fails. Unhealthy members are not, because they may be back by then.
     let obstacle = obstacle(runtime, object, Purpose::Take).await?;
     let obstacle = obstacle.filter(|obstacle| !matches!(obstacle, Obstacle::NoMember(_)));
     if let Some(invalid @ Obstacle::Invalid(_)) = &obstacle {
@@ -44,7 +49,7 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     } else {
         recorder::reconcile(runtime, object, &policy, &facts.runs, &mut status).await?
     };
-    // This comes late: a quota that rejects the backup must not stop retention or the recorder.
+    // The backup is created after pruning and the recorder, so that a quota that rejects it stops neither.
     if let Some(request) = facts.next_backup(&status) {
         runtime.create(object, &request).await?;
     }
@@ -69,7 +74,8 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
         Some(obstacle) => report(runtime, object, status, obstacle).await?,
         None => publish(runtime, object, status, None).await?,
     }
-    // Each event marks a change of the status, so it would not come again after the obstacle.
+    // The events are emitted even if there is an obstacle. Each reports a status change that is now stored, so no later
+    // reconciliation would produce it again.
     for event in [event, probe_event].into_iter().flatten() {
         runtime.emit(object, &event).await;
     }
