@@ -39,17 +39,16 @@ pub(super) async fn run_steps(stage: &mut Stage, writer: &mut Writer) -> anyhow:
     // After the compaction, only the archive has the deleted values.
     client.compact(revision, None).await?;
     stage.plugin(&["undelete", "demo", "--prefix", PREFIX, "--yes"]).await?;
-    ensure!(
-        count(&mut client).await?.0 == KEYS,
-        "the deleted keys were not restored"
-    );
+    let (restored_keys, _) = count(&mut client).await?;
+    ensure!(restored_keys == KEYS, "the deleted keys were not restored");
     stage.passed(format!(
         "all {KEYS} keys are back, although the cluster had compacted its history"
     ));
 
     stage.step("Lose everything: kill all members and delete their data");
     writer.pause().await;
-    let (paused, (_, revision)) = (Instant::now(), count(&mut client).await?);
+    let paused = Instant::now();
+    let (_, revision) = count(&mut client).await?;
     stage.wait_for_archive(revision).await?;
     let before = stage.status()?;
     for member in &before.members {

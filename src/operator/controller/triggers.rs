@@ -67,11 +67,12 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
         );
     });
 
-    let ((cluster_workers, _), pods) = (workers(), watched.pods.clone());
-    let known_clusters = context.clusters.clone();
     // This watch only fills a cache, which the next observation of a cluster reads.
     let is_terminating = |volume: PersistentVolume| volume.metadata.deletion_timestamp.is_some();
     watches.optional(&watched.terminating_volumes, is_terminating, |_| {});
+
+    let ((cluster_workers, _), pods) = (workers(), watched.pods.clone());
+    let known_clusters = context.clusters.clone();
     watches.optional(&watched.nodes, trim_node, move |change| {
         let differs = |before: &Node| {
             change

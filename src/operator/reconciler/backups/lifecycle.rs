@@ -67,11 +67,11 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
     let until_check = next_check(object, &input_hash).map(|at| at.since(now));
     let status = object.status.clone().unwrap_or_default();
     let is_deleted = object.metadata.deletion_timestamp.is_some();
-    let deletes = object.spec.deletion_policy == DeletionPolicy::Delete;
+    let deletes_artifact = object.spec.deletion_policy == DeletionPolicy::Delete;
 
     let purpose = match object.phase() {
         // The policy's retention sets `PRUNE` on a backup that has expired.
-        _ if object.annotation(PRUNE).is_some() || (is_deleted && deletes) => Some(Purpose::Remove),
+        _ if object.annotation(PRUNE).is_some() || (is_deleted && deletes_artifact) => Some(Purpose::Remove),
         // The artifact is retained. A running job needs no cleanup, because it is deleted with the object.
         _ if is_deleted => return Next::Release,
         BackupPhase::Completed | BackupPhase::Unusable => {
@@ -113,7 +113,7 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
         .any(|name| name == STORED_OBJECT_FINALIZER);
     match attempt.purpose {
         // The finalizer is added before anything is stored, so that a deletion cannot leave the artifact behind.
-        Purpose::Take if deletes && !is_protected => Next::Protect,
+        Purpose::Take if deletes_artifact && !is_protected => Next::Protect,
         // The phase shows that a job has started, but that job is gone.
         Purpose::Take if object.phase() != BackupPhase::Pending => Next::Record(
             attempt,
