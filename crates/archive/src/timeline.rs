@@ -176,30 +176,31 @@ impl Timeline {
         // This table shows by binary search whether any segment covers a revision. The segments are sorted by their
         // start, and each entry is the highest revision that the segments up to that index reach.
         let mut highest = i64::MIN;
-        let reached: Vec<i64> = Vec::from_iter(self.segments.iter().map(|segment| {
+        let highest_revisions: Vec<i64> = Vec::from_iter(self.segments.iter().map(|segment| {
             highest = highest.max(segment.last);
             highest
         }));
 
         // This table shows when the timeline first passed a revision. It has the last revision of each segment, highest
         // first, with the earliest time at which that revision or a higher one was recorded.
-        let mut ends: Vec<(i64, u64)> = self.segments.iter().map(|segment| (segment.last, segment.to)).collect();
-        ends.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
+        let mut first_reached_at: Vec<(i64, u64)> =
+            self.segments.iter().map(|segment| (segment.last, segment.to)).collect();
+        first_reached_at.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
         let mut earliest = u64::MAX;
-        for (_, time) in &mut ends {
+        for (_, time) in &mut first_reached_at {
             earliest = earliest.min(*time);
             *time = earliest;
         }
 
         let belongs = |base: &&Base| {
             let starting_before = self.segments.partition_point(|segment| segment.after <= base.revision);
-            let ending_after = ends.partition_point(|(last, _)| *last > base.revision);
-            let is_contained = reached[..starting_before]
+            let ending_after = first_reached_at.partition_point(|(last, _)| *last > base.revision);
+            let is_contained = highest_revisions[..starting_before]
                 .last()
                 .is_some_and(|last| *last >= base.revision);
             // If the timeline had passed this revision before the snapshot started, the snapshot may be from another
             // history that reused the revision.
-            let is_contradicted = ends[..ending_after]
+            let is_contradicted = first_reached_at[..ending_after]
                 .last()
                 .is_some_and(|(_, to)| to.saturating_add(SKEW) < base.started);
             // A snapshot is ambiguous if the cluster may have used its revision twice. Only then do times count.

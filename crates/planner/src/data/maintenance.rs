@@ -292,33 +292,34 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let last = |m: &Member| journal.last_defrag(&m.name);
     let requested =
         |m: &Member| !view.spec.defrag_token.is_empty() && last(m).is_none_or(|d| d.token != view.spec.defrag_token);
-    let ticked = |m: &Member| {
+    let has_unhandled_tick = |m: &Member| {
         view.state
             .defrag_tick
             .is_some_and(|t| t >= m.volume.created && last(m).is_none_or(|d| d.at < t))
     };
 
-    let used = |a: &MemberReport| percent(a.db_bytes, quota(view.spec, a));
-    let full = |a: &MemberReport| view.spec.maintenance.nospace_auto && used(a) >= NEARLY_FULL_PERCENT;
-    let worth = |a: &MemberReport| {
-        let free = a.db_bytes.saturating_sub(a.db_in_use_bytes);
+    let used = |report: &MemberReport| percent(report.db_bytes, quota(view.spec, report));
+    let is_nearly_full =
+        |report: &MemberReport| view.spec.maintenance.nospace_auto && used(report) >= NEARLY_FULL_PERCENT;
+    let exceeds_thresholds = |report: &MemberReport| {
+        let free = report.db_bytes.saturating_sub(report.db_in_use_bytes);
         free >= rule.free_above_bytes
-            || ((used(a) >= rule.quota_above_percent || full(a)) && free >= rule.min_reclaim_bytes)
+            || ((used(report) >= rule.quota_above_percent || is_nearly_full(report)) && free >= rule.min_reclaim_bytes)
     };
 
     // A member is not defragmented again soon, unless it is near its quota and more space has been freed.
-    let rested = |d: &Defragmentation, a: &MemberReport| {
+    let may_repeat = |d: &Defragmentation, report: &MemberReport| {
         view.now.since(d.at) >= NOSPACE_THROTTLE
-            || (used(a) >= rule.quota_above_percent && was_space_freed_since(d, a, journal))
+            || (used(report) >= rule.quota_above_percent && was_space_freed_since(d, report, journal))
     };
     // With a schedule, the thresholds are checked only at its ticks, unless writes are about to be refused.
-    let due = |m: &Member, a: &MemberReport| {
+    let due = |m: &Member, report: &MemberReport| {
         requested(m)
-            || if rule.scheduled && !full(a) {
-                ticked(m) && (rule.all || worth(a))
+            || if rule.scheduled && !is_nearly_full(report) {
+                has_unhandled_tick(m) && (rule.all || exceeds_thresholds(report))
             } else {
                 // An unchanged database would give the same result as the last time.
-                worth(a) && last(m).is_none_or(|d| rested(d, a) && has_changed(d, a))
+                exceeds_thresholds(report) && last(m).is_none_or(|d| may_repeat(d, report) && has_changed(d, report))
             }
     };
 
@@ -326,7 +327,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let reclaim = member
         .report
         .as_ref()
-        .map_or(0, |a| a.db_bytes.saturating_sub(a.db_in_use_bytes));
+        .map_or(0, |report| report.db_bytes.saturating_sub(report.db_in_use_bytes));
     let name = member.name.clone();
     let reason = if requested(member) || (rule.scheduled && rule.all) {
         Reason::DefragDue { member: name }

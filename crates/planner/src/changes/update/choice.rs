@@ -55,7 +55,7 @@ impl Updates {
 
         let was_given = candidate.given_to.contains(&member.name);
         // A member that has joined with the candidate may have a volume that the working settings cannot reach.
-        let is_on_trial =
+        let keeps_candidate =
             member.has(&candidate.settings) || (was_given && member.volume.created > candidate.attempt.since);
         // A replacement that the edit itself needs takes the place of a restart.
         let is_for_edit = view.replacements.current.as_ref().is_some_and(|record| {
@@ -69,8 +69,8 @@ impl Updates {
         });
         // The scope includes new members once the working settings have failed to start one, or if every start uses the
         // candidate.
-        let joins_with_it = is_learner && (is_for_edit || candidate.scope >= Scope::NewMembers);
-        if is_on_trial || joins_with_it {
+        let joins_with_candidate = is_learner && (is_for_edit || candidate.scope >= Scope::NewMembers);
+        if keeps_candidate || joins_with_candidate {
             return &candidate.settings;
         }
 

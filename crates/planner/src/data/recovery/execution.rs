@@ -81,23 +81,24 @@ fn resume_with_survivor(
         .copied()
         .collect();
     // A survivor that the recovery has started to modify no longer counts towards a quorum.
-    let changed = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
+    let is_modified = |m: &Member| m.volume.recovering.as_ref() == Some(&decision.hash);
     // `loss.alive` includes stopped members that could be started, even those that were hung until this recovery
     // stopped them. Those count only once they respond and are not far behind.
     let is_back = |m: &Member| m.report.is_some() && !super::needs_snapshot(view, m);
-    let is_available = |m: &Member| !changed(m) && (is_back(m) || !decision.hung.contains(&m.name));
+    let is_available = |m: &Member| !is_modified(m) && (is_back(m) || !decision.hung.contains(&m.name));
     let available = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
 
     // An edit of the recovery settings withdraws the decision. A survivor that is already modified could then never be
     // started again, which is accepted only if the recovery keeps failing and a user has requested a rollback.
-    let has_changed_data = view.state.members.iter().any(changed);
+    let has_modified_survivor = view.state.members.iter().any(is_modified);
     let yields_to_rollback = stall::keeps_failing(view, journal) && in_place::open_request(view, journal).is_some();
-    if decision.input_hash != input_hash(view, &decision.hash) && (yields_to_rollback || !has_changed_data) {
+    let is_spec_edited = decision.input_hash != input_hash(view, &decision.hash);
+    if is_spec_edited && (yields_to_rollback || !has_modified_survivor) {
         return Some(withdraw(journal, decision, SPEC_CHANGED));
     }
     // The published loss may have relied on the data that is damaged.
     let is_damaged = |m: &Member| candidates.contains(&m.name) && matches!(m.data, Data::Corrupt { .. });
-    if !has_changed_data && view.state.members.iter().any(is_damaged) {
+    if !has_modified_survivor && view.state.members.iter().any(is_damaged) {
         return Some(withdraw(journal, decision, "the data of a survivor is damaged"));
     }
     // The recovery has become impossible, or unnecessary because enough members have returned.
@@ -120,7 +121,7 @@ fn resume_with_survivor(
     }
 
     // Only one survivor may be modified, so an interrupted recovery continues with the same one.
-    survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((changed(m), completeness(journal, listed, m))));
+    survivors.sort_by_key(|(listed, m)| core::cmp::Reverse((is_modified(m), completeness(journal, listed, m))));
     let (listed, survivor) = survivors.first()?;
     // Upstream etcd drops the uncommitted entries of the log in a recovery, so their number is added to the stated
     // loss.
