@@ -281,7 +281,8 @@ impl DataDir {
             arguments.push("--skip-hash-check=true".to_owned());
         }
 
-        // Upstream's tool cannot take over a file, so it makes a copy.
+        // The inspector is always Quorate's own etcdutl, which can move the database into place. Upstream's etcdutl
+        // lacks this flag, and copies the database.
         let is_own_tool = self.programs.etcdutl == self.programs.inspector;
         if is_own_tool {
             arguments.push("--move-verified".to_owned());

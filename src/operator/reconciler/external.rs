@@ -1,4 +1,7 @@
-//! Observes external members.
+//! Observes external members: those that the operator does not run.
+//!
+//! `known` has the members that the last discovery found. A URL that a member has advertised is called only if the
+//! runtime `permits` it.
 //!
 //! Invariants:
 //! 1. A member is called only at a URL where it has identified itself. Behind an address that several members share,
@@ -107,6 +110,7 @@ impl ExternalMembers {
         source: &ExternalCluster<'_>,
         at: Timestamp,
     ) -> Vec<Member> {
+        // If the external members need other TLS credentials than the operator's, `trust` registers them for each URL.
         for url in source
             .endpoints
             .iter()
@@ -168,6 +172,8 @@ impl ExternalMembers {
         self.known.iter().filter_map(|known| known.url.as_ref())
     }
 
+    /// Observes each known member at its URL. A member's process and data cannot be seen, so a response is taken as
+    /// proof of both.
     async fn query(&self, connections: &Arc<Connections>, source: &ExternalCluster<'_>, at: Timestamp) -> Vec<Member> {
         let queries = self.known.iter().map(|known| {
             let member = template(&known.name, known.url.as_deref().unwrap_or_default(), source, at);
@@ -185,6 +191,8 @@ impl ExternalMembers {
         let mut members = etcd::observe_all(connections, queries.collect(), at).await;
 
         for member in &mut members {
+            // `source.peer` requests a check that this member accepts the operator's members as peers. It has their
+            // certificate, or the reason why the check is not possible.
             member.peer_problem = match &source.peer {
                 None => None,
                 Some(Ok(peer)) => peer_problem(connections, &member.peer_url, peer, at).await,

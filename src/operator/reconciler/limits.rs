@@ -1,5 +1,8 @@
 //! Gives the limits of clients to the members, and learns how much of them is used.
 //!
+//! Besides the limits in the spec, members derive a history limit from their free space. It applies to a client's
+//! replaced and deleted values that are not compacted yet.
+//!
 //! Invariants:
 //! 1. Limits are not replicated. While the spec has any, every member that responds gets them with every
 //!    reconciliation.
@@ -33,7 +36,8 @@ fn limits_of(spec: &ClusterSpec) -> impl Iterator<Item = (&String, &Limits)> {
 }
 
 impl LimitSync {
-    /// Adds the use of the limits to `state`. Returns the events that are due.
+    /// Sends the spec's limits to the members, and adds the usage that they report to `state`. Returns the events that
+    /// are due.
     pub async fn sync(&mut self, observer: &impl Observer, state: &mut ClusterState) -> Vec<Event> {
         let spec = observer.desired();
         if spec.paused || spec.is_external() {
@@ -87,7 +91,8 @@ impl LimitSync {
 
         state.limits = usage(&spec, &reports);
         let events = self.events(&state.limits);
-        // The history limit follows the free space, so a small use would change the status with every write.
+        // The history limit follows the free space, so showing it changes the status with every write. It is hidden
+        // until half of it is used.
         state
             .limits
             .retain(|usage| usage.limit != HISTORY || usage.percent() >= 50);
@@ -114,7 +119,8 @@ impl LimitSync {
     }
 }
 
-/// Every member reports the use in the whole cluster, as far as it knows it.
+/// The usage of each limit that is set and was reported. Every member reports the usage in the whole cluster, as far as
+/// it knows it, so this takes the highest report instead of the sum.
 fn usage(spec: &ClusterSpec, reports: &[pb::ClientUsage]) -> Vec<LimitUsage> {
     let mut all = Vec::new();
     for (client, limits) in limits_of(spec) {

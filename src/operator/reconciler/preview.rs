@@ -99,6 +99,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         End::Open => (Ending::Open, None),
     };
 
+    // The adoption of an existing cluster has further steps, which run only once the user sets its goal to `Replace`.
     let later = &forecast.once_replacing;
     let mut notes = match &current.status.migration {
         Some(_) => estimate::migration_notes(&spec, &state, !later.is_empty()),

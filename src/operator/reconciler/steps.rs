@@ -1,5 +1,7 @@
 //! Executes one step of a plan. The preconditions of every step are checked here, right before it acts.
 //!
+//! A call of `volume` whose result is unused is such a check: it refuses a step that was planned for another volume.
+//!
 //! Invariants:
 //! 1. What guards data is stored before a process can touch it: `started` before the first start, and facts about the
 //!    content are cleared before it can change.
@@ -22,12 +24,12 @@ use std::time::Duration;
 
 /// Executes `step`, or refuses it when a precondition does not hold any more.
 pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(), Error> {
+    // The plan is stale if another operator has written the record since it was read.
     runtime.check_record().await?;
     if runtime.observer().desired().is_external() {
         return execute_on_any_cluster(runtime, step).await;
     }
 
-    // `volume` is also called as a check: it refuses a step that was planned for another volume.
     match step {
         Step::CreateMember { name, create } => {
             if runtime.observer().volume(name).is_some() {
@@ -72,7 +74,8 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         Step::RemoveMember { id, name, learner } => remove_member(runtime, *id, name, *learner).await,
         Step::RetireMember { member } => {
             volume(runtime, member)?;
-            // The planner has found the member unlisted. This second check is skipped if no leader responds.
+            // The planner has seen that the member list no longer has this member. A leader confirms that, if one
+            // responds.
             if let (Some(id), Ok((leader, _))) = (member.id, leader(runtime).await)
                 && leader.members().await?.iter().any(|listed| listed.id == id.0)
             {
@@ -124,6 +127,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
 /// The steps that need only etcd's API. They are all that an external cluster permits.
 async fn execute_on_any_cluster<R: Runtime>(runtime: &mut R, step: &Step) -> Result<(), Error> {
     match step {
+        // This step only persists the journal, which the reconciler has done already.
         Step::Record { .. } => Ok(()),
         Step::MoveLeader { from, to } => {
             volume(runtime, to)?;
@@ -299,6 +303,7 @@ async fn add_when_connected(leader: &Member, url: &str) -> Result<Listed, etcd_c
     }
 }
 
+/// Removes a member from the member list. Succeeds if the member is gone already, so that the step can be retried.
 async fn remove_member<R: MemberRuntime>(
     runtime: &mut R,
     id: MemberId,
@@ -366,7 +371,7 @@ async fn recover_quorum<R: MemberRuntime>(
     if state.recovered.as_deref() == Some(hash) {
         return Ok(());
     }
-    // The data is changed in place, so it must be known to be intact.
+    // The data is changed in place, so it must be intact. `InspectLog` sets `log` only if it finds no damage.
     if state.log.is_none() {
         return Err(Error::refused(format!("the data of {survivor} has not been read yet")));
     }
@@ -384,8 +389,8 @@ async fn recover_quorum<R: MemberRuntime>(
         });
     }
 
-    // Earlier releases kept a copy of the data for a recovery, which must be removed later. A copy may exist if such a
-    // release has started this recovery (`copied`), or if that of a previous recovery was never removed.
+    // Earlier releases copied the data before a recovery, and such a copy must be removed later. None exists if the
+    // current data was not copied, and there was no previous recovery or its copy is known to be gone.
     state.has_no_copy = state.copied.is_none() && (state.has_no_copy || state.recovered.is_none());
 
     // The member has a new identity, which its next response reports.

@@ -235,6 +235,7 @@ impl KubernetesRuntime {
         selector.is_empty() || selector.iter().any(|(key, value)| labels.get(key) != Some(value))
     }
 
+    /// Creates, updates or deletes the objects for one item that the plan wants ensured.
     async fn ensure_object(&mut self, what: &Ensure) -> Result<(), Failure> {
         let render = Arc::clone(&self.observer.render);
         match what {
@@ -278,8 +279,9 @@ impl KubernetesRuntime {
                 min_available,
                 evicts_unready,
             } => {
-                // The creation is exclusive, so that a late request of a previous leader cannot overwrite a newer
-                // budget. A budget that is too low even for a moment lets a drain evict the quorum.
+                // An exclusive creation fails if the budget exists, so a late request of the previously leading
+                // operator cannot overwrite a newer one. A budget that is too low even for a moment lets a drain evict
+                // the quorum.
                 let budget = render.disruption_budget(*min_available, *evicts_unready);
                 self.writer.apply_with(&budget, Creation::Exclusive).await.map(drop)
             }
@@ -303,6 +305,8 @@ impl Runtime for KubernetesRuntime {
         &mut self.observer
     }
 
+    /// Stores what was observed about the members, and adds to `state` what only this runtime knows: its errors, the
+    /// client certificates that may expire, and the planner's inputs for a rollout.
     async fn record_observation(&mut self, state: &mut ClusterState) -> Result<(), Error> {
         self.ownership
             .must_be_managed_here(&mut self.observer, &self.writer.client)
@@ -310,7 +314,8 @@ impl Runtime for KubernetesRuntime {
         state.problems.extend(self.members().do_chores().await?);
         state.problems.extend(self.ensure_errors.values().cloned());
 
-        // Without this, a cluster whose client Service is missing would stay available, and nobody would be paged.
+        // Clients reach no member without their Service. The cluster must then be reported as unavailable, or nobody
+        // would be paged.
         if self.lacks_client_service(state).await {
             for member in &mut state.members {
                 member.in_service = false;

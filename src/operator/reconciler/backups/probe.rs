@@ -26,7 +26,8 @@ use std::time::Duration;
 /// start at once.
 const FIRST_WINDOW: Duration = Duration::from_secs(60);
 
-/// Updates `status`. Returns when to call it again, and the event of a change.
+/// Starts the probe job when it is due, copies its result into `status`, and deletes it on a later call. Returns when
+/// to call this again, and a warning if the probe has found a new problem.
 pub(super) async fn reconcile(
     runtime: &impl BackupRuntime,
     object: &EtcdBackup,
@@ -69,6 +70,7 @@ pub(super) async fn reconcile(
         set_unknown(ConditionReason::Checking, "the store is being tested");
     }
 
+    // A job is `Outdated` if it cannot start and its settings have changed since it was created.
     let is_obsolete = |job: &Job| job.attempt != attempt || !is_due || job.state == JobState::Outdated;
     let outcome = match runtime.probe_job(object).await? {
         Some(job) if job.terminating || is_obsolete(&job) => {
@@ -135,6 +137,7 @@ fn time_until_due(object: &EtcdBackup, settings: &str, created: Timestamp, now: 
     parse_rfc3339(last).unwrap_or_default().plus(interval).since(now)
 }
 
+/// Stores the outcome of a probe job in `status`. Returns a warning if `Restorable` is false for a new reason.
 fn record(
     object: &EtcdBackup,
     status: &mut EtcdBackupStatus,
@@ -143,6 +146,7 @@ fn record(
     now: Timestamp,
 ) -> Option<Event> {
     let mut success = "an object was written, found in a listing, and read".to_owned();
+    // For S3, the job's message describes how the bucket protects its objects.
     success.extend(
         outcome
             .status
@@ -151,6 +155,7 @@ fn record(
             .map(|protection| format!("; {protection}")),
     );
 
+    // A defect is a known reason why a restore would fail. Any other error counts as an outage if a retry may succeed.
     let (value, reason, message) = match (outcome.error(), outcome.defect.as_deref()) {
         (None, _) => (ConditionStatus::True, ConditionReason::Proven.name(), success.as_str()),
         (Some(why), Some(reason)) => (ConditionStatus::False, reason, why),

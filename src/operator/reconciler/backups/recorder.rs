@@ -1,6 +1,9 @@
 //! Keeps the recorder of a continuous policy running, copies its report into the status, and creates the snapshots that
 //! it needs.
 //!
+//! The recorder is the job that archives every write. Its backlog is the segments that it has not uploaded yet. "The
+//! condition" is `Archiving`.
+//!
 //! Invariants:
 //! - The condition exists before a recorder is started, so a policy without it has no recorder to stop.
 //! - While the recorder does not report, the last known windows stay and the condition is `Unknown`.
@@ -39,7 +42,8 @@ enum Response {
     Blocked(String),
 }
 
-/// Updates `status`. Returns when to call it again, and the event of a change.
+/// Runs or stops the recorder as `policy` requires, and copies its report into `status`. `runs` are the policy's
+/// backups. Returns when to call this again, and the event for a new gap in the archive or a new failure.
 pub(super) async fn reconcile<R: BackupRuntime>(
     runtime: &R,
     object: &EtcdBackup,
@@ -68,7 +72,7 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         return Ok((Some(R::REPORT_INTERVAL / URGENCY), None));
     };
 
-    // A problem that has just appeared is queried more often.
+    // The recorder is queried more often while its problem is new.
     let is_new = parse_rfc3339(&before.last_transition_time).is_some_and(|since| now.since(since) < URGENT_FOR);
     let interval = R::REPORT_INTERVAL / if !before.is_true() && is_new { URGENCY } else { 1 };
     let observed = object
@@ -78,7 +82,8 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         .filter(|observed| *observed <= now)
         .map(|observed| now.since(observed));
     let is_spec_observed = status.observed_generation == object.metadata.generation;
-    // Each new status wakes the worker, so the time of the last query limits the rate. An edit does not wait.
+    // Each query changes the status, which starts another reconciliation. Without this wait, that would be a busy loop.
+    // An edit of the spec is applied at once.
     if let Some(age) = age.filter(|age| *age < interval && is_spec_observed) {
         return Ok((Some(interval - age), None));
     }
@@ -87,7 +92,8 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         Response::Blocked(why) => (ConditionStatus::Unknown, (ConditionReason::PodBlocked.to_string(), why)),
         Response::Missing(why) => (ConditionStatus::Unknown, (ConditionReason::NoReport.to_string(), why)),
         Response::Report(report) => {
-            // Recent snapshots delay an extra one, but those from before a restore must not.
+            // `extra_snapshot` backs off after recent snapshots. Given the ID of a restored cluster, it ignores those
+            // from before the restore.
             let restored = runtime
                 .inputs(object)
                 .filter(|inputs| inputs.restored.is_some())
@@ -237,8 +243,8 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         object.annotation(CHECK),
         runtime.recorder_settings(object),
     );
-    // The hash has two parts, because only a change to the first may be needed to reach the store. `access` returns
-    // that part.
+    // Any change of this hash replaces the recorder. The settings for reaching the store are a separate part, which
+    // `access` returns, because a change to them must not wait for the backlog to be uploaded.
     let input_hash = format!("{}-{}", short_hash(&store), short_hash(&settings));
 
     let job = runtime.job(object).await?;
@@ -281,8 +287,8 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
                     .map_or_else(|why| Response::Missing(why.to_string()), Response::Report));
             }
 
-            // A backlog that would be lost with the recorder postpones its restart, unless the edit may be needed to
-            // reach the store.
+            // The recorder's settings are outdated. Unless the runtime keeps the backlog for the next recorder, the
+            // restart waits for its upload. An edit of the store's settings cannot wait: the upload may depend on it.
             let can_wait = !R::KEEPS_BACKLOG && access(&job.attempt.input_hash) == access(&input_hash);
             let had_backlog = object
                 .condition(ConditionType::Archiving)

@@ -133,7 +133,8 @@ impl DataDir {
         });
         files::write_json(result, &recovered)?;
 
-        // The tool deletes its file if it fails, so it gets a second name. Not all file systems have hard links.
+        // etcdutl deletes its input if it fails, so it gets a hard link to the database. A file system without hard
+        // links needs a copy.
         let link = self.file(SNAPSHOT);
         if let Err(error) = std::fs::hard_link(&database, &link) {
             tracing::warn!(%error, "cannot link the database, so it is copied");

@@ -1,5 +1,8 @@
 //! Decides which backups a policy creates, replaces and prunes, and what its status reports. Pure.
 //!
+//! A tick is a time at which the schedule is due. A policy's children are its backups. An obstacle is a reason why no
+//! job can start, such as a missing Secret.
+//!
 //! Invariants:
 //! 1. The name of a backup is a function of policy and tick, so repeating a tick never creates a second backup.
 //! 2. A backup that waits with outdated settings is replaced. Its successor is created first, so that its tick is not
@@ -130,7 +133,8 @@ impl<'a> Facts<'a> {
         self.policy.next_tick.map_or(limit, until).min(limit)
     }
 
-    /// The status to publish. With an [`Self::obstacle`], its report sets the message and the condition `Ready`.
+    /// Adds the schedule, the condition `Ready` and the message to `status`. With an [`Self::obstacle`], the caller
+    /// sets the last two. `admission` is the result of the dry run of the next backup's job (invariant 5).
     pub fn status(&self, mut status: EtcdBackupStatus, admission: Admission) -> EtcdBackupStatus {
         self.note_schedule(&mut status);
         if self.obstacle().is_some() {
@@ -158,7 +162,8 @@ impl<'a> Facts<'a> {
         };
         set_condition(&mut status, ConditionType::Ready, ready, reason, message, self.now);
 
-        // A blocked check or removal does not stop new backups, so only the message reports it.
+        // Neither a blocked check or removal of a backup nor a store that cannot be restored from stops new backups. So
+        // they appear in the message, and do not affect `Ready`.
         let blocked = self.children.iter().find_map(|child| child.pod_problem());
         let unrestorable =
             (status.conditions.iter()).find(|known| known.kind == ConditionType::Restorable && known.is_false());

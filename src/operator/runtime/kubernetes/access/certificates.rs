@@ -1,5 +1,8 @@
 //! The Secrets of a cluster: certificates of members, of the operator and of users.
 //!
+//! A side is client TLS or peer TLS. Its certificates are signed by the cluster's `Own` CA, or `Provided` by
+//! cert-manager or in Secrets that the spec names. A `User` is one of the three clients that every cluster has.
+//!
 //! Invariants:
 //! 1. The key of a CA is in a separate Secret that no pod mounts. It is written with the resource version that was
 //!    read, so two operators never create two CAs.
@@ -138,7 +141,7 @@ impl CredentialManager<'_> {
         Ok(())
     }
 
-    /// The Secrets of the operator and of users.
+    /// Writes a Secret with the client certificate and the endpoints for each [`User`].
     async fn client_secrets(&mut self, source: &CertificateOrigin) -> Result<(), Failure> {
         self.state.provided.clear();
         for user in User::ALL {

@@ -183,7 +183,8 @@ impl CredentialManager<'_> {
         Ok(found.filter(|secret| self.is_published(secret)))
     }
 
-    /// Returns the Secrets of the client. `source` is `None` without TLS.
+    /// Writes a client's certificate, password and endpoints to its Secrets, and returns their namespaces and names.
+    /// `source` provides the certificate, and is `None` without TLS.
     async fn publish_client(
         &mut self,
         client: &Client,
@@ -225,10 +226,12 @@ impl CredentialManager<'_> {
                 (Access { ca_bundle, identity }, None)
             }
         };
+        // Some clients copy their Secret and miss its updates. Annotations on the Secret with the certificate track
+        // when those copies stop working.
         let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
 
-        let mut known = std::mem::take(&mut self.state.passwords);
         // `entries` borrows `self`, so the passwords are moved out of it, and put back even after an error.
+        let mut known = std::mem::take(&mut self.state.passwords);
         let password = known.entries(self, client).await;
         self.state.passwords = known;
         let password = password?;
@@ -341,6 +344,8 @@ impl CredentialManager<'_> {
         Api::namespaced(self.writer.client.clone(), namespace)
     }
 
+    /// Writes one Secret of a client unless it is up to date, and caches the result. Labels and annotations that others
+    /// have added do not count as a difference.
     async fn put_client_secret(
         &mut self,
         client: &str,

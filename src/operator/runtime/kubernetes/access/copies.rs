@@ -47,7 +47,8 @@ pub fn rotation_deadline(ca: &str, policy: Option<&Policy>) -> Result<Timestamp,
     deadline.map(timestamp_of)
 }
 
-/// The copies of a Secret that is published with `certificate` and the CAs in `bundle`.
+/// Computes when the first copy of a Secret stops working, and the annotations that record it. The Secret is about to
+/// get `certificate` and the CAs in `bundle` in place of `previous`. `policy` is set for the operator's own CA.
 pub fn track(
     previous: Option<Previous<'_>>,
     certificate: &str,
@@ -57,7 +58,7 @@ pub fn track(
 ) -> Result<Copies, Error> {
     let ca_bundle = pem_blocks(bundle);
     let hashes: Vec<String> = ca_bundle.iter().map(|ca| short_hash(ca.trim_end())).collect();
-    // `None` if no certificate of the chain was issued by a trusted CA.
+    // A certificate works until it expires or its CA's rotation stops waiting. `None` if its CA is not in `bundle`.
     let usable_until = |chain: &str| -> Result<Option<Timestamp>, Error> {
         let end = timestamp_of(certificates::expiry(chain, "a client")?);
         let is_issuer = |ca: &&&str| pem_blocks(chain).iter().any(|link| has_issued(ca, link));
@@ -66,10 +67,10 @@ pub fn track(
     };
 
     let outdated_until = previous.and_then(|previous| {
-        // An unreadable time must not hide the copies.
+        // An unreadable annotation still shows that outdated copies exist, so they count as expired.
         let noted = previous.annotations.get(OUTDATED_UNTIL);
         let noted = noted.map(|text| parse_rfc3339(text).unwrap_or(now));
-        // A CA that is no longer in the bundle does no harm in a copy.
+        // A new CA in the bundle makes the copies outdated, because they do not trust it. A removed CA does not.
         let known = previous.annotations.get(PUBLISHED_CAS);
         let lacks_ca = known.is_some_and(|known| hashes.iter().any(|hash| !known.contains(hash)));
         let is_replaced = previous.certificate != certificate || lacks_ca;

@@ -80,6 +80,7 @@ impl Render {
         format!("{}-{}", self.names.own(), family.to_lowercase())
     }
 
+    /// The EndpointSlice of the headless Service that resolves every name to `address`, that of the client Service.
     fn ordinal_names(&self, address: IpAddr) -> EndpointSlice {
         let family = if address.is_ipv4() { "IPv4" } else { "IPv6" };
         let mut metadata = self.meta(&self.slice_name(family));

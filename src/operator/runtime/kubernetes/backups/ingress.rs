@@ -17,7 +17,8 @@ use kube::api::ObjectMeta;
 use kube::{Api, ResourceExt};
 
 impl KubernetesBackups<'_> {
-    /// Creates, corrects or deletes the NetworkPolicy. `responds`: the last query has reached the recorder.
+    /// Creates, corrects or deletes the NetworkPolicy, which has the name of the recorder's pod. `policy` is the backup
+    /// policy. `responds` is whether the last query has reached the recorder.
     pub(super) async fn ensure_ingress(
         &self,
         policy: &EtcdBackup,
@@ -52,10 +53,11 @@ impl KubernetesBackups<'_> {
 
         let api = Api::<NetworkPolicy>::namespaced(self.context.client.clone(), self.namespace);
         match api.get_opt(&recorder.name_any()).await? {
-            // Users of earlier releases had to write this policy, and may have given it the same name.
+            // Users of earlier releases had to write this NetworkPolicy, and may have given it the same name.
             Some(live) if !apply::is_ours(&live, &policy.uid().unwrap_or_default()) => Ok(()),
             Some(live) if !is_desired => apply::delete(&api, &live, None).await,
-            // A policy that the watch does not see may have lost its label, so it is written again.
+            // The watch selects by label. A NetworkPolicy that is not cached may have lost that label, so it is up to
+            // date only if it is cached too.
             Some(live) if is_cached && live.spec == desired.spec => Ok(()),
             None if !is_desired => Ok(()),
             live => apply::write(&api, &desired, live.as_ref()).await.map(drop),

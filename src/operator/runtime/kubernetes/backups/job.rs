@@ -7,11 +7,13 @@ use crate::operator::runtime::kubernetes::jobs::{JobFailure, Progress};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-/// `is_outdated` is called only for a pod that does not start.
+/// Converts a pod and its progress to the job that the reconciler sees. `is_outdated` returns whether the pod's
+/// settings have changed since its creation, and is called only for a pod that cannot start.
 pub fn job(pod: &Pod, purpose: Purpose, progress: Progress, is_outdated: impl Fn(&Attempt) -> bool) -> Job {
     let number = pod.annotations().get(ATTEMPT).and_then(|text| text.parse().ok());
     let attempt = Attempt {
         purpose,
+        // Attempts count from 1, so a pod without a number matches none of them.
         number: number.unwrap_or(0),
         input_hash: pod.annotations().get(BASIS).cloned().unwrap_or_default(),
     };

@@ -42,6 +42,7 @@ impl LoginSource {
         }
     }
 
+    /// The volume and the mount for the operator's login Secret, or for only the password in a user's Secret.
     pub fn volume(&self) -> (Volume, VolumeMount) {
         let source = match self {
             LoginSource::Operator(name) => SecretVolumeSource {

@@ -55,6 +55,8 @@ impl KubernetesBackups<'_> {
         })
     }
 
+    /// The endpoints, credentials and identity of the cluster in `spec.clusterRef`, or why no job can start. The
+    /// members that the operator runs (`own`) are preferred to external ones. An adoption has both kinds.
     fn cluster_origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
         let name = super::cluster_name(object).cloned().unwrap_or_default();
         let key = Key::new(self.namespace, &name);
@@ -73,6 +75,7 @@ impl KubernetesBackups<'_> {
             .as_ref()
             .and_then(|bootstrap| bootstrap.adopt.as_ref())
             .map(|adopt| &adopt.client_tls_secret_ref);
+        // This is `None` unless the cluster is external or adopted, and `Some(None)` if it then names no TLS Secret.
         let external_tls = spec
             .external
             .as_ref()
@@ -108,7 +111,8 @@ impl KubernetesBackups<'_> {
             cluster_id: inputs.cluster_id,
             cluster_uid: inputs.cluster_uid.clone(),
             parent: inputs.parent(),
-            // Only snapshots use this list, and a change to it would restart a recorder.
+            // These members disagree with others, and must therefore confirm a snapshot. A recorder does not use the
+            // list, and would be restarted by a change to it.
             undecided: if is_recorder {
                 Vec::new()
             } else {

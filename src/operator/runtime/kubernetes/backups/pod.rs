@@ -72,7 +72,7 @@ pub fn name(backup: &str, purpose: Purpose) -> String {
     )
 }
 
-/// The pod of an attempt.
+/// The pod for one attempt at a job of `object`. `origin` describes the cluster that it reads from.
 pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> JobPod {
     let mut job = on_store(object, name(&object.name_any(), attempt.purpose), origin);
     job.arguments = arguments(object, attempt.purpose, origin);
@@ -96,6 +96,7 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
     if attempt.purpose == Purpose::Record {
         // Beside its spooled segments, a recorder keeps the snapshot from which it verifies the archive.
         job.scratch_bytes = Some(jobs::scratch_bytes(origin.db_bytes.unwrap_or(0)).saturating_add(backlog::BYTES_MAX));
+        // Other jobs that mount this claim find the recorder's node by this label.
         if let Some(pvc) = &object.spec.destination.pvc {
             let labels = job.metadata.labels.get_or_insert_default();
             labels.insert(mounts::RECORDS_TO.into(), short_hash(&pvc.claim_name));
@@ -104,6 +105,7 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
         return job;
     }
 
+    // This verification starts a temporary member, which preallocates its log files.
     if object.spec.verify == Verify::Restore {
         job.scratch_bytes = job.scratch_bytes.map(|bytes| bytes.saturating_add(TRIAL_LOG_BYTES));
     }
@@ -127,6 +129,7 @@ pub fn for_reader(object: &EtcdBackup, name: String, source: String, origin: &Or
     job
 }
 
+/// A pod with access to the store of `object`. The caller adds the arguments for its job.
 fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
     let labels = [
         ("app.kubernetes.io/name", "etcd-backup"),
@@ -168,12 +171,14 @@ fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
     }
 }
 
+/// The command line of a job. The pod cannot call the API server, so it gets a reduced copy of `object` as JSON.
 fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<String> {
     let mut passed = EtcdBackup::new(&object.name_any(), object.spec.clone());
     passed.metadata.namespace = object.namespace();
     passed.metadata.uid = object.uid();
-    // The program in the pod does not need it.
+    // Only the operator uses the pod template.
     passed.spec.pod_template = None;
+    // These jobs work on a stored backup, whose location is in the status.
     if matches!(purpose, Purpose::Check | Purpose::Remove) {
         passed.status.clone_from(&object.status);
     }

@@ -14,8 +14,8 @@ use crate::planner::resources::short_hash;
 use kube::api::PostParams;
 use kube::{Api, Resource, ResourceExt};
 
-/// Creates a backup unless it exists. Its name gets a suffix if another object holds it. The last backup of a cluster
-/// is kept when its policy is deleted.
+/// Creates a backup unless it exists. Its name gets a suffix if another object holds it. `is_last` marks the final
+/// backup of a cluster that is being deleted, which must outlive the policy.
 pub async fn create(
     api: &Api<Decoded<EtcdBackup>>,
     events: &Recorder,
@@ -30,7 +30,7 @@ pub async fn create(
     }
 
     let mut child = convert::requested(policy, request);
-    // Only the backup of a tick has this label and belongs to the policy. Others must not be deleted with it.
+    // Only scheduled backups have this label. Others get no owner, because they must not be deleted with the policy.
     let is_scheduled = child.labels().contains_key(SCHEDULED_BY_LABEL);
     if policy.spec.backup_owner_reference == Some(BackupOwnerReference::Policy) && is_scheduled && !is_last {
         child.metadata.owner_references = policy.controller_owner_ref(&()).map(|owner| vec![owner]);
@@ -42,7 +42,7 @@ pub async fn create(
         match api.create(&PostParams::default(), &Decoded(child.clone())).await {
             Ok(_) => break,
             Err(kube::Error::Api(status)) if status.code == 409 => match api.get_metadata_opt(&name).await? {
-                // Another operator has acted on this tick, or the cache is stale.
+                // Another operator has created this backup, or the cache is stale.
                 Some(other) if other.labels().get(SCHEDULED_BY_LABEL) == child.labels().get(SCHEDULED_BY_LABEL) => {
                     return Ok(());
                 }

@@ -45,8 +45,8 @@ pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs
         }
     }
 
-    // A stale observation must not delete a pod, and the reconciler does not confirm a plan that changes nothing else.
-    // If the caches are behind, their next event starts another pass.
+    // A stale observation must not delete a pod, so `confirm` checks that the caches were current. The reconciler skips
+    // that check for a plan that changes nothing else. If the caches are behind, their next event starts another pass.
     if !unneeded.is_empty() && !matches!(observer.confirm().await, Ok(true)) {
         return Vec::new();
     }

@@ -91,7 +91,9 @@ impl Render {
         self.network_policy_for(&self.spec().network_policy.client_selectors, external_peers)
     }
 
-    /// Like [`Render::network_policy`], with `others` in place of the spec's `clientSelectors`.
+    /// The members' NetworkPolicy. It admits clients from the cluster's namespace, the operator's, those with a
+    /// client's Secret, and `others`, which takes the place of the spec's `clientSelectors`. `external_peers` is
+    /// whether the cluster has members that the operator does not run.
     pub(crate) fn network_policy_for(&self, others: &[ClientSelector], external_peers: bool) -> NetworkPolicy {
         let operator = self.settings.operator_namespace.as_deref().map(namespace);
         let mut clients = vec![pods(LabelSelector::default())];
@@ -131,7 +133,7 @@ impl Render {
             ip_block: None,
         }));
 
-        // The clients include the members and the operator.
+        // Istio's ambient mode tunnels client and peer traffic through this port. `clients` includes all of `peers`.
         let tunnel = rule(vec![port(HBONE_PORT)], Some(clients.clone()));
         let mut ingress = vec![
             rule(vec![port(CLIENT_PORT)], inside.then_some(clients)),

@@ -231,6 +231,7 @@ impl Render {
         self.pod.template.clone().unwrap_or_default()
     }
 
+    /// The spec of a member's pod, based on the template `own`. The planner adds a placement only for a joining member.
     fn pod_spec(&self, member: &str, start: &StartMode, own: &PodTemplate) -> PodSpec {
         let template = own.spec.clone().unwrap_or_default();
         let placement = match start {
@@ -240,7 +241,8 @@ impl Render {
 
         let mut tolerations = template.tolerations.clone();
         for key in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
-            // The planner decides when a member has been away for too long (repair.after).
+            // By default, Kubernetes evicts a pod from such a node after five minutes. This toleration has no time
+            // limit, because the planner decides when a member has been away for too long (`repair.after`).
             if !tolerations.iter().any(|t| t.key.as_deref() == Some(key)) {
                 tolerations.push(Toleration {
                     key: Some(key.into()),
@@ -271,7 +273,7 @@ impl Render {
             runtime_class_name: template.runtime_class_name,
             image_pull_secrets: self.pull_secrets(),
             containers: vec![Container {
-                // The API server refuses a pod that would wait for longer than its grace.
+                // The API server refuses a pre-stop sleep that is longer than the grace period.
                 lifecycle: (grace > PRE_STOP_SECONDS).then(pre_stop),
                 ..self.container(member, start)
             }],
@@ -295,6 +297,7 @@ impl Render {
         self.pod.pull_policy.map(|policy| format!("{policy:?}"))
     }
 
+    /// The container that runs a member's server.
     fn container(&self, member: &str, start: &StartMode) -> Container {
         let from_annotation = |variable: &str, annotation: &str| EnvVar {
             name: variable.to_owned(),
@@ -339,9 +342,10 @@ impl Render {
             ]),
             resources: Some(self.resources()),
             volume_mounts: Some(self.mounts()),
-            // Opening a large database may take long. The liveness and readiness probes ignore NOSPACE: a full member
-            // still serves reads and deletions, and a restart would not help.
+            // Opening a large database may take long, so a member has 30 minutes to start.
             startup_probe: Some(probe("/livez", 1, 5, 1800)),
+            // Both paths ignore the alarm NOSPACE: a full member still serves reads and deletions, and a restart would
+            // not help.
             liveness_probe: Some(probe("/livez", 10, 10, 6)),
             readiness_probe: Some(probe("/readyz", 3, 5, 2)),
             security_context: Some(pod_security::container_context()),
@@ -486,17 +490,19 @@ impl Render {
             all.push(format!("--peer-key-file={TLS}/peer.key"));
             all.push(format!("--peer-trusted-ca-file={TLS}/peer-ca.crt"));
             all.push("--peer-client-cert-auth=true".to_owned());
-            // If the peer CA signs only for this cluster, the names in certificates need no check. With the check, a
-            // joining member would be rejected until its name is in DNS.
+            // The SAN check compares the names in a peer's certificate with its source address, and rejects a joining
+            // member until its name is in DNS. It is skipped if the operator issues the peer certificates and the
+            // members have this flag (etcd 3.6 and later).
             if self.trusts_peers_alone() {
                 all.push("--peer-skip-client-san-verification=true".to_owned());
             }
-            // etcd compares the names in a peer's certificate with its source address, which NAT between old and new
-            // members changes. This certificate has no names.
+            // In an adopted cluster, NAT between old and new members changes source addresses, which fails the SAN
+            // check. New members pass the old ones' check with a certificate without names.
             if self.has_peer_client_certificate() {
                 all.push(format!("--peer-client-cert-file={TLS}/{PEER_CLIENT}.crt"));
                 all.push(format!("--peer-client-key-file={TLS}/{PEER_CLIENT}.key"));
-                // This is the name that etcd 3.5 has for the flag above.
+                // To accept the old members, new ones must skip their own SAN check even on etcd 3.5. That version did
+                // not get `--peer-skip-client-san-verification` above, and has this name for it.
                 if !self.trusts_peers_alone() {
                     all.push("--experimental-peer-skip-client-san-verification=true".to_owned());
                 }

@@ -1,4 +1,8 @@
 //! The cluster's own CAs, and their rotation.
+//!
+//! Each side (client TLS and peer TLS) has a CA. A rotation first distributes the `next` CA until everyone trusts it,
+//! then makes it `current` and replaces all certificates. An adopted cluster starts with its existing CA as generation
+//! 1, from the Secret that `first_ca` names.
 
 use super::{bytes, pem_blocks};
 use crate::api::events::EventReason;
@@ -40,7 +44,7 @@ impl CredentialManager<'_> {
         let api: Api<Secret> = self.writer.api();
 
         let Some(secret) = self.observer.secret(&name).await? else {
-            // The CA of an adopted cluster comes with its key.
+            // An adopted CA is not lost, because the user's Secret has its key.
             let lost = match &settings.first_ca {
                 Some(_) => None,
                 // If the members' Secrets already contain a CA, the Secret with its key was deleted.
@@ -84,8 +88,8 @@ impl CredentialManager<'_> {
             return Ok(signer);
         }
 
-        // A rotation advances only once clients have had time to read their Secrets and every member has followed the
-        // previous phase.
+        // A rotation must lock nobody out. It advances only once clients have had time to read their Secrets and to
+        // replace their copies of them, and every member has loaded the files of the current stage.
         let waits =
             signer.ca.waits_for_clients(&signer.policy, now)? || (side == CLIENT && self.waits_for_copies(&signer));
         let ready = is_due(&signer, &secret) && !waits && self.have_followed(side, &signer).await;
@@ -179,7 +183,8 @@ impl CredentialManager<'_> {
     async fn have_followed(&self, side: Side, signer: &Signer) -> bool {
         let ca = &signer.ca;
         let port = if side == CLIENT { CLIENT_PORT } else { PEER_PORT };
-        // The identity for the handshakes is issued by the next CA, or by the current one.
+        // If there is a next CA, it issues the client certificate, so a successful handshake proves that the member
+        // trusts that CA.
         let issuer = CertificateAuthority {
             current: ca.next.clone().unwrap_or_else(|| ca.current.clone()),
             ..CertificateAuthority::default()

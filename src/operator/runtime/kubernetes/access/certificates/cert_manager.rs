@@ -24,8 +24,9 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 impl CredentialManager<'_> {
-    /// Requests one certificate per member, and one each for the operator, the users and the clients in the spec. `ca`
-    /// is a Secret with the issuer's CA.
+    /// Requests the certificates for client or peer TLS (`side`), and returns them once all are issued. Each member
+    /// gets one. For client TLS, so do the built-in clients ([`User`]) and those in the spec. `ca` names a Secret with
+    /// the issuer's CA.
     pub(super) async fn cert_manager_source(
         &mut self,
         side: Side,
@@ -37,8 +38,7 @@ impl CredentialManager<'_> {
         let external = self.observer.external_addresses().names;
         let names = &self.observer.render.names;
 
-        // Each request has a key for its member or client, the name of the Certificate and its Secret, the subject, and
-        // the alternative names.
+        // A request is (key in the result, name of the Certificate and its Secret, subject, alternative names).
         let of_member = |member: &String| {
             let name = format!("{member}-{}", side.leaf);
             (
@@ -92,7 +92,8 @@ impl CredentialManager<'_> {
         Ok(CertificateOrigin::Provided(material))
     }
 
-    /// The certificate that cert-manager has issued.
+    /// Reads the certificate and key that cert-manager has stored in the Secret `name`, and the issuer's CA. `ca` names
+    /// another Secret to read that CA from. `field` is the path in the spec, for errors.
     async fn issued_material(&mut self, name: &str, field: &str, ca: Option<&str>) -> Result<Access, Failure> {
         let waiting = || {
             Failure::Other(format!(
@@ -118,7 +119,7 @@ impl CredentialManager<'_> {
                     Failure::Other(format!("{field}.caSecretRef: Secret {named} has no ca.crt: create it"))
                 })?)
             }
-            // Some issuers have it at the end of the chain only.
+            // Some issuers provide their CA only as the self-signed certificate at the end of the chain.
             None => text(&data, "ca.crt").filter(|text| !text.is_empty()).or_else(|| {
                 let chain = pem_blocks(&identity.certificate);
                 let last = chain.last().filter(|last| chain.len() > 1 && has_issued(last, last));
@@ -151,6 +152,8 @@ impl CredentialManager<'_> {
         Ok(owned)
     }
 
+    /// Creates or updates a cert-manager Certificate, unless a foreign one has its name. To save requests, an unchanged
+    /// one is applied only once per `RESYNC_INTERVAL`. `field` is the path in the spec, for errors.
     async fn apply_certificate(&mut self, name: &str, spec: serde_json::Value, field: &str) -> Result<(), Failure> {
         let certificate = json!({
             "apiVersion": "cert-manager.io/v1",
