@@ -79,7 +79,7 @@ impl CredentialManager<'_> {
         self.state.members = members.to_vec();
 
         let external = self.observer.external_addresses().names;
-        let mut parts: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
+        let mut member_files: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
         let (mut rotations, mut revoked_bundles) = (Rotations::default(), String::new());
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings else { continue };
@@ -94,7 +94,7 @@ impl CredentialManager<'_> {
                 let names = self.observer.render.names.alternative_names(side, member, &external);
                 let old = self.pair(&Names::member_secret(member), &certificate, &key).await?;
                 let material = source.leaf(member, member, &names, Usage::Member, old)?;
-                parts.entry(member).or_default().extend([
+                member_files.entry(member).or_default().extend([
                     (certificate.clone(), bytes(&material.identity.certificate)),
                     (key.clone(), bytes(&material.identity.key)),
                     (side.bundle.to_owned(), bytes(&material.ca_bundle)),
@@ -106,7 +106,7 @@ impl CredentialManager<'_> {
                     let old = self.pair(&Names::member_secret(member), &certificate, &key).await?;
                     let identity = source.leaf(member, member, &[], Usage::Client, old)?.identity;
                     let files = [(certificate, bytes(&identity.certificate)), (key, bytes(&identity.key))];
-                    parts.entry(member).or_default().extend(files);
+                    member_files.entry(member).or_default().extend(files);
                 }
             }
 
@@ -117,7 +117,7 @@ impl CredentialManager<'_> {
 
         // A Secret that is refused must not keep the others from being renewed.
         let mut result = Ok(());
-        for (member, data) in parts {
+        for (member, data) in member_files {
             let certificate = summary(member, |file| text(&data, file));
             let written = self.put_secret(&Names::member_secret(member), "Opaque", data).await;
             if let (Ok(()), Some(certificate)) = (&written, certificate) {

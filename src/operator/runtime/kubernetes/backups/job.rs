@@ -18,7 +18,8 @@ pub fn job(pod: &Pod, purpose: Purpose, progress: Progress, is_outdated: impl Fn
         input_hash: pod.annotations().get(BASIS).cloned().unwrap_or_default(),
     };
 
-    let failed = |why: &str| JobState::Ended(Box::new(Outcome::failure(why, true)));
+    let retryable = true;
+    let failed = |why: &str| JobState::Ended(Box::new(Outcome::failure(why, retryable)));
     let exited = |code: i32, message: &str| match Outcome::parse(message) {
         Some(outcome) => JobState::Ended(Box::new(outcome)),
         None => {

@@ -89,7 +89,8 @@ impl Render {
         // access if it stores missing parent links.
         if survey.purpose == Purpose::Status {
             job.mounts.push(mounts::spool());
-            job.store = Some(store_access(access, !survey.question.records_links));
+            let read_only = !survey.question.records_links;
+            job.store = Some(store_access(access, read_only));
         } else {
             read_for_restore(&mut job, access);
         }

@@ -493,7 +493,8 @@ impl Render {
             // The SAN check compares the names in a peer's certificate with its source address, and rejects a joining
             // member until its name is in DNS. It is skipped if the operator issues the peer certificates and the
             // members have this flag (etcd 3.6 and later).
-            if self.trusts_peers_alone() {
+            let has_skip_flag = self.trusts_peers_alone();
+            if has_skip_flag {
                 all.push("--peer-skip-client-san-verification=true".to_owned());
             }
             // In an adopted cluster, NAT between old and new members changes source addresses, which fails the SAN
@@ -503,7 +504,7 @@ impl Render {
                 all.push(format!("--peer-client-key-file={TLS}/{PEER_CLIENT}.key"));
                 // To accept the old members, new ones must skip their own SAN check even on etcd 3.5. That version did
                 // not get `--peer-skip-client-san-verification` above, and has this name for it.
-                if !self.trusts_peers_alone() {
+                if !has_skip_flag {
                     all.push("--experimental-peer-skip-client-san-verification=true".to_owned());
                 }
             }

@@ -55,20 +55,20 @@ impl CredentialManager<'_> {
                 (user.key().to_owned(), name, user.common_name().to_owned(), Vec::new())
             }));
             requests.extend(self.observer.render.desired.clients.iter().map(|client| {
-                let (what, name) = (
+                let (key, name) = (
                     CertificateOrigin::client_key(&client.name),
                     names.client_certificate(&client.name),
                 );
-                (what, name, client.name.clone(), Vec::new())
+                (key, name, client.name.clone(), Vec::new())
             }));
         }
 
         let labels = names.labels_without_owner();
         let field = format!("spec.tls.{}.certManager", side.name);
-        for (what, name, subject, san) in &requests {
+        for (key, name, subject, san) in &requests {
             let mut settings = settings.clone();
             let mut clients = self.observer.render.desired.clients.iter();
-            let client = clients.find(|client| CertificateOrigin::client_key(&client.name) == *what);
+            let client = clients.find(|client| CertificateOrigin::client_key(&client.name) == *key);
             if let Some(lifetimes) = client.and_then(|client| client.certificate_lifetimes()) {
                 (settings.validity, settings.renew_before) = lifetimes;
             }
@@ -85,8 +85,8 @@ impl CredentialManager<'_> {
         }
 
         let mut material = BTreeMap::new();
-        for (what, name, ..) in requests {
-            material.insert(what, self.issued_material(&name, &field, ca).await?);
+        for (key, name, ..) in requests {
+            material.insert(key, self.issued_material(&name, &field, ca).await?);
         }
         trust_all(&mut material);
         Ok(CertificateOrigin::Provided(material))
