@@ -225,8 +225,10 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     // Add the requests that the deciders have just acted on.
     journal.requests = requests::Requests::of(&journal);
     migration::note(&view, &mut journal, &next);
-    // Before the back-off, so that a failing step counts as the same step throughout.
+    // Note the step before the back-off turns it into a wait, so that its retries count as the same step.
     journal.note_next(&next, now);
+    // Delay a step that keeps failing, and report what a requested rollback waits for (`offer`). A rejected spec is
+    // reported only when nothing else is left to do.
     let next = match (
         recovery::in_place::offer(&view, &journal, back_off(next, &journal, now)),
         &spec.rejected,
@@ -237,6 +239,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         (next, _) => next,
     };
 
+    // Jobs and resources normally keep the last settings that worked, while a step may start a member with new ones.
     let default = updates
         .as_ref()
         .map_or(&target, |updates| updates.default_settings(&view));

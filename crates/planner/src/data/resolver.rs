@@ -6,6 +6,15 @@
 //! graph       which branches belong to a cluster  latest      the newest state of a line
 //! outcome     plans and refusals                  history     the parts that cover a cluster's past
 //! ```
+//!
+//! Terms:
+//! - The *subject* is the cluster that needs data. It is `Known` if it has a record, and `New` during a bootstrap.
+//! - The *origin* is a store that `bootstrap.restore` names. *Own* stores are those that the subject backs up to.
+//! - A *node* is a branch, its *rank* is its highest known revision, and an *offer* is a route to it in one store.
+//! - A *head* is the newest branch of an incarnation. It is a *tip* if no later incarnation has taken its place.
+//! - A cluster's *shares* are its own branches, and those of its ancestors up to its restore from them.
+//! - A *caveat* is a warning that comes with a plan.
+//!
 //! Invariants:
 //! 1. Data belongs to a cluster only if parent links connect it to that cluster. Where a cluster without a record may
 //!    mean either of two incarnations, none is chosen.
@@ -191,6 +200,8 @@ impl<'a> Resolver<'a> {
             .any(|(source, _)| self.sources[*source].store.is_origin)
     }
 
+    /// Returns the branch at which the search for the subject's data starts: the one with its recorded cluster id, or
+    /// with `restore.clusterID`. Returns `None` for a new cluster that names no id.
     fn anchor(&self) -> Result<Option<&Node<'a>>, RefusalCause> {
         let id = match self.subject {
             Subject::Known(identity) => identity.cluster_id,
@@ -202,13 +213,15 @@ impl<'a> Resolver<'a> {
             return Ok(Some(node));
         }
 
-        // The branch itself may have expired, while its descendants still name it.
+        // The branch's backups may have expired. A descendant then stands in, if its link names the id as its parent or
+        // as the start of its lineage.
         let is_child = |node: &&Node<'a>| {
             node.parent
                 .is_some_and(|parent| parent.cluster_id == Some(id) || parent.lineage == LineageLabel::of_cluster(id))
         };
         let children: Vec<&Node<'a>> = self.graph.nodes().filter(is_child).collect();
-        // A lineage is named after its first EtcdCluster, so such a child is the same cluster, and not a copy of it.
+        // A lineage is labelled with the uid of its first EtcdCluster, or with a cluster id if the uid is unknown. A
+        // child with the uid in that label is therefore the original cluster, and not a copy of it.
         let is_same_cluster = |node: &&Node<'a>| {
             node.uid.map(LineageLabel::of_object).as_ref() == node.parent.map(|parent| &parent.lineage)
         };
@@ -216,7 +229,7 @@ impl<'a> Resolver<'a> {
             return Ok(Some(node));
         }
 
-        // The remaining children are copies, such as drills. If several of them have continued, the user must choose.
+        // All children are copies in other EtcdClusters, such as restore drills. Start at the earliest one.
         let Some(first) = children.iter().copied().min_by_key(|node| node.rank()) else {
             let choices = self.describe(self.graph.tips(|node| self.is_in_origin(node)));
             return Err(RefusalCause::UnknownClusterId { id, choices });
@@ -225,6 +238,8 @@ impl<'a> Resolver<'a> {
         let tips = self
             .graph
             .tips(|node| self.is_in_origin(node) && self.graph.are_related(first, node));
+        // The user must choose if the children belong to different EtcdClusters, and several clusters may still be
+        // current. With a single tip, one copy has replaced the others.
         if children.iter().any(is_another_copy) && tips.len() > 1 {
             return Err(RefusalCause::Forked {
                 sides: self.describe(tips),
@@ -293,7 +308,8 @@ impl<'a> Resolver<'a> {
         tips.into_iter().take(CHOICES_MAX).map(describe).collect()
     }
 
-    /// The stores that were not read completely, unless they cannot hold more than `reached`.
+    /// The stores that were not read completely. If the chosen data reaches the revision `reached`, stores that cannot
+    /// hold a higher one are omitted.
     fn unread(&self, reached: Option<i64>) -> Vec<Unread> {
         let mut unread = Vec::new();
         for Source { store, reading } in self.sources {
@@ -309,8 +325,8 @@ impl<'a> Resolver<'a> {
 
             let mut newer_revision = None;
             if let Subject::Known(identity) = self.subject {
-                // The cluster has never written to the source of its bootstrap, so that has only the data from before
-                // its first link.
+                // An own store has a `revision_max` once nothing writes to it. The cluster has never written to any
+                // other store, so its data there ends before the revision at which its first restore started.
                 let first_link = identity.links.first().map(|link| link.parent.start);
                 let bound = if store.is_own {
                     store.revision_max
@@ -461,10 +477,11 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Resolves a request for one particular backup. `replay` is the target up to which the archive is applied to it.
     fn named(&self, backup: &BackupRef, replay: Option<Target>) -> Result<Resolution, RefusalCause> {
         let is_new = matches!(self.subject, Subject::New { .. });
         let mut offers: Vec<Offer<'_>> = self.graph.nodes().flat_map(|node| self.offers(node)).collect();
-        // A name alone does not say whose backup it is.
+        // Other clusters may have backups with the same name, so keep only those that can be meant for the subject.
         if let BackupRef::Name(_) = backup {
             offers.retain(|offer| !is_new || self.is_in_origin(offer.node));
             if let Some(anchor) = self.anchor()? {
@@ -530,8 +547,8 @@ impl<'a> Resolver<'a> {
             return Err(RefusalCause::Incomplete { caveat, reached });
         }
 
-        // The head serves only to warn of newer data. If the lineage has forked, the backup's own incarnation is used
-        // for that.
+        // The plan warns if `head` has newer data than the backup. If several clusters have succeeded the backup's
+        // cluster, none is clearly current, so the backup's own incarnation is used.
         let head = match self.graph.successors(offer.node, |node| self.is_in_origin(node))[..] {
             [only] => only,
             _ => self.graph.head(offer.node),
@@ -553,8 +570,8 @@ impl<'a> Resolver<'a> {
                     target,
                     explanation: continuous::refusal(&windows, target),
                 },
-                // Every store was read, and the source is empty. An optional restore must be able to distinguish that
-                // from a wrong key, because it may start without data.
+                // `nothing` returns another cause only if all stores were read and the origin is empty. An optional
+                // restore may start without data, so it must be able to distinguish that from a wrong key.
                 _ if matches!(backup, BackupRef::Key(_)) && self.nothing() != RefusalCause::NoUsableBackup => {
                     self.nothing()
                 }
@@ -586,6 +603,8 @@ impl<'a> Resolver<'a> {
             ..RestorePlan::default()
         };
 
+        // Find the branches that are related to the file. The restored cluster must start above their revisions, and
+        // gets a caveat if it would discard their writes.
         let is_relative = |node: &&Node<'a>| {
             Some(node.id) == cluster_id || node.parent.is_some_and(|parent| parent.lineage == plan.lineage)
         };
@@ -594,8 +613,8 @@ impl<'a> Resolver<'a> {
             relatives = self.graph.lineage(relative);
             plan.lineage = self.graph.label(relative);
         } else {
-            // A file has no identity but its address. Any cluster that was restored from a file may have had this one,
-            // or a copy of it.
+            // A file is identified only by its address. Any cluster that was restored from a file may therefore come
+            // from a copy of this one.
             let is_from_file = |node: &&Node<'a>| node.parent.is_some_and(|parent| parent.lineage.is_of_file());
             relatives.extend(self.graph.nodes().filter(is_from_file));
             relatives.sort_by_key(|node| node.rank());

@@ -124,7 +124,8 @@ pub(crate) fn unrecorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Ve
     Some(lacking.map(describe).collect())
 }
 
-/// Decides when a store is read for the status. Returns `None` if it is not read at all.
+/// Decides when a store is surveyed for the status: soon (`Retry`), at the normal interval (`Routine`), or not for now,
+/// while its last result stays (`Keep`). Returns `None` if it is not surveyed at all.
 pub(crate) fn schedule(
     view: &ClusterView<'_>,
     journal: &Journal,
@@ -139,7 +140,7 @@ pub(crate) fn schedule(
     if !view.quorate || journal.recovery.is_some() {
         return Some(Schedule::Keep);
     }
-    // The store does not know of the last restore yet, so it is surveyed even if no policy uses it.
+    // A survey also writes the parent link of the last restore, which a store needs even if no policy uses it.
     if lacks_link(view, journal, inquiry, store) {
         return Some(Schedule::Retry);
     }
@@ -150,7 +151,7 @@ pub(crate) fn schedule(
     match inquiry.finding(view, journal, store) {
         Some((Outcome::Read(inventory), _)) if inventory.incomplete.is_none() => Some(Schedule::Routine),
         Some(_) => Some(Schedule::Retry),
-        // The store has had a survey, although there is no result for this question. Only the first one is delayed.
+        // The delay below applies only to a store that has had no survey for any purpose.
         None if journal.surveys.iter().any(|survey| survey.store == store.id) => Some(Schedule::Routine),
         None => {
             // The first survey needs a backup, and starts at once after a fresh one. Otherwise, as after an operator
@@ -175,6 +176,8 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
         .iter()
         .filter(|store| !store.policies.is_empty())
     {
+        // A survey that is blocked or overdue counts as failed. Until the first result, the status of the backups
+        // stands in. `is_current` means that nothing, such as a new backup, has made the result stale.
         let (outcome, is_current) = match (
             inquiry.obstacle(view, journal, store, BLOCKED_MAX, RUNNING_MAX),
             inquiry.finding(view, journal, store),
@@ -216,17 +219,20 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
             let (serious, minor): (Vec<_>, Vec<_>) = resolution.caveats.into_iter().partition(Caveat::is_serious);
             warnings.extend(minor.iter().map(ToString::to_string));
             warnings.extend(list(&resolution.unread));
+            // Also warn of each store that would not suffice if the others were lost.
             warnings.extend(sources.iter().filter_map(|source| weakness(&inquiry.subject, source)));
             match (serious.into_iter().next(), resolution.choice) {
                 (Some(caveat), _) => Latest::Doubtful(caveat),
                 (None, Choice::Backup(plan)) if is_deleted(&plan, &sources) => Latest::Deleted,
                 (None, Choice::Backup(plan)) => Latest::Restorable(plan),
+                // This cannot happen, because the resolver was given no survivor.
                 (None, Choice::Survivor) => return None,
             }
         }
         Err(refusal) if refusal.unread.is_empty() => Latest::Missing(refusal.remarks.join(". ")),
         Err(refusal) => Latest::Unreadable(list(&refusal.unread).join("; ")),
     };
+    // If another cluster has written to the same directory, a bootstrap could not tell which one to restore.
     warnings.extend(fork(&sources));
     Some(Assessment { latest, warnings })
 }

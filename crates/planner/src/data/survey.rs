@@ -3,6 +3,8 @@
 //! A *survey* is a job that asks one store one question. Its result is kept in the journal, so a restarted operator and
 //! a preview plan from the same facts.
 //!
+//! A survey's *input hash* covers its question, and the events that make earlier results stale.
+//!
 //! Invariants:
 //! - Data is never chosen from a result that answers another question, or from before the event that raised the
 //!   question.
@@ -228,10 +230,11 @@ impl KnownStore {
 }
 
 impl Inquiry {
+    /// Builds the question that a survey asks this store.
     fn question(&self, view: &ClusterView<'_>, store: &KnownStore) -> Question {
         let mut question = store.question(&self.subject, &self.request);
-        // A key means something only in the source of the bootstrap. The other stores are read for what they hold of
-        // the cluster.
+        // An object key refers to the store that `bootstrap.restore` names. The stores that the cluster backs up to
+        // (`is_own`) are asked only which branches they hold.
         let names_key = matches!(
             self.request,
             Request::Backup {
@@ -361,12 +364,14 @@ impl Inquiry {
         recoveries.any(|at| at > failed && view.now.since(at) < patience)
     }
 
+    /// Runs the resolver on the survey results, or returns the stores whose results must be awaited first.
     pub fn resolve(&self, view: &ClusterView<'_>, journal: &Journal, survivor: Option<Survivor>) -> Answer {
         let source = |store| Source {
             store,
             reading: self.reading(view, journal, store),
         };
         let sources: Vec<Source<'_>> = view.state.stores.known.iter().map(source).collect();
+        // Without a survivor, the highest revision ever seen shows the resolver whether the stores lack writes.
         let observed = Survivor::Observed {
             revision: journal.revision_high_water,
         };
@@ -428,9 +433,9 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
                 survey.recovered = Some(view.now);
             }
 
-            // An outage must not erase what the store has shown, or a plan that waits for approval would start by
-            // itself. But if a restore job fails, the failure of its store must count, so that another store can be
-            // chosen.
+            // Keep a complete result if a repeated survey fails. That result may be why a plan needs approval, and
+            // without it the plan would start by itself. But once a step such as the restore has failed, the store's
+            // failure must count, so that another store can be chosen.
             let may_await_approval = survey.purpose != Purpose::Status && journal.failures.is_empty();
             if may_await_approval
                 && !outcome.is_complete()
@@ -463,7 +468,7 @@ pub(crate) enum Schedule {
     Retry,
 }
 
-/// Starts the surveys that are due, forgets those that are not listed, and returns the running ones.
+/// Starts the surveys that are due, forgets those that are not in `needed`, and returns the running ones.
 pub(crate) fn advance(
     view: &ClusterView<'_>,
     journal: &mut Journal,
@@ -473,6 +478,7 @@ pub(crate) fn advance(
     let (mut surveys, mut jobs) = (Vec::new(), Vec::new());
     for (inquiry, store, schedule) in needed {
         let known = inquiry.survey(journal, store).cloned();
+        // `Keep` stops the survey, and preserves its last result.
         if *schedule == Schedule::Keep {
             surveys.extend(known.map(|known| Survey {
                 is_running: false,
@@ -506,6 +512,7 @@ pub(crate) fn advance(
                     .as_ref()
                     .filter(|last| last.input_hash == input_hash)
                     .map(|last| last.at);
+                // `count` numbers the consecutive attempts. The pause between them doubles up to three times.
                 let (pause, count) = match schedule {
                     Schedule::Retry => (
                         backoff::doubled(retry, known.count.saturating_sub(1).min(3)),
@@ -515,6 +522,7 @@ pub(crate) fn advance(
                 };
                 match answered {
                     None => start(1, known.last),
+                    // Another store has become readable since this one failed, and the cause may have been the same.
                     Some(_) if inquiry.may_have_recovered(view, journal, store) => start(count, known.last),
                     // A result from the future means that the clock was set back, so its age is unknown.
                     Some(at) if view.now < at || view.now.since(at) >= pause => start(count, known.last),

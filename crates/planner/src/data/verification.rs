@@ -263,9 +263,11 @@ pub(crate) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
         .map(|keys| format!(" in {keys}"))
         .unwrap_or_default();
 
+    // Each group has equal data. If the difference is decided, the first group is the correct one.
     let (first, others) = found.groups.split_first()?;
     if !found.is_decided {
         let others: Vec<String> = others.iter().map(|group| names(group)).collect();
+        // A valid annotation would have decided the difference. Its token ties it to one particular difference.
         let ignored = view.spec.trust.as_ref().map_or_else(String::new, |trust| {
             let trust = crate::report::cause::short(trust);
             format!(
@@ -351,6 +353,7 @@ pub(crate) enum Summary {
     Unknown { reason: ConditionReason, message: String },
 }
 
+/// Reports for the status whether the members' data is verified, differs, or is in an unknown state.
 pub(crate) fn summary(view: &ClusterView<'_>) -> Summary {
     if let Some(reason) = difference(view).or_else(|| damage_without_quorum(view)) {
         return Summary::Different(reason);
@@ -364,6 +367,7 @@ pub(crate) fn summary(view: &ClusterView<'_>) -> Summary {
     let is_complete = view.quorate && view.voters().all(is_verified);
 
     if view.voters().count() == 1 {
+        // A single voter can be verified only by a scrub, in which it checks the checksums of its whole database.
         let has_scrubbed = |l: &ListedMember| view.member_for(l)?.report.as_ref()?.scrubbed;
         return match view.voters().find_map(has_scrubbed) {
             Some(_) if is_complete => Summary::Verified(ConditionReason::ChecksumsMatch),

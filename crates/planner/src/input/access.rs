@@ -1,5 +1,7 @@
 //! Users, roles and permissions in etcd for the clients in the spec.
 //!
+//! etcd does not show who has a password, so the empty role `PASSWORD_ROLE` marks clients with one from the operator.
+//!
 //! Invariants:
 //! - Users and roles of others are left alone: only a user `NAME` with a role `quorate:NAME` is deleted.
 //! - Authentication is enabled last: by then root, which the operator itself is, can do everything.
@@ -310,9 +312,10 @@ fn update_role(client: &Client, state: &AccessState, changes: &mut Vec<AccessCha
 fn update_user(user: String, roles: &[String], state: &AccessState, changes: &mut Vec<AccessChange>) {
     let mut existing = state.users.get(&user);
     let password = state.passwords.get(&user).copied();
-    // Whether a user can have a password is decided when it is created. Root cannot be deleted.
     let is_marked = |roles: &[String]| roles.iter().any(|role| role == PASSWORD_ROLE);
     let loses_password = existing.is_some_and(|existing| is_marked(existing)) && !is_marked(roles);
+    // etcd decides at a user's creation whether it can have a password. The user is therefore recreated to remove its
+    // password, or to give it a first one (`Impossible`). Root cannot be deleted.
     if user != ROOT && (loses_password || password == Some(PasswordState::Impossible)) {
         changes.push(AccessChange::DeleteUser(user.clone()));
         existing = None;

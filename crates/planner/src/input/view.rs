@@ -347,6 +347,7 @@ impl<'a> ClusterView<'a> {
             .collect()
     }
 
+    /// Builds the journal's entry for a listed member. Without a report, it keeps its log position from `before`.
     fn known(&self, listed: &ListedMember, before: &[KnownMember]) -> KnownMember {
         let name = self.name_of(listed.id);
         let member = self.member_for(listed);

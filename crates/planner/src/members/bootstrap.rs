@@ -85,7 +85,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         });
     }
 
-    // A member that already has data is restarted by `processes::start`.
+    // A stopped member that already has data is restarted by `processes::start`.
     if initial().any(|m| m.data == Data::Present && processes::start_backoff(m, view).is_some()) {
         return None;
     }
@@ -94,7 +94,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         .filter(|m| !matches!(m.data, Data::Lost | Data::Corrupt { .. } | Data::Foreign { .. }))
         .count();
     if alive <= decision.members.len() / 2 {
-        // Members have started and lost their data: leave that to recovery.
+        // Too few members have usable data for a quorum. If their volumes have a cluster id, the cluster has existed,
+        // and a recovery takes over.
         let exists = view.cluster_id().is_some();
         return (!exists).then(|| Next::Blocked {
             reason: stuck(view, &decision),

@@ -34,6 +34,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     step.or(Some(Next::Blocked { reason }))
 }
 
+/// Describes the first member's rejection of the operator, with the remedy. Returns `None` if there is none.
 pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
     let denying: Vec<_> = view.denying_members().collect();
     let first = denying.first()?;

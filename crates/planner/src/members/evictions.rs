@@ -28,9 +28,10 @@ pub(crate) struct Budget {
     pub evicts_unready: bool,
 }
 
+/// Computes how many member pods must stay available, and whether unready ones may be evicted.
 pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
     let members = &view.state.members;
-    // Count the voters of this observation. The recorded ones may lack a member that was promoted right before a crash.
+    // `journal` includes this observation. The stored journal may lack a voter that was promoted right before a crash.
     let voters = journal
         .members
         .iter()
@@ -41,12 +42,13 @@ pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
 
     // An eviction may destroy a node-local volume, because a node provisioner deletes the disk with the node.
     let guards_data = members.iter().any(|member| may_lose_data(view, member)) && !mutant::planted(Bug::EvictLastCopy);
-    // An eviction would complete the deletion of such a volume before its member is replaced.
+    // A deleted volume exists only while its pod does, so an eviction would destroy it before its member is replaced.
     let is_losing_volume = members.iter().any(|m| m.volume.deleted && m.may_run());
     let needed = if is_losing_volume || (guards_data && view.verification.difference.is_some()) {
         // Allow no eviction. While the members differ, one could destroy the only correct copy.
         voters.max(journal.members.len())
     } else if replaces_before_eviction(view) {
+        // Hold every member that is ready or about to be, so that the operator can replace it before a drain evicts it.
         working_members(view).max(quorum)
     } else if voters > 1 || guards_data {
         quorum
@@ -118,6 +120,7 @@ pub(crate) fn waiting_drain(view: &ClusterView<'_>, journal: &Journal) -> Option
     Some((ConditionReason::LastCopy, message))
 }
 
+/// Describes what must happen before the drain of this member's node can continue.
 fn awaited(view: &ClusterView<'_>, member: &Member) -> String {
     if !view.quorate {
         return "restore the quorum first".into();
@@ -129,6 +132,7 @@ fn awaited(view: &ClusterView<'_>, member: &Member) -> String {
         return "set spec.paused to false, so that it can be replaced".into();
     }
 
+    // No replacement has started. Without automatic repair the user must request one, once all voters are healthy.
     let Some(record) = &view.replacements.current else {
         return if view.spec.repair.automatic || view.healthy_voters() < view.voters().count() {
             "the other members must be ready first".into()

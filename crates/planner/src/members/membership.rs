@@ -637,6 +637,7 @@ fn wait_for_unhealthy(view: &ClusterView<'_>, member: &Member, name: String) -> 
             member: name,
             detail: "it is opening its data".into(),
         },
+        // A member without an id is new and has not responded yet.
         Process::Running { since: started } if view.now.since(*started) < START_TIME && member.id().is_none() => {
             Reason::Starting {
                 member: name,

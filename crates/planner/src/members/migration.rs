@@ -3,6 +3,10 @@
 //! This module decides how many voters there should be, and which ones leave. The membership decider adds and removes
 //! them, one at a time, as always: new members join as learners, and a leader is the last to leave.
 //!
+//! Taking over is an *adoption*, and giving away is a *handover*. The *goal* says which members stay: both sides
+//! (`Join`), the operator's *own* members (`Replace`), or the external ones (`Leave`). A *setback* is a sign that the
+//! old members' owner or the network is undoing an adoption.
+//!
 //! Invariants:
 //! - Nothing joins before all checks have passed.
 //! - Until the goal is `Replace`, the old members of an adopted cluster remain a quorum by themselves, unless the spec
@@ -264,6 +268,7 @@ pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
             requeue_after: Duration::from_secs(1),
         });
     }
+    // Leave this case to the recovery decider.
     if goal == Goal::Replace && !external.iter().any(responds) {
         return None;
     }

@@ -57,6 +57,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         mut decision,
         approval_reason,
     } = proposal;
+    // Remember the recovery settings, so that the decision can be withdrawn if the user edits them.
     decision.input_hash = input_hash(view, &decision.hash);
     let occasion = match decision.request {
         Some(_) => Occasion::Rollback,
@@ -67,6 +68,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         hash, plan, loss_bound, ..
     } = decision.clone();
 
+    // A precaution is something that the user must do first, so it makes even an automatic plan need approval.
     match all_reasons([precaution(view).as_deref(), approval_reason.as_deref()]) {
         Some(approval_reason) if !acknowledged => Next::Blocked {
             reason: Reason::RecoveryRequired {
@@ -80,7 +82,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
         },
         Some(_) | None => {
             journal.recovery = Some(decision);
-            // The members that know the list are about to be stopped.
+            // Record the member list now, because the recovery stops the members that report it.
             journal.members = view.known_members();
             let what = format!("the start of recovery {hash}: {plan}. Potential data loss: {loss_bound}");
             Next::Take {
@@ -169,7 +171,8 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         ),
     };
 
-    // No store can have more than a survivor with every acknowledged write.
+    // The stores may have writes that the survivor has missed, and the recovery adds those. A survivor with every
+    // acknowledged write has missed none.
     let addition = if complete {
         archived::Addition::default()
     } else {
@@ -193,6 +196,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         stores: if complete {
             StoreCheck::Done
         } else {
+            // The survivor's revision is known only once its log is applied, so the stores are compared again then.
             StoreCheck::Due {
                 accepted: addition.concerns,
             }
@@ -204,7 +208,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
         "the surviving data differed from that of other members, and may be damaged: consider recovery.from: Backup",
     );
     let unconfirmed = journal.members.is_empty().then_some(UNCONFIRMED);
-    // The plan itself describes the missing members, so that reason need not always be shown.
+    // The plan already describes the missing members, so they are given as a reason only if these three do not apply.
     let own_reasons = all_reasons([spec_reason, damage, unconfirmed])
         .or_else(|| missing_members_objection(view, journal, loss, complete));
     let approval_reason = all_reasons([own_reasons.as_deref(), addition.objection.as_deref()]);

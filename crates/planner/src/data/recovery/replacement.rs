@@ -47,6 +47,7 @@ pub(super) fn propose(
     } else {
         damaged.collect()
     };
+    // Find out first what can be salvaged. An inspection that keeps failing must not delay the offer of a backup.
     for uninspected in damaged.iter().filter(|m| m.salvage.is_none()) {
         let member = view.member_ref(uninspected);
         if journal.failure_count(&Step::InspectDamage { member: member.clone() }) < INSPECTIONS_MAX {
@@ -70,8 +71,8 @@ pub(super) fn propose(
         Some(Answer::Refused(refusal)) => Ok(Err(Some(refusal))),
         None => Ok(Err(None)),
     };
-    // Only salvaged data that is an exact state competes with the backups. The stores are also resolved without it, so
-    // that a salvage plan can name the backup as an alternative.
+    // Salvaged data competes with the backups only if it is consistent, that is, not a mixture of several revisions.
+    // The stores are also resolved without it, so that a salvage plan can name the backup as an alternative.
     let exact = salvaged.filter(|found| found.salvage.consistent);
     let survivor = exact.map(|found| Survivor::Salvaged {
         revision: found.content.revision,
@@ -185,7 +186,8 @@ pub(super) fn best_salvage<'a>(
     (best, unusable)
 }
 
-/// `stored` is what the stores offer instead, and `remarks` what the plan must say about them.
+/// Proposes to restore the data of a damaged member, which always needs approval. `stored` is what the stores offer
+/// instead, and `remarks` is what the plan must say about them.
 fn from_salvage(
     view: &ClusterView<'_>,
     journal: &Journal,
@@ -228,6 +230,7 @@ fn from_salvage(
     ))
 }
 
+/// Proposes to restore the backup that the resolver has chosen, and determines whether that needs approval.
 fn from_backup(
     view: &ClusterView<'_>,
     journal: &Journal,
@@ -237,7 +240,7 @@ fn from_backup(
     salvaged: Option<Salvaged<'_>>,
 ) -> Result<Proposal, Reason> {
     let request = stores::request(view);
-    // Snapshots of one revision may differ in their users and leases.
+    // Snapshots of one revision may differ in their users and leases, so the hash covers a named backup's fingerprint.
     let named = match request {
         Request::Backup { .. } => restore.route.snapshot.fingerprint.as_ref().map(Fingerprint::encode),
         Request::State(_) => None,
@@ -272,7 +275,7 @@ fn from_backup(
     } else {
         None
     };
-    // The plan itself describes the stores, so their objection need not always be shown.
+    // The plan already describes problems with the stores, so they are given as a reason only if there is no other.
     let approval_reason = all_reasons([(!spec.automatic).then_some(MANUAL), doubt])
         .or_else(|| stores::objection(view, journal, resolution));
 

@@ -144,7 +144,8 @@ pub struct Graph<'a> {
 }
 
 impl<'a> Graph<'a> {
-    /// `branches` come with the index of their source.
+    /// Builds one node for each branch, from the cluster's record (`identity`) and from what the stores report. The
+    /// record takes precedence. Each of `branches` comes with the index of its store.
     pub fn new(branches: impl IntoIterator<Item = (usize, &'a Branch)>, identity: Option<&'a Identity>) -> Graph<'a> {
         let mut nodes: BTreeMap<ClusterId, Node<'a>> = BTreeMap::new();
         if let Some(identity) = identity {
@@ -309,7 +310,8 @@ impl<'a> Graph<'a> {
         (!is_repeated).then_some(parent)
     }
 
-    /// Returns the branch itself, then its parent, and so on, as far as the links are known.
+    /// Returns the branch itself, then its parent, and so on, as far as the links are known. Each ancestor comes with
+    /// its cut, which is the revision that its child was restored from.
     pub fn line(&self, head: &Node<'a>) -> Vec<Ancestor> {
         let mut line = vec![Ancestor {
             id: head.id,
@@ -334,6 +336,7 @@ impl<'a> Graph<'a> {
                 (_, None) => return line,
             };
 
+            // Links that form a cycle must not cause an endless loop.
             if !seen.insert(ancestor.id) {
                 return line;
             }
@@ -381,6 +384,9 @@ impl<'a> Graph<'a> {
         self.shares_by(head, |_, parent, _| parent.known_revision())
     }
 
+    /// Returns the branches that belong to the past of `head`, each with the revision and time up to which it does (its
+    /// *share*). An earlier incarnation may have kept running after a restore from it, and those writes do not count.
+    ///
     /// `inherited` gives the last shared revision of an earlier incarnation, from the link to it and the time of the
     /// restore.
     fn shares_by(&self, head: &Node<'a>, inherited: impl Fn(usize, &Parent, Timestamp) -> i64) -> Vec<Share> {
@@ -394,7 +400,8 @@ impl<'a> Graph<'a> {
                 .map_or(until, |(from, _)| from.min(until));
             for node in self.branches(incarnation).filter(|node| node.start() <= limit) {
                 let Some(parent) = node.parent else { continue };
-                // Leftover segments of the parent must not end a line that would continue without them.
+                // An orphan is a branch of which only segments are left, so it has no link to follow. Continue at the
+                // lineage's first incarnation too, as `parent_incarnation` does if nothing is left of the parent.
                 let is_orphan = parent
                     .cluster_id
                     .and_then(|id| self.node(id))

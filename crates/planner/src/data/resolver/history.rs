@@ -1,4 +1,6 @@
 //! Chooses the stored objects from which the history of a cluster is read. The inventories must list their parts.
+//!
+//! A *part* is one snapshot with the segments after it. It is *owned* if it belongs to the cluster's past.
 
 use super::{
     Caveat, Choice, Note, Part, Refusal, RefusalCause, Request, Resolution, Resolver, Route, Source, Subject, Survivor,
@@ -36,7 +38,7 @@ struct Owned<'a> {
 }
 
 /// The state at a target. If that is not stored, the nearest earlier state is returned with a note. `observed` is the
-/// running cluster.
+/// revision that the running cluster has reached.
 pub fn state(
     subject: &Subject,
     sources: &[Source<'_>],
@@ -51,7 +53,7 @@ pub fn state(
             mut caveats,
             ..
         }) => {
-            // Reading a state discards no descendant.
+            // This caveat warns that a restore would discard a later cluster's writes, but nothing is restored here.
             caveats.retain(|caveat| !matches!(caveat, Caveat::Descendant { .. }));
             let read = Read {
                 store: plan.store,
@@ -71,6 +73,7 @@ pub fn state(
     let owned = owned_parts(&resolver).map_err(|cause| resolver.refuse(cause))?;
     let mut owned: Vec<Owned<'_>> = owned.into_iter().flatten().collect();
     if let Target::Time(time) = target {
+        // What a rollback had discarded by then was not the cluster's state at that time.
         drop_discarded(&resolver, &mut owned, time);
     }
     let read = nearest(owned, target, &refusal.cause).ok_or(refusal)?;
@@ -100,6 +103,8 @@ fn drop_discarded(resolver: &Resolver<'_>, owned: &mut Vec<Owned<'_>>, time: Tim
     });
 }
 
+/// Finds the stored state at or before a target that the resolver has refused with `cause`. Returns `None` if the
+/// refusal stands.
 fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> Option<Read> {
     let found = match (target, cause) {
         (Target::Latest, RefusalCause::Incomplete { reached, .. }) => {
@@ -107,6 +112,7 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
         }
         (Target::Latest, _) | (_, RefusalCause::AmbiguousTime { .. }) => return None,
         (Target::Revision(revision), _) => {
+            // A snapshot also has the revisions before its own, back to its last compaction.
             let has_history =
                 |found: &Owned<'_>| (found.part.first_revision..=found.read.route.revision).contains(&revision);
             if let Some(index) = owned.iter().position(has_history) {
@@ -159,6 +165,7 @@ fn nearest(mut owned: Vec<Owned<'_>>, target: Target, cause: &RefusalCause) -> O
         Target::Time(time) => last_timed(found.nearest, &read.route, time),
         Target::Revision(_) | Target::Latest => None,
     };
+    // The note gives the time of the returned state. A route without a timeline consists only of its snapshot.
     let time = if read.route.timeline.is_some() {
         window.map_or(found.part.to, |window| window.to)
     } else {

@@ -1,4 +1,9 @@
 //! Finds the latest state of a cluster among its survivor and all stores.
+//!
+//! Terms:
+//! - The *head* is the cluster's current branch. Its *line* is the head, then its parent, and so on.
+//! - An ancestor's *cut* is the revision that its child was restored from. The head has `Cut::None`.
+//! - An *offer* is a route in one store, and a *caveat* is a warning that comes with a plan.
 
 use super::graph::{Ancestor, Cut, Node};
 use super::{Caveat, Choice, Doubt, Offer, RefusalCause, Resolution, Resolver, Subject, Survivor};
@@ -9,6 +14,7 @@ use core::time::Duration;
 const STORE_CLOCK_RESOLUTION: Duration = Duration::from_secs(1);
 
 impl<'a> Resolver<'a> {
+    /// Chooses the surviving member's data or the best stored route, whichever is newer.
     pub(super) fn latest(&self, survivor: Option<Survivor>) -> Result<Resolution, RefusalCause> {
         let head = self.head()?;
         let line = self.graph.line(head);
@@ -24,7 +30,8 @@ impl<'a> Resolver<'a> {
         // The data of an earlier branch is older than that of any survivor.
         let route = found.filter(|(depth, _)| *depth == 0).map(|(_, offer)| offer.route);
         let stored = route.map(|route| route.revision);
-        // Users, roles and leases change without a new revision.
+        // Users, roles and leases change without a new revision, so a snapshot with the survivor's revision is still
+        // newer if it has a higher raft index.
         let has_later_entries = |revision: i64, index: Option<u64>| {
             let snapshot = route
                 .map(|route| &route.snapshot)
@@ -54,9 +61,9 @@ impl<'a> Resolver<'a> {
                 return Err(RefusalCause::Incomplete { caveat, reached });
             }
 
-            // Report a descendant whose writes this restore would discard. Incarnations in the source of the bootstrap
-            // were already passed over when `head` was chosen, so they count only if they outlived it. In that case,
-            // `restore.clusterID` may be left over from an earlier move.
+            // Report a descendant whose writes this restore would discard. Incarnations in the store that
+            // `bootstrap.restore` names were already passed over in favor of `head`, so they count only if they
+            // outlived `head`. In that case, `restore.clusterID` may be left over from an earlier restore.
             let mut relatives = self.graph.lineage(head);
             relatives.retain(|node| {
                 let was_passed_over = self.graph.incarnation(node).any(|branch| self.is_in_origin(branch));
@@ -93,7 +100,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// What was stored beyond the revision `reached` of the last branch in `line`.
+    /// Returns caveats for the writes that are lost if the last branch in `line` is restored at the revision `reached`.
     fn shortfall(&self, line: &[Ancestor], reached: i64) -> Vec<Caveat> {
         let unencrypted = self
             .inventories()
@@ -133,6 +140,7 @@ impl<'a> Resolver<'a> {
                 break;
             }
 
+            // No store shows a loss, but the child may have started from a revision that is no longer stored.
             match ancestor.cut {
                 Cut::At(revision) if revision > floor => caveats.push(Caveat::ParentMissing { revision, reached }),
                 Cut::Unknown => caveats.push(Caveat::UnknownCut { cluster_id: node.id }),
@@ -153,7 +161,7 @@ impl<'a> Resolver<'a> {
         let snapshot = &offer.route.snapshot;
         for doubt in offer.node.entries.iter().filter_map(|(_, branch)| branch.doubt) {
             let caveat = match doubt {
-                // A state that a user has already restored is beyond doubt.
+                // A child was restored from this branch, so its state has already been accepted.
                 _ if matches!(cut, Cut::At(_)) => continue,
                 // A snapshot from before the cluster went back may hold writes that were discarded then.
                 Doubt::WentBack { revision, since } if snapshot.taken < since => Caveat::WentBack { revision, since },
@@ -170,8 +178,8 @@ impl<'a> Resolver<'a> {
             }
         }
 
-        // A backup with a damaged manifest may be the newest one, so skipping it could restore older data. The store's
-        // time is an upper bound for its data, while its name proves nothing.
+        // A backup with a damaged manifest may be the newest one, so skipping it could restore older data. Its data
+        // cannot be newer than the time at which it was stored, whereas its name proves nothing.
         let end = head.end_time();
         for manifest in self.inventories().flat_map(|inventory| &inventory.damaged) {
             let may_be_newer = manifest
@@ -181,7 +189,8 @@ impl<'a> Resolver<'a> {
                 let cause = manifest.defect.cause.clone();
                 caveats.push(Caveat::NewerManifestDamaged { cause });
             } else if let Subject::New { .. } = self.subject {
-                // The clocks may differ, and only a running cluster has its own record of its newest backup.
+                // The backup may only look older because clocks differ, and a new cluster has no record of its newest
+                // backup that would reveal this.
                 let key = manifest.defect.key.clone();
                 caveats.push(Caveat::ManifestDamaged { key });
             }

@@ -137,8 +137,8 @@ impl KnownStore {
         }
     }
 
-    /// Starts from the newest usable snapshot before the target. After a rebuild, no object describes the base of a
-    /// window.
+    /// The route to a target in a window, according to the status. It starts at the newest usable snapshot before the
+    /// target. `window.base` names the backup with which the window starts.
     fn claimed_route(&self, window: &Window, target: Target) -> Option<Route> {
         let revision = match target {
             Target::Revision(revision) => revision,
@@ -159,6 +159,7 @@ impl KnownStore {
             Some(backup) => backup.snapshot.clone(),
             // The window's own base is known to have a defect, and no other snapshot can replace it.
             None if bases.iter().any(|backup| backup.snapshot.backup == window.base) => return None,
+            // The base has no `EtcdBackup` if the cluster was recreated from its store, so the window describes it.
             None => Snapshot {
                 backup: window.base.clone(),
                 revision: window.first,

@@ -39,6 +39,8 @@ pub(crate) fn updated(view: &ClusterView<'_>) -> Verification {
 }
 
 impl Verification {
+    /// Records a comparison, which has divided the members into groups with equal data. If there are several groups,
+    /// the one with the most votes is correct, and a tie leaves the difference undecided.
     fn add(&mut self, view: &ClusterView<'_>, comparison: &Comparison) {
         let compared = comparison.groups.concat();
         // A comparison that lacks one of the known groups may miss keys that differ, so the earlier keys are kept.
@@ -70,6 +72,7 @@ impl Verification {
             self.difference = None;
         }
 
+        // A member is verified only if another one has the same data, and that data is not in doubt.
         let agreeing = comparison.groups.iter().filter(|group| group.len() > 1);
         for id in agreeing.flatten() {
             if !self.is_undecided() && !self.is_damaged(*id) {

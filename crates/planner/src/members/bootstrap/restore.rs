@@ -129,6 +129,7 @@ pub(super) fn data(
     Ok(data)
 }
 
+/// Returns the data that the first member starts with, or why the bootstrap must wait.
 fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -> Result<RestoreData, Unresolved> {
     let unresolved = |why: String| {
         let source = source.from.to_string();
@@ -136,6 +137,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     };
 
     let inquiry = question(view, journal, source);
+    // A missing EtcdBackup is not an error yet, because the cluster's own stores may have a backup with that name.
     let missing_object = match (&source.from, &inquiry.request) {
         (
             BackupSource::Backup(name),
@@ -191,7 +193,8 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     }
 }
 
-/// The plan to approve, if it may discard the writes of an earlier cluster from the same manifests.
+/// Returns the plan that the user must approve, or `None` if the restore may start. Applying an old EtcdCluster
+/// manifest again could discard the writes of a *descendant*: a cluster that was restored from the same data before.
 fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, plan: &RestorePlan) -> Option<Reason> {
     let descendant = resolution.caveats.iter().find_map(|caveat| match caveat {
         Caveat::Descendant {
@@ -207,6 +210,7 @@ fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, 
                 .to_owned(),
         ),
         (None, Some(unread)) => {
+            // An unread store may hold a descendant. Once `repair.after` has passed, the restore starts without it.
             let waited = view.now.since(journal.bootstrap.as_ref()?.at);
             let left = view.spec.repair.after.checked_sub(waited)?;
             (
