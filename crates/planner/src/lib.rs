@@ -202,7 +202,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let mut view = view.with_spec(&restrained);
     view.update = update::decide(&view, &selection.program);
     let updates = view.update.updates.clone();
-    let (target, published) = match &updates {
+    let (target, base_spec) = match &updates {
         Some(updates) => (updates.target().clone(), updates.with_needed_credentials(&restrained)),
         None => (
             MemberSettings::of(&restrained.with_program(&selection.program)),
@@ -210,7 +210,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         ),
     };
 
-    let spec = &target.apply_to(&published);
+    let spec = &target.apply_to(&base_spec);
     let mut view = view.with_spec(spec);
     view.replacements = replacement::advance(&view);
     let mut journal = view.updated_journal();
@@ -263,7 +263,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
         status: status::status(&view, &mut journal, &next),
         next,
         settings,
-        effective: Arc::new(default.apply_to(&published)),
+        effective: Arc::new(default.apply_to(&base_spec)),
         journal,
     }
 }

@@ -327,11 +327,11 @@ impl<'a> Resolver<'a> {
             if let Subject::Known(identity) = self.subject {
                 // An own store has a `revision_max` once nothing writes to it. The cluster has never written to any
                 // other store, so its data there ends before the revision at which its first restore started.
-                let first_link = identity.links.first().map(|link| link.parent.start);
+                let first_start = identity.links.first().map(|link| link.parent.start);
                 let bound = if store.is_own {
                     store.revision_max
                 } else {
-                    Some(first_link.unwrap_or(0))
+                    Some(first_start.unwrap_or(0))
                 };
                 if bound.zip(reached).is_some_and(|(bound, reached)| bound <= reached) {
                     continue;

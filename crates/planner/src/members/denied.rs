@@ -40,7 +40,7 @@ pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
     let first = denying.first()?;
     let message = &first.health.message;
     let rejected = first.access_denied?;
-    let is_external = first.external_url.is_some();
+    let is_member_external = first.external_url.is_some();
 
     let remedy = match (rejected, view.spec.is_external()) {
         (Rejected::Connection, _) => {
@@ -54,7 +54,7 @@ pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {
         (Rejected::Login, false) => {
             "set auth.enabled to true and auth.rootPasswordSecretRef to the password that root has in etcd"
         }
-        (Rejected::Certificate, false) if is_external && view.spec.adopts() => {
+        (Rejected::Certificate, false) if is_member_external && view.spec.adopts() => {
             "check the scheme of bootstrap.adopt.endpoints and the Secret in bootstrap.adopt.clientTLSSecretRef"
         }
         (Rejected::Certificate, false) => "check the certificates that tls.client names, and their expiry",

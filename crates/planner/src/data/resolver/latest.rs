@@ -112,9 +112,9 @@ impl<'a> Resolver<'a> {
             let Some(node) = self.graph.node(ancestor.id) else {
                 continue;
             };
-            let is_reached = depth + 1 == line.len();
+            let is_restored = depth + 1 == line.len();
             // Writes above `floor` are lost. The branches that are newer than the restored one lose all of theirs.
-            let floor = if is_reached { reached } else { node.start() };
+            let floor = if is_restored { reached } else { node.start() };
 
             // If a store no longer has what the status remembers, it may be the wrong volume or bucket.
             let read = self
@@ -124,7 +124,7 @@ impl<'a> Resolver<'a> {
             let claimed = read.filter_map(|source| source.store.claimed_revision(node.id));
             // Unverified data at the end of the restored branch is not counted as unreachable. For the current branch,
             // it is reported as `Untrusted` below.
-            let stored = if is_reached {
+            let stored = if is_restored {
                 node.verified_revision
             } else {
                 node.last_revision
@@ -144,7 +144,7 @@ impl<'a> Resolver<'a> {
             match ancestor.cut {
                 Cut::At(revision) if revision > floor => caveats.push(Caveat::ParentMissing { revision, reached }),
                 Cut::Unknown => caveats.push(Caveat::UnknownCut { cluster_id: node.id }),
-                Cut::None if is_reached => untrusted = untrusted.max(node.last_revision),
+                Cut::None if is_restored => untrusted = untrusted.max(node.last_revision),
                 Cut::None | Cut::At(_) => {}
             }
         }

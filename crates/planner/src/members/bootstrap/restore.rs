@@ -138,7 +138,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
 
     let inquiry = question(view, journal, source);
     // A missing EtcdBackup is not an error yet, because the cluster's own stores may have a backup with that name.
-    let missing_object = match (&source.from, &inquiry.request) {
+    let missing_hint = match (&source.from, &inquiry.request) {
         (
             BackupSource::Backup(name),
             Request::Backup {
@@ -154,7 +154,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         _ => String::new(),
     };
     if view.state.stores.known.is_empty() {
-        return Err(unresolved(missing_object));
+        return Err(unresolved(missing_hint));
     }
 
     // Whoever names a cluster id, a target or a single EtcdBackup expects data. A key comes from the source location,
@@ -175,10 +175,10 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         Answer::Refused(refusal) if refusal.cause == RefusalCause::Empty && may_be_empty => {
             return Ok(RestoreData::Empty);
         }
-        Answer::Refused(refusal) if missing_object.is_empty() => return Err(unresolved(refusal.to_string())),
+        Answer::Refused(refusal) if missing_hint.is_empty() => return Err(unresolved(refusal.to_string())),
         Answer::Refused(refusal) => {
             return Err(unresolved(format!(
-                "{missing_object}. In the cluster's own stores, {refusal}"
+                "{missing_hint}. In the cluster's own stores, {refusal}"
             )));
         }
         Answer::Resolved(resolution) => resolution,
