@@ -22,6 +22,8 @@ pub(crate) struct Received {
     pub artifact: (PathBuf, Checksum),
 }
 
+/// Streams a member's snapshot into files in `directory`. Fails unless it is complete and matches the SHA-256 that the
+/// member appends to it (the trailer).
 pub(crate) async fn receive(
     member: &Member,
     directory: &Path,

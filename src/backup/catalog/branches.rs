@@ -1,4 +1,8 @@
 //! Sorts the objects of a store by cluster id, and reads what they say about the origin of each branch.
+//!
+//! Three kinds of objects describe a branch: the manifests of its snapshots, the segments of its timelines, and
+//! markers. A marker is an empty object whose name says that the branch existed at a time, and what it was restored
+//! from.
 
 use super::{Contents, base, home};
 use crate::backup::Manifest;
@@ -81,21 +85,22 @@ impl Contents {
         self.keys.iter().filter_map(|key| Some((key, Marker::parse(key)?)))
     }
 
-    /// Returns the facts about each branch, without routes.
+    /// Returns each branch with its owner, its parent, its last revision and the times (`from`, `to`) between which it
+    /// is known to have existed. Routes are not filled in.
     pub fn branches(&self) -> Vec<Branch> {
         let mut found: BTreeMap<ClusterId, Branch> = BTreeMap::new();
         let mut manifests: Vec<&Manifest> = self.manifests.values().collect();
         manifests.sort_by_key(|manifest| manifest.position());
         for manifest in manifests {
             let base = base(manifest);
-            // A large snapshot may be complete only after the cluster was restored, so its start counts. That is 0 if
-            // the manifest does not record it.
+            // A large snapshot may finish only after a restore has already ended its branch, so its start time counts.
+            // `started` is 0 if the manifest does not record it.
             let time = if base.started > 0 { base.started } else { base.taken };
             let start = found.get(&base.cluster_id).map(|branch| branch.from);
             let branch = extend(&mut found, base.cluster_id, &base.name, (time, time));
-            // The branch lasts from its first snapshot to its last, by revision, so that a wrong time between them
-            // cannot make it overlap with another branch. If revisions may have been reused, they do not order the
-            // snapshots, and the branch spans all their times.
+            // `extend` has widened the branch's span to include this time, so one wrong time could make it overlap with
+            // another branch. The span is therefore reset to the times of the first and the last snapshot by revision.
+            // That is not possible if revisions may have been reused, because they then do not order the snapshots.
             if !base.may_reuse_revisions {
                 (branch.from, branch.to) = (start.unwrap_or(branch.from), Timestamp(time));
             }

@@ -1,5 +1,8 @@
 //! Answers a [`Question`] from the contents of one store.
 //!
+//! A base is a snapshot that a replay may start from. A hidden object was deleted, but a bucket with versioning still
+//! has its last version.
+//!
 //! Invariant: every branch is described in the same way. Which of them is restored is for the resolver to decide.
 
 use super::routes::{BranchObjects, Lookups, Unread};
@@ -38,7 +41,9 @@ fn is_named(manifest: &Manifest, backup: &BackupRef, place: &Place) -> bool {
     }
 }
 
-/// `lookups` has the revisions that were found in the segments of an earlier [`Draft::unread`].
+/// Describes each branch in the question's scope, with its routes to the requested state or backup. Finding the
+/// revision at a time may require a segment's content: the caller then reads the segments in [`Draft::unread`], and
+/// calls again with the results in `lookups`.
 pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookups: &Lookups, now: Timestamp) -> Draft {
     let (mut contents, mut draft) = (contents.clone(), Draft::default());
     let defects = question
@@ -53,6 +58,7 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     }
     draft.inventory.has_objects = match place.named_key(question) {
         Some(key) => contents.keys.contains(key) || contents.manifests.contains_key(key),
+        // Directory entries and the objects with which policies test the store are not backup data.
         None => contents
             .keys
             .iter()
@@ -73,7 +79,8 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     }
 
     let mut branches = contents.branches();
-    // A cut is a revision from which another branch was restored.
+    // A cut is a revision from which another branch was restored. A request for the latest state gets routes to the
+    // cuts too, because the restored branch shares its parent's history only up to there.
     let cuts = cuts(&branches, &question.subject);
     let wanted = |target: Target| Wanted {
         target,

@@ -62,8 +62,10 @@ impl Contents {
             manifest.cluster_id == timeline.id.cluster_id && !is_own
         };
 
-        // A manifest that cannot be read may be the one that names another owner. The owner is then known only from the
-        // cluster's current id, from a readable manifest, or from a marker of this cluster.
+        // A manifest that cannot be read may be the one that names another owner. Deleting then needs other evidence:
+        // the timeline has the cluster's current id, a readable manifest has the timeline's id, or a marker shows that
+        // this cluster had that id or was rolled back from it. A marker is an empty object whose name records a
+        // branch's id, owner and parent.
         let is_owner_known = || {
             let id = timeline.id.cluster_id;
             let claims_timeline = |marker: Marker| {
@@ -85,8 +87,8 @@ impl Contents {
         let mut keys = timeline.expired(bases, horizon);
         // The object that records the timeline's parent is deleted only if no other object would remain.
         let is_one_object_left = keys.len() + 1 == self.keys_below(&timeline.directory).count();
-        // A timeline that started after the horizon may still be waiting for its first segment. An older one that is
-        // being recorded has segments after the horizon, so the object is not its last.
+        // A timeline that started after the horizon keeps its parent object, because it may still be waiting for its
+        // first segment. An older timeline that is still being recorded always has unexpired segments left.
         if is_one_object_left
             && timeline.id.start < horizon
             && let Some(parent) = self.parent(timeline)

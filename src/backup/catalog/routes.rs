@@ -1,4 +1,7 @@
 //! Finds the snapshot and the segments that lead to a state of one branch.
+//!
+//! A base is a snapshot that a replay may start from, and a tip is a timeline's last segment. In segments and windows,
+//! `first` and `last` are revisions, while `from` and `to` are times.
 
 use super::{Contents, base};
 use crate::planner::continuous::{Target, Window};
@@ -183,7 +186,8 @@ impl<'a> BranchObjects<'a> {
             .unwrap_or(0)
     }
 
-    /// Returns the routes to a time or a revision. A time has one for each clock that has shown it.
+    /// Returns the routes to a time or a revision. A revision has at most one. A time can have several if the
+    /// recorder's clock was set back. An error names a segment that must first be read for `lookups`.
     pub fn exact(
         &self,
         bases: &[Base],
@@ -207,6 +211,8 @@ impl<'a> BranchObjects<'a> {
             }
         }
 
+        // A target outside the windows can still be restored if a snapshot matches it exactly, or if it is a time
+        // shortly after the last segment of an idle cluster.
         if routes.is_empty() {
             let is_target =
                 |base: &&Base| [Target::Revision(base.revision), Target::Time(Timestamp(base.taken))].contains(&target);
@@ -246,12 +252,14 @@ impl<'a> BranchObjects<'a> {
             revision_at(time.saturating_sub(TOLERANCE))?,
             revision_at(time + TOLERANCE)?,
         );
-        // The window starts at the time of its snapshot, which comes from another clock.
+        // The window's start time comes from its snapshot, and thus from another clock than the recorder's. By the
+        // recorder's clock, the target may precede the snapshot's revision, and a replay cannot go backwards.
         if latest < window.first {
             return Ok(None);
         }
 
-        // That snapshot may have a write that the recorder received a moment later.
+        // Within the tolerance, the snapshot's revision is used: it may include a write that the recorder received a
+        // moment later.
         let revision = revision_at(time)?.max(window.first);
         let Some(start) = Start::at_time(timeline, bases, revision, time) else {
             return Ok(None);
@@ -319,7 +327,8 @@ impl<'a> BranchObjects<'a> {
         nearest.into_iter().flatten().map(describe).collect()
     }
 
-    /// Returns the history that each usable snapshot starts.
+    /// Returns, for each usable snapshot, the revisions that can be read with it: from its last compaction to the end
+    /// of the longest chain of segments that continues it.
     pub fn parts(&self) -> Vec<Part> {
         let mut parts: BTreeMap<&str, Part> = BTreeMap::new();
         for base in &self.bases {

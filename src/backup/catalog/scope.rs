@@ -75,9 +75,11 @@ impl Contents {
         has_deeper
     }
 
-    /// Removes the branches of clusters with another name. A backup with its own `key` can be in any directory.
+    /// Removes the manifests, timelines and branch markers of clusters whose name is not the requested one. Filtering
+    /// by directory is not enough, because a backup with a user-chosen `key` can be in any directory.
     pub(super) fn drop_other_names(&mut self, place: &Place, question: &Question) {
         let is_named = |manifest: &Manifest| match question.scope {
+            // A request by key selects its backup regardless of the cluster's name.
             _ if matches!(
                 question.request,
                 Request::Backup {

@@ -53,6 +53,7 @@ pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Pa
 
     let directory = tempfile::tempdir_in(spool).map_err(Error::unwritable(spool))?;
     let failed = || failure(spool.display().to_string());
+    // The route may use deleted objects that a bucket with versioning still keeps.
     let mut replay = Replay::open(&location.with_hidden(), route).await?;
     let Some(snapshot) = replay
         .download(&route.snapshot, &directory.path().join("snapshot.db"))

@@ -1,5 +1,9 @@
 //! The recorder of a policy: it watches one member, and uploads segments in order. It runs as a pod or as a task.
 //!
+//! A probe is a periodic linearizable read of the cluster's revision, which tells an idle cluster from a lagging watch.
+//! A tip is a timeline's last segment. A timeline is disproved if its replay differs from a later snapshot, and is then
+//! never continued. To spool a segment is to add it to the backlog, the upload queue on disk.
+//!
 //! Invariants:
 //! - Memory holds one segment. Those that wait for the store are in the backlog,
 //!   and the watch stops while that is full.
@@ -222,11 +226,13 @@ struct Watcher<'a> {
 }
 
 impl Watcher<'_> {
+    /// Records until the task is cancelled. After each interruption, it queues what was received and watches again.
     async fn run(&mut self) {
         for attempt in 0_usize.. {
             let Err(interruption) = self.watch(attempt).await;
-            // The cluster may not come back, so the time for which it was idle is stored too. A break means that the
-            // timeline cannot continue. That time is then in doubt, and only the changes are stored.
+            // The cluster may not come back, so `flush` also stores how long it has been idle since its last write.
+            // After a `Break`, which means that the timeline cannot continue, writes may have been missed. Only the
+            // received changes are stored then.
             let spooled = self.spool(match interruption {
                 Interruption::Break(_) => Recorder::flush_changes,
                 _ => Recorder::flush,
@@ -420,8 +426,8 @@ impl Watcher<'_> {
                         (state.disproved.contains(&recorder.timeline()), state.known.clone())
                     };
                     // `known` is what the operator has reported about the policy's snapshots, so a change may mean a
-                    // new one. A replay can start from it only once a segment has its revision, so the segment ends
-                    // now.
+                    // new snapshot. A replay can start from that snapshot only once a segment covers its revision, so
+                    // the current segment ends now.
                     let has_news = latest != known;
                     known = latest;
                     self.spool(|recorder| if has_news { recorder.flush() } else { recorder.tick(now(), interval) })?;

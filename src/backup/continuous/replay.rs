@@ -98,7 +98,8 @@ impl Replay {
         self.feed_segments(snapshot.end, route, sink).await
     }
 
-    /// Passes the changes after `start`, which is the end of the route's snapshot, to the sink.
+    /// Passes the changes from `start`, the end of the route's snapshot, up to the route's revision to the sink.
+    /// Returns `None` if missing or unusable objects make that revision unreachable.
     async fn feed_segments<S: Sink + 'static>(
         &mut self,
         start: Cursor,
@@ -124,7 +125,8 @@ impl Replay {
             {
                 let file = match file {
                     Ok(file) => file,
-                    // A merge may have replaced it since the listing.
+                    // A merge may have replaced the segment, so the store is listed again. `note_defect` excludes the
+                    // segment from the next chain, or returns the error if the segment itself is not at fault.
                     Err(error) => {
                         self.listing.note_defect(&key, error)?;
                         self.listing.refresh().await?;
@@ -183,6 +185,7 @@ impl Replay {
         let compacted = timeline.map_or(0, |timeline| timeline.compacted(route.revision));
         let mut compaction = None;
         // If the cluster was compacted after the snapshot, a first pass finds the changes that the compaction kept.
+        // Revision 1 is the empty database, so a compaction up to it removes nothing.
         if compacted > snapshot.compacted.max(1) {
             let until = Route {
                 revision: compacted,
@@ -194,12 +197,13 @@ impl Replay {
             }
         }
 
+        // The writer must not open an existing database. Usually there is no file to remove.
         tokio::fs::remove_file(into).await.ok();
         let failed = || failure(into.display().to_string());
         let mut writer = SnapshotWriter::create(into, &snapshot, compaction).map_err(failed())?;
         let (start, until) = (snapshot.end, route.revision);
-        // A volume need not have room for two databases. The base shrinks while it is copied, and is deleted before the
-        // segments are added.
+        // The volume may lack room for two databases. If so, the copied parts of the downloaded snapshot are freed by
+        // punching holes. That file is always deleted before the segments are added.
         let copy = move || {
             let mut holes = Holes::if_room_is_short(&scratch);
             snapshot.read_and_release(until, &mut writer, &mut |extent| holes.add(extent))?;

@@ -1,5 +1,9 @@
 //! What a recorder knows, and what it reports to the operator.
 //!
+//! In windows and segments, `first` and `last` are revisions, while `from` and `to` are times. A window `is_timed` if
+//! the times in it can be restored, and not only its revisions. A proof compares a timeline's replay with a later
+//! snapshot.
+//!
 //! Invariant: windows come from the names in the store, never from what the recorder has only received.
 
 use super::backlog::Backlog;
@@ -239,6 +243,8 @@ impl State {
         self.listing.as_ref()?.contents.missing_base(timeline, bases, revision)
     }
 
+    /// Returns the periods in which a restore to a time may be impossible, each with its cause: a jump of the clock, a
+    /// hole between two windows, or a window that was recorded too late to have reliable times.
     fn gaps(&self, timelines: &[Timeline], windows: &[Window]) -> Vec<ArchiveGap> {
         let (mut gaps, mut before): (_, Option<&Window>) = (Vec::new(), None);
         for window in windows {
@@ -258,6 +264,7 @@ impl State {
                         window.first
                     ),
                 });
+                // The jump must not be reported again as a hole.
                 before = None;
             }
 
@@ -329,11 +336,14 @@ impl State {
         Some(self.backlog.newest_of(cluster.id)?.segment.last)
     }
 
+    /// Summarizes this cluster's part of the archive, with only the newest windows and mass deletions. `bases` are the
+    /// snapshots from which a window can start.
     fn status(&self, listing: &Listing, timelines: &[Timeline], bases: &[Base]) -> ArchiveStatus {
         let (timelines, mut windows) = listing
             .contents
             .own_windows(timelines, bases, self.known.identity.as_ref());
         let timelines = timelines.as_slice();
+        // The current timeline, its last stored revision, and the last time at which no later revision existed.
         let recorded = self.recorded();
         // The window extends beyond its last segment for as long as the recorder has confirmed that no write followed.
         if let Some((id, (revision, time))) = recorded

@@ -259,7 +259,9 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial_restore:
     }
 }
 
-/// Runs the recorder until the pod is stopped.
+/// Runs the recorder until the pod is stopped. Meanwhile, the operator posts what it knows about the policy's snapshots
+/// to `/report/POLICY_UID`, and gets the recorder's report. Other paths and invalid, slow or oversized bodies get a
+/// 404.
 async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> {
     let path = format!("/report/{}", policy.metadata.uid.as_deref().unwrap_or_default());
     let (members, mounts, destination) = (options.clone(), options.mounts.clone(), policy.spec.destination.clone());

@@ -220,6 +220,7 @@ async fn listed_condition(location: &StoreLocation, key: &str) -> Option<Conditi
         ),
         Ok(Err(failure)) => match failure.reason() {
             Some(reason) => condition(ConditionType::Listed, false, reason, &failure.to_string(), &now),
+            // `reason()` is `None` for a temporary outage, which does not show whether the backup is listed.
             None => unknown(&failure.to_string()),
         },
         Err(_) => unknown(&format!("the store did not respond within {SEARCH_TIMEOUT:?}")),
@@ -350,6 +351,8 @@ fn mark_completed(status: &mut EtcdBackupStatus, manifest: &Manifest, uri: Strin
     status.artifact = Some(artifact(manifest, uri));
 }
 
+/// Returns the `Verified` condition, which names the members that confirmed or disputed the snapshot's hash. An
+/// unverified backup that no member disputes gets no condition, as is usual with `verify: None`.
 fn verified_condition(manifest: &Manifest, now: &str) -> Option<Condition> {
     let mut text = format!("hash {:08x} at revision {}", manifest.hash, manifest.revision);
     for (verb, ids) in [

@@ -82,6 +82,8 @@ async fn write(store: &Store, key: &str, spool: &Path) -> Result<(), Error> {
     }
 }
 
+/// Checks the access that a restore needs: lists and reads the test object at `key`, reads the manifests beside it, and
+/// opens the newest snapshot and one segment.
 async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), ProbeFailure> {
     let store = &location.store;
     find(store, crate::backup::catalog::home(key), key).await?;
@@ -91,7 +93,8 @@ async fn find_and_read(location: &StoreLocation, key: &str) -> Result<(), ProbeF
         hashing.update(CONTENT);
         hashing.finish().sha256
     };
-    // A left-over object may have moved to an archive storage class, which says nothing about the current backups.
+    // The test object may be left over from an earlier probe, and have moved to an archive storage class since. That
+    // says nothing about the current backups.
     unless_archived(fetch::read(store, key, Some(&sha256), None).await)?;
 
     let listing = Listing::read(location, Some(key)).await.map_err(ProbeFailure::Read)?;

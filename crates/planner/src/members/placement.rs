@@ -126,6 +126,8 @@ pub(crate) enum Spread {
     Unknown(Domain),
 }
 
+/// Returns the worst flaw of the placement: a node that holds the quorum, a zone that does, or a voter that would gain
+/// from a move. A node or a zone holds the quorum if its loss would break it.
 pub(crate) fn judge(view: &ClusterView<'_>) -> Spread {
     let mut layout = Layout::of(view);
     let mut voters = view.voters().count();
@@ -149,6 +151,7 @@ pub(crate) fn judge(view: &ClusterView<'_>) -> Spread {
         .filter_map(|member| layout.best_gain(view, member))
         .max();
     if let Some(zone) = layout.fullest(|node| node.zone.as_ref()).filter(holds_quorum) {
+        // These are the nodes that the spec allows. If they cannot be listed, other zones may or may not exist.
         let Some(eligible) = &view.state.eligible_nodes else {
             return Spread::Unknown(zone);
         };

@@ -37,6 +37,8 @@ pub(crate) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
             if let Some(next) = start(view, journal) {
                 return Some(next);
             }
+            // Only a verified backup counts as the final one, so the wait would never end without a policy that
+            // verifies.
             let no_destination = !view.spec.backups.iter().any(|policy| policy.verifies);
             let reason = Reason::FinalBackup { no_destination };
             return Some(if no_destination {
@@ -95,7 +97,7 @@ pub(crate) fn reason_not_in_service(view: &ClusterView<'_>) -> Option<Reason> {
     Some(Reason::NotInService { causes })
 }
 
-/// Starts stopped members on their existing data.
+/// Starts stopped members on their existing data. First stops a member that has lost its data and is in the way.
 pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     // Recovery decides which members run: a survivor that is started too early would change after its log was read.
     if journal.recovery.is_some() {

@@ -80,9 +80,12 @@ impl Replacements {
     }
 }
 
-/// Returns the records after this observation.
+/// Chooses the voter to replace, and returns the updated records. A required replacement comes before a move. The
+/// current record is kept only while its voter and its kind of cause are chosen again.
 pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
     let mut records = view.state.journal.replacements.clone();
+    // No voter is replaced without a quorum, while it is unknown whose data is correct, or in a paused, hibernating or
+    // external cluster.
     if !is_active(view) {
         return records;
     }
@@ -104,7 +107,8 @@ pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
             .is_some_and(|(old, cause)| known.old == *old && discriminant(&known.cause) == discriminant(cause))
     };
 
-    // The requirements of a move may keep its learner pending, so other work does not inherit that learner.
+    // The learner of a cancelled move may be pending only because the move restricts its choice of nodes. Marking the
+    // move as failed gives up that learner, so that the next replacement does not inherit it.
     if let Some(mut ended) = known.clone().filter(|known| known.cause.is_move() && !is_next(known))
         && ended.new_member(view).and_then(Member::awaits_node_since).is_some()
     {
@@ -123,6 +127,7 @@ pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
         cause,
         attempts: 0,
         stage: Stage::Queued,
+        // A drain waits this long for a node to become available for the new member.
         deadline: view.now.plus(ROOM_WAIT),
     });
     record.advance(view);

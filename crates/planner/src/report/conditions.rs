@@ -75,6 +75,7 @@ impl Draft {
     }
 }
 
+/// Returns all conditions of the cluster. Updates the progress deadline and the transition times in the journal.
 pub(crate) fn conditions(
     view: &ClusterView<'_>,
     journal: &mut Journal,
@@ -100,6 +101,8 @@ pub(crate) fn conditions(
     let matches_spec = ready && membership::required_replacements(view).is_empty();
     let is_overdue = progress::is_overdue(view, journal, next, matches_spec);
     let advice = stall::advice(view, journal).filter(|_| in_progress(next));
+    // A cluster is stalled if a user must act, if it has not reached its spec by the deadline, or if `stall` has found
+    // work that is stuck. Overdue maintenance of a cluster that matches its spec does not count.
     let is_stalled = needs_action(next) || (is_overdue && !matches_spec) || advice.is_some();
 
     let available = available(view, planned);
@@ -144,6 +147,8 @@ pub(crate) fn conditions(
     }
     drafts.push(recovery_required(planned));
 
+    // Members that deny the operator access may still serve clients, so the conditions that depend on their responses
+    // are `Unknown` instead of `False`.
     let denied = crate::members::denied::reason(view);
     drafts
         .into_iter()

@@ -89,7 +89,8 @@ pub fn effects<'a>(steps: impl Iterator<Item = &'a ExpectedStep>) -> Vec<String>
     moved.into_iter().chain(disconnected).map(str::to_owned).collect()
 }
 
-/// What clients and users notice of a migration, besides the effects of its steps.
+/// Returns what clients and users notice of a migration, besides the effects of its steps. `replaces` is set if the
+/// forecast includes the later replacement of the old, external members.
 pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool) -> Vec<String> {
     let mib = largest_database(state) >> 20;
     let copy = format!(
@@ -99,6 +100,7 @@ pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool)
     let endpoints =
         "clients may use the endpoints of both sides until the goal is Replace, and must use the new ones afterwards";
     let mut notes = vec![copy];
+    // If the operator takes over the old cluster's Services, it redirects them, and clients keep their endpoints.
     notes.extend((replaces && state.services.is_empty()).then(|| endpoints.to_owned()));
     if !spec.adopts() {
         return notes;
@@ -116,6 +118,7 @@ pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool)
                 .into(),
         );
     }
+    // `first_ca` names the Secret with the initial CA. Rotating that CA for either clients or peers ends the sharing.
     if let (Some(client), Some(peer)) = (&spec.tls.client, &spec.tls.peer)
         && peer.first_ca.is_some()
         && client.first_ca == peer.first_ca

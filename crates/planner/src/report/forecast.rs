@@ -213,6 +213,7 @@ impl Expected<'_> {
         (steps, End::Open)
     }
 
+    /// Applies the expected effect of a successful step to the simulated state and to `list`, the etcd member list.
     fn carry_out(&mut self, step: &Step) {
         let now = self.now;
         match step {
@@ -256,6 +257,8 @@ impl Expected<'_> {
             Step::MoveLeader { to, .. } => self.leader = to.id,
             Step::RemoveMember { id, .. } => {
                 self.list.retain(|listed| listed.id != *id);
+                // An external member is known only through the member list. The operator's own remain until they are
+                // retired.
                 let is_gone = |m: &Member| m.external_url.is_some() && m.id() == Some(*id);
                 self.state.members.retain(|m| !is_gone(m));
             }
@@ -397,6 +400,7 @@ impl Expected<'_> {
         self.state.members.sort_by(|a, b| a.name.cmp(&b.name));
     }
 
+    /// Simulates the start of a member: it runs with the current pod template, and its volume belongs to the cluster.
     fn start(&mut self, member: &MemberRef, start: &StartMode) {
         // The first member of a new cluster creates the member list. The others find it complete, and keep its ids.
         if let StartMode::New { initial_cluster, .. } = start
@@ -409,7 +413,8 @@ impl Expected<'_> {
         }
         let id = self.list.iter().find(|l| l.name == member.name).map(|l| l.id);
 
-        // The new member of a move is expected to land where it should.
+        // Only a move sets `apart_from`, the members whose nodes must be avoided. Its new member is expected to be
+        // scheduled on a node that satisfies this.
         if let StartMode::Join { placement, .. } = start
             && !placement.apart_from.is_empty()
         {

@@ -227,6 +227,8 @@ fn phase(view: &ClusterView<'_>, next: &Next) -> ClusterPhase {
     }
 }
 
+/// Returns the recovery that awaits approval, or else the one in progress (`acting`). `request` is set only if the user
+/// has asked for an in-place restore.
 fn recovery(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> Option<RecoveryStatus> {
     if let Next::Blocked {
         reason:
@@ -275,6 +277,7 @@ fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
 fn observed_member(view: &ClusterView<'_>, m: &Member) -> MemberStatus {
     let listed = view.listed_for(m);
     let id = listed.map(|l| l.id).or(m.id());
+    // A member can pass its health check although a comparison with the other members has found its data to be wrong.
     let (health, message) = if m.healthy() && id.is_some_and(|id| view.verification.is_damaged(id)) {
         (HealthStatus::Unhealthy, ReplacementCause::Outvoted.to_string())
     } else {

@@ -1,4 +1,5 @@
-//! The preconditions of an adoption.
+//! The preconditions of an adoption, in which the operator adds its own (new) members to a cluster of external (old)
+//! members in order to take it over.
 //!
 //! Invariant: a check passes only on what was observed. One that could not be made is reported as unchecked.
 
@@ -39,6 +40,7 @@ pub(super) fn problems(view: &ClusterView<'_>) -> Vec<String> {
     failed.collect()
 }
 
+/// Returns the outcome of every check that applies to this spec.
 pub(super) fn all(view: &ClusterView<'_>) -> Vec<Check> {
     let old: Vec<&Member> = view.state.members.iter().filter(|m| m.external_url.is_some()).collect();
     let check = |name, is_observed: bool, problem: Option<String>| Check {
@@ -75,6 +77,7 @@ pub(super) fn all(view: &ClusterView<'_>) -> Vec<Check> {
     if !view.state.services.is_empty() {
         checks.push(check("Services", true, services(view)));
     }
+    // Without a quorum, the member list and the alarms may be stale.
     checks.push(check("no member is joining", view.quorate, learner(view)));
     checks.push(check("no alarm", view.quorate, alarms(view)));
     checks.push(Check {

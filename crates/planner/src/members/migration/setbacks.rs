@@ -1,5 +1,8 @@
 //! Detects that an adoption is being undone, by the owner of the old members or by the network, and stops it.
 //!
+//! In an adoption, the operator's own (new) members join a cluster of external (old) members. The goal says who stays:
+//! both sides (`Join`), the new members (`Replace`) or the old ones (`Leave`).
+//!
 //! Invariants:
 //! - A removal is recorded before it is executed, so a member that is missing without a record was removed by somebody
 //!   else.
@@ -17,7 +20,7 @@ const FAILED_LEARNERS_MAX: usize = 3;
 /// Old members that may add themselves again. One return can be a race with the removal of the others.
 const RETURNS_MAX: u32 = 1;
 
-/// Updates the journal with what has happened to the member list.
+/// Records unexpected changes of the member list in the journal, and sets `stopped` if the adoption must not continue.
 pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal, attempt: u32) {
     let setbacks = &mut journal.setbacks;
     // A new attempt keeps `removed`. Otherwise, a removal that was already noticed would stop it again.
@@ -28,6 +31,7 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
             ..Setbacks::default()
         };
     }
+    // Without a quorum, the member list may be stale.
     if !view.quorate {
         return;
     }

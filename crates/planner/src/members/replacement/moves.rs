@@ -1,5 +1,7 @@
 //! Moves of a voter off a node that is being drained, or to a node where it has fewer neighbours.
 //!
+//! A voter's neighbours are the other voters in its zone and on its node.
+//!
 //! Invariants:
 //! - A move is judged by the node on which its new member has landed, before the old member leaves.
 //! - A move that only improves the spread needs healthy members, a node that has stayed ready, and a turn among all
@@ -65,7 +67,8 @@ pub(crate) fn may_move_voters(view: &ClusterView<'_>) -> bool {
         && migration::active(view).is_none()
 }
 
-/// The voter to move: one on a cordoned node, else the one with the most neighbours. The leader comes last.
+/// Returns the voter to move and the cause: one on a cordoned node, else the one whose move improves the spread most.
+/// Among equals, the leader comes last. `known` is the record of the current replacement.
 pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) -> Option<(String, ReplacementCause)> {
     if !may_move_voters(view) {
         return None;
@@ -93,7 +96,7 @@ pub(super) fn next(view: &ClusterView<'_>, known: Option<&MemberReplacement>) ->
         ));
     }
 
-    // An attempt continues until it has succeeded or failed.
+    // A move for a better spread is not reconsidered while its new member joins and its old member still votes.
     if let Some(known) = known.filter(|known| known.cause.is_optional() && known.stage == Stage::Joining)
         && view.voters().any(|listed| view.name_of(listed.id) == known.old)
     {
