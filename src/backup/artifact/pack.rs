@@ -72,7 +72,8 @@ pub(crate) async fn receive(
     }
 
     let (snapshot, artifact) = (files[0].clone(), files[files.len() - 1].clone());
-    match (is_complete, snapshot.1.has_trailer) {
+    let matches_trailer = snapshot.1.has_trailer;
+    match (is_complete, matches_trailer) {
         (false, _) => Err(broken(format!("truncated after {bytes} bytes"))),
         (_, false) => Err(broken("corrupt: its SHA-256 differs from the member's checksum".into())),
         _ => Ok(Received { snapshot, artifact }),

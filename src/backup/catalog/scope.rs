@@ -78,18 +78,16 @@ impl Contents {
     /// Removes the manifests, timelines and branch markers of clusters whose name is not the requested one. Filtering
     /// by directory is not enough, because a backup with a user-chosen `key` can be in any directory.
     pub(super) fn drop_other_names(&mut self, place: &Place, question: &Question) {
+        let is_request_by_key = matches!(
+            question.request,
+            Request::Backup {
+                backup: BackupRef::Key(_),
+                ..
+            }
+        );
         let is_named = |manifest: &Manifest| match question.scope {
             // A request by key selects its backup regardless of the cluster's name.
-            _ if matches!(
-                question.request,
-                Request::Backup {
-                    backup: BackupRef::Key(_),
-                    ..
-                }
-            ) =>
-            {
-                true
-            }
+            _ if is_request_by_key => true,
             Scope::Cluster => manifest.cluster == question.cluster,
             // The user may have pointed the location at a cluster's directory, which has that cluster's name.
             Scope::ClusterOrLocation => {

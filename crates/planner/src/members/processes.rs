@@ -127,14 +127,14 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         });
     }
 
-    let (now, held_back): (Vec<_>, Vec<_>) =
+    let (due, in_backoff): (Vec<_>, Vec<_>) =
         startable(view).partition(|(step, _)| failure_backoff(step, journal, view.now).is_none());
     // With quorum, a member that cannot start (for example because its port is in use) does not delay other work.
     // Without quorum, its step is returned even during its backoff, so that the plan waits and reports the error.
     let (step, member) = if view.quorate {
-        now.into_iter().next()?
+        due.into_iter().next()?
     } else {
-        now.into_iter().chain(held_back).next()?
+        due.into_iter().chain(in_backoff).next()?
     };
     let reason = down_reason(member);
     Some(Next::Take { step, reason })
