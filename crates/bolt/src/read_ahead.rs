@@ -129,6 +129,7 @@ impl ReadAhead {
         // A link without a digest does not record how many pages it spans, so the largest span so far is assumed.
         let guessed_span = self.largest_span.clamp(1, GUESSED_SPAN_MAX);
         let ranges = || shared.ranges(iter::once(link).chain(following.clone()), high_water, guessed_span);
+        // A read that has to wait for the disk also asks the system to fetch these ranges into its page cache.
         let upcoming = || requests(ranges(), order, REQUEST_BYTES);
 
         // A piece holds the neighbouring pages of one read. If the current piece lacks this page, read a new one,

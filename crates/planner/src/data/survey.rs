@@ -433,9 +433,9 @@ pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {
                 survey.recovered = Some(view.now);
             }
 
-            // Keep a complete result if a repeated survey fails. That result may be why a plan needs approval, and
-            // without it the plan would start by itself. But once a step such as the restore has failed, the store's
-            // failure must count, so that another store can be chosen.
+            // Keep a complete result if a repeated survey fails. It may have shown newer writes, for which the plan
+            // needs approval. An unreadable store only delays a plan, which would then start by itself. But once a step
+            // such as the restore has failed, the store's failure must count, so that another store can be chosen.
             let may_await_approval = survey.purpose != Purpose::Status && journal.failures.is_empty();
             if may_await_approval
                 && !outcome.is_complete()
