@@ -136,6 +136,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return None;
     }
 
+    // A rollback that the user has requested also ends the outage. With a quorum, a later stage starts it.
     if let Some(rollback) = in_place::decide(view, journal) {
         return Some(rollback);
     }
@@ -146,14 +147,11 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     // what is left to do.
     if lacks_member_list || loss.alive.len() >= view.quorum() {
         let is_overdue = journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after;
+        // A plan needs the member list. With enough members alive, it also needs a request for other data than theirs.
+        let can_propose = !lacks_member_list && view.spec.recovery.from != RecoveryPreference::Survivor;
         match wait_for_members(view, &loss) {
-            Next::Wait { reason, .. } if is_overdue => {
-                // A plan needs the member list. With enough members alive, one is proposed below only if the spec
-                // requests a backup or a salvage.
-                if lacks_member_list || view.spec.recovery.from == RecoveryPreference::Survivor {
-                    return Some(stuck(view, reason));
-                }
-            }
+            Next::Wait { .. } if is_overdue && can_propose => {}
+            Next::Wait { reason, .. } if is_overdue => return Some(stuck(view, reason)),
             next => return Some(next),
         }
     }
