@@ -314,8 +314,12 @@ async fn remove_member<R: MemberRuntime>(
     // After this read, the leader's member list is current.
     leader.linearizable().await?;
     let members = leader.members().await?;
-    if !members.iter().any(|listed| listed.id == id.0) {
+    let Some(target) = members.iter().find(|listed| listed.id == id.0) else {
         return Ok(());
+    };
+    // A promotion that has timed out can still commit. The plan has then not considered the quorum.
+    if learner && !target.is_learner {
+        return Err(Error::refused(format!("{name} has become a voter")));
     }
 
     // Without a responding majority among the remaining voters, the removal would cost the quorum.
