@@ -246,7 +246,7 @@ pub fn judge(status: &EtcdClusterStatus, others: &[String]) -> Verdict {
             "The operator has not seen this cluster".to_owned(),
         ),
         Some(ClusterPhase::Deleting) => (Level::Working, "Being deleted", healthy),
-        Some(ClusterPhase::Refused) => (
+        Some(ClusterPhase::Refused) if !is_unavailable => (
             Level::Warning,
             "Invalid spec",
             "The last accepted spec remains in effect".to_owned(),
@@ -629,6 +629,16 @@ mod tests {
             }]
         );
         assert_eq!(next.then.as_deref(), Some("Then it waits: a backup"));
+    }
+
+    #[test]
+    fn invalid_spec_does_not_hide_an_outage() {
+        let status = status(
+            "{phase: Refused, replicas: 3, readyReplicas: 1, conditions: [\
+             {type: Available, status: 'False', reason: QuorumLost, message: '', lastTransitionTime: ''}, \
+             {type: Started, status: 'True', reason: HasServed, message: '', lastTransitionTime: ''}]}",
+        );
+        assert_eq!(judge(&status, &[]).level, Level::Critical);
     }
 
     #[test]

@@ -228,7 +228,7 @@ fn same_hashes(facts: &Facts) -> Finding {
         let seen = if facts.list.len() == 1 {
             "single member"
         } else {
-            "no two members returned hashes of the same revision"
+            "the members did not all return hashes of the same revision"
         };
         let verdict = if facts.list.len() == 1 && hashes.len() == 1 {
             Verdict::Pass
