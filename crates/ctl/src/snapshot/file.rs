@@ -18,6 +18,8 @@ const HASH: u64 = 32;
 pub enum FileError {
     #[error("read snapshot {}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
+    #[error("write the database to the data directory: {0}")]
+    Write(#[source] io::Error),
     #[error(
         "snapshot {} is truncated: {len} bytes are neither a database nor a database with its checksum; take the \
          snapshot again or use another copy",
@@ -109,7 +111,7 @@ pub(crate) fn copy_verified(path: &Path, layout: Layout, out: &mut impl Write) -
         let want = chunk.len().min(usize::try_from(left).unwrap_or(usize::MAX));
         file.read_exact(&mut chunk[..want]).map_err(error)?;
         hash.update(&chunk[..want]);
-        out.write_all(&chunk[..want]).map_err(error)?;
+        out.write_all(&chunk[..want]).map_err(FileError::Write)?;
         left -= want as u64;
     }
 
@@ -153,6 +155,13 @@ mod tests {
         let mut out = Vec::new();
         copy_verified(file.path(), layout(file.path())?, &mut out)?;
         Ok(out)
+    }
+
+    #[test]
+    fn full_destination_is_not_blamed_on_the_snapshot() {
+        let file = write(&[0; 1 << 16]);
+        let copied = copy_verified(file.path(), layout(file.path()).unwrap(), &mut &mut [0; 1][..]);
+        assert!(matches!(copied, Err(FileError::Write(_))), "{copied:?}");
     }
 
     #[test]
