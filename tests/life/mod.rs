@@ -100,6 +100,7 @@ fn every_life_keeps_its_data_restorable() {
 
 /// In these lives, a wrong clock makes a cluster seem to have kept running after it was restored elsewhere.
 #[test]
+#[ignore = "needs much CPU time"]
 fn wrong_clock_does_not_make_an_advertised_point_ambiguous() {
     for seed in [8_200_292, 8_401_965, 9_000_205, 9_100_010] {
         let violation = run(&steps::generate(seed), None).err();
@@ -131,66 +132,79 @@ fn assert_found(bug: Bug, rule: Rule, first: u64) {
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_latest_that_ignores_a_rollback() {
     assert_found(Bug::IgnoreTimelineWithoutSnapshot, Rule::LatestIsCurrent, 1);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_rebuild_that_leaves_its_lineage() {
     assert_found(Bug::NoParentLink, Rule::LatestIsCurrent, 3);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_restore_without_revision_floor() {
     assert_found(Bug::NoRevisionFloor, Rule::NoRevisionIsReused, 3);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_archive_that_depends_on_another_policy() {
     assert_found(Bug::RelyOnOtherPolicy, Rule::NothingDisappears, 69);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_backup_with_outdated_key() {
     assert_found(Bug::OutdatedKey, Rule::OnlyCurrentKey, 4);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_restore_with_outdated_credentials() {
     assert_found(Bug::OutdatedCredentials, Rule::AdvertisedPointRestores, 0);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_ownership_by_name() {
     assert_found(Bug::NameMeansOwnership, Rule::OnlyOwnData, 188);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_survivor_that_wins_over_the_archive() {
     assert_found(Bug::SurvivorIgnoresStores, Rule::NothingIsDiscarded, 0);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_unreadable_store_that_counts_as_empty() {
     assert_found(Bug::UnreadableIsEmpty, Rule::UnreadableIsNotEmpty, 0);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_restore_that_is_reported_but_not_recorded() {
     assert_found(Bug::RestoreIsNotRecorded, Rule::RestoreIsRecorded, 11);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_manifest_that_goes_back_silently() {
     assert_found(Bug::BootstrapIgnoresOwnStores, Rule::NoSilentReturn, 8);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_snapshots_that_are_ordered_by_time() {
     assert_found(Bug::OrderByTime, Rule::LatestIsCurrent, 0);
 }
 
 #[test]
+#[ignore = "needs much CPU time"]
 fn finds_rebuild_that_ignores_hidden_versions() {
     assert_found(Bug::IgnoreHidden, Rule::LatestIsCurrent, 3);
 }

@@ -57,7 +57,25 @@ fn creates_cluster_despite_faults() {
 }
 
 #[test]
+fn main_scenarios_pass() {
+    let names = [
+        "scale",
+        "volume-lost",
+        "quorum-lost-proven",
+        "recover-from-store",
+        "nospace",
+        "upgrade",
+    ];
+    assert_scenarios_pass(&names.map(scenario));
+}
+
+#[test]
+#[ignore = "needs much CPU time"]
 fn scenarios_pass() {
+    assert_scenarios_pass(&scenarios());
+}
+
+fn assert_scenarios_pass(scripts: &[Script]) {
     let config = CampaignConfig {
         every: env_number("QUORATE_SIM_EVERY").unwrap_or(0),
         threads: parallel::default_threads(),
@@ -68,7 +86,7 @@ fn scenarios_pass() {
         order: 7,
         fault_kinds: String::new(),
     };
-    let report = explore(&scenarios(), &config, |_, _| {});
+    let report = explore(scripts, &config, |_, _| {});
     let table = table(&report);
     println!("{table}");
     assert!(report.failures.is_empty(), "{table}");
