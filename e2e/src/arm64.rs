@@ -13,6 +13,8 @@ use std::time::Duration;
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// An unoptimised member under qemu cannot keep up with the usual rate.
+const WRITE_INTERVAL: Duration = Duration::from_millis(25);
 const KEYS: usize = 50;
 const SECRET: &str = "---
 apiVersion: v1
@@ -44,7 +46,7 @@ pub async fn suite(programs: &Programs, binaries: &Path) -> anyhow::Result<bool>
         ("two arm64 members of three", [&arm, &amd, &arm]),
     ] {
         let servers = members.map(|member| member.programs.server.clone());
-        mixed(title, &servers, &temp.path().join(title), &mut report).await;
+        mixed(title, &servers, WRITE_INTERVAL, &temp.path().join(title), &mut report).await;
     }
 
     report.check("sealed on arm64, restored on amd64", restore(&arm, &amd).await);
@@ -54,12 +56,17 @@ pub async fn suite(programs: &Programs, binaries: &Path) -> anyhow::Result<bool>
 
 impl Architecture {
     /// Writes scripts that start the binaries under qemu. The operator gets them too, because qemu does not emulate
-    /// the binaries that a process executes.
+    /// the binaries that a process executes. Without `MALLOC_ARENA_MAX`, the server would execute itself to set it.
     fn emulated(binaries: &Path, scripts: &Path) -> anyhow::Result<Architecture> {
+        // qemu prints nothing if its binary is missing.
+        for binary in ["quorate", "quorate-server"].map(|name| binaries.join(name)) {
+            ensure!(binary.exists(), "{} is missing: run make e2e-arm64", binary.display());
+        }
+
         let script = |name: &str, command: &str| {
             let path = scripts.join(name);
             let text = format!(
-                "#!/bin/sh\nexec qemu-aarch64 '{}'/{command} \"$@\"\n",
+                "#!/bin/sh\nMALLOC_ARENA_MAX=1 exec qemu-aarch64 '{}'/{command} \"$@\"\n",
                 binaries.display()
             );
             std::fs::write(&path, text)?;

@@ -18,13 +18,20 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
         ("two of ours, one of etcd", [ours.clone(), etcd.clone(), ours.clone()]),
     ];
     for (n, (title, mix)) in mixes.iter().enumerate() {
-        mixed(title, mix, &temp.path().join(n.to_string()), &mut report).await;
+        mixed(
+            title,
+            mix,
+            Duration::from_millis(5),
+            &temp.path().join(n.to_string()),
+            &mut report,
+        )
+        .await;
     }
     Ok(report.finish())
 }
 
 /// Runs one member of each binary under load, kills leaders, and compares the writes and the hashes.
-pub async fn mixed(title: &str, mix: &[PathBuf], directory: &Path, report: &mut Report) {
+pub async fn mixed(title: &str, mix: &[PathBuf], write_interval: Duration, directory: &Path, report: &mut Report) {
     let result = async {
         // Few entries between snapshots, so that a restarted member receives a snapshot from the leader.
         let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=50"];
@@ -34,7 +41,7 @@ pub async fn mixed(title: &str, mix: &[PathBuf], directory: &Path, report: &mut 
         let load = Load::start(
             Target::Fixed(access.clone()),
             "load/",
-            Duration::from_millis(5),
+            write_interval,
             Duration::from_secs(3),
         )?;
         let mut leaders = Vec::new();
