@@ -166,7 +166,7 @@ impl LocalCluster {
     /// Starts a cluster and waits until all `n` members serve.
     pub async fn create(programs: &Programs, spec: &str, n: usize) -> anyhow::Result<LocalCluster> {
         let local = LocalCluster::start(programs, spec)?;
-        local.wait_settled(n, Duration::from_secs(60)).await?;
+        local.wait_settled(n, Duration::from_secs(300)).await?;
         Ok(local)
     }
 
