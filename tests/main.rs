@@ -14,6 +14,8 @@ mod backup_store;
 mod chart_values;
 mod cloud_stores;
 #[cfg(feature = "local")]
+mod commands;
+#[cfg(feature = "local")]
 mod comparison;
 #[cfg(feature = "local")]
 mod continuous;
@@ -38,8 +40,6 @@ mod monitoring;
 mod old_bucket;
 #[cfg(feature = "local")]
 mod passwords;
-#[cfg(feature = "local")]
-mod plugin;
 #[cfg(feature = "local")]
 mod pod_network;
 #[cfg(feature = "local")]
