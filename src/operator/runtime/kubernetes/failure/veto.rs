@@ -29,6 +29,8 @@ pub enum Veto {
     )]
     NoMatchingNode { pod: String },
 
+    #[error("its volume may be bound to one node, but its PersistentVolume or the nodes cannot be read")]
+    TopologyUnknown,
     #[error("no room for spec.resources on node {node}, and {}", BOUND_VOLUME)]
     BoundNodeFull { node: String },
     #[error("a cordon, a taint or spec.podTemplate excludes node {node}, and {}", BOUND_VOLUME)]

@@ -12,6 +12,7 @@ use crate::operator::runtime::kubernetes::objects::resources::{self, with_defaul
 use crate::operator::runtime::kubernetes::objects::{containers, pods, quota, scheduling};
 use crate::operator::runtime::kubernetes::observation::nodes;
 use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
+use crate::planner::state::Topology;
 use crate::planner::step::StartMode;
 use k8s_openapi::api::core::v1::{
     LimitRange, Node, PersistentVolumeClaim, Pod, PodSpec, ResourceQuota, ResourceRequirements,
@@ -129,7 +130,11 @@ impl Preflight<'_> {
     /// The only node on which the volume of a member can be used, if it is bound to one.
     pub(crate) async fn only_node(&mut self, member: &str) -> Result<Option<String>, Failure> {
         let claim = self.writer.api::<PersistentVolumeClaim>().get(member).await?;
-        Ok(self.observer.binding(&claim).await.host)
+        let binding = self.observer.binding(&claim).await;
+        if binding.topology == Topology::Unknown {
+            return Err(Veto::TopologyUnknown.into());
+        }
+        Ok(binding.host)
     }
 
     /// Fails unless a node could run the next pod of a member.
