@@ -131,19 +131,21 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     archive.lag_seconds = recorded.and_then(|recorded| i64::try_from(now.since(recorded).as_secs()).ok());
 
     // The warning reports that archiving has stopped, which cannot happen before the first revision is archived.
-    let is_expected = archive.revision.is_none()
-        || matches!(
-            reason.parse(),
-            Ok(ConditionReason::Recording
-                | ConditionReason::Starting
-                | ConditionReason::SnapshotNeeded
-                | ConditionReason::NoReport)
-        );
-    let failure = (!is_expected && reason != before.reason)
+    let has_stopped = archive.revision.is_some() && is_failure(value, &reason);
+    let failure = (has_stopped && reason != before.reason)
         .then(|| Event::warning(EventReason::ArchivingFailed, message.as_str()));
     let event = new_gap(object.archive(), archive).or(failure);
     set_condition(status, ConditionType::Archiving, value, &reason, &message, now);
     Ok((Some(interval), event))
+}
+
+/// Whether the condition reports a failure, as opposed to a caveat or a wait.
+fn is_failure(value: ConditionStatus, reason: &str) -> bool {
+    let is_waiting = matches!(
+        reason.parse(),
+        Ok(ConditionReason::Starting | ConditionReason::SnapshotNeeded | ConditionReason::NoReport)
+    );
+    value != ConditionStatus::True && !is_waiting
 }
 
 /// Stops the recorder of a policy that is suspended or not continuous. Returns when to check that it is gone.
@@ -357,5 +359,23 @@ fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Kno
         identity: identity.filter(|identity| identity.uid.is_some()),
         version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
         unusable: names(Phase::Unusable).filter(is_here).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn caveats_and_waits_are_not_failures() {
+        for (value, reason, expected) in [
+            (ConditionStatus::True, ConditionReason::Recording, false),
+            (ConditionStatus::True, ConditionReason::ClockDiffers, false),
+            (ConditionStatus::False, ConditionReason::SnapshotNeeded, false),
+            (ConditionStatus::Unknown, ConditionReason::NoReport, false),
+            (ConditionStatus::Unknown, ConditionReason::PodBlocked, true),
+        ] {
+            assert_eq!(is_failure(value, reason.as_ref()), expected, "{reason}");
+        }
     }
 }
