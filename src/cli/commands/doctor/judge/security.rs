@@ -122,7 +122,10 @@ pub(super) fn separate_ca(facts: &Facts) -> Finding {
         ),
         _ if has_kubeadm_ca_name => (Verdict::Fail, format!("issued by {issuer}, the Kubernetes CA")),
         Some(false) => (Verdict::Pass, format!("issued by {issuer}")),
-        None if issuers.is_empty() => (Verdict::Fail, "there are no certificates".to_owned()),
+        None if issuers.is_empty() && serves_plain_text(facts) => {
+            (Verdict::Fail, "there are no certificates".to_owned())
+        }
+        None if issuers.is_empty() => (Verdict::Unseen, "no member's certificate could be read".to_owned()),
         None if facts.managed.is_some() => (Verdict::Pass, format!("issued by {issuer}, this cluster's CA")),
         None => (
             Verdict::Unseen,

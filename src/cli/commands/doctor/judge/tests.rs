@@ -376,6 +376,17 @@ const FAULTS: &[Fault] = &[
         ],
     ),
     (
+        "unreadable certificates",
+        |f| {
+            f.members.iter_mut().for_each(|member| member.certificate = None);
+            f.shares_kubernetes_ca = None;
+        },
+        &[
+            ("30 days", Verdict::Unseen, "TLS"),
+            ("PKI", Verdict::Unseen, "--kubernetes-cacert"),
+        ],
+    ),
+    (
         "no client certificates",
         |f| f.members[0].anonymous = AnonymousAccess::Allowed,
         &[("must present", Verdict::Fail, "--client-cert-auth")],
