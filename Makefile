@@ -43,8 +43,9 @@ demo: ## show failures, a repair, a backup and a restore on this machine
 # The unit tests that wait for sockets, disks or real time.
 WAITING_TESTS = listener:: peer::tests run::tests read_threads:: local::lock:: summary_has_the_hash_of_a_member
 
+# The operator's simulator has no unit tests, but `--lib` would compile it again.
 quick: ## run the deterministic tests, which start no servers
-	cargo test --workspace --quiet --lib --test deterministic -- $(addprefix --skip ,$(WAITING_TESTS))
+	cargo test --workspace --exclude simulator-operator --quiet --lib --test deterministic -- $(addprefix --skip ,$(WAITING_TESTS))
 
 test: ## run the tests that need only Rust, except the longest simulations
 	cargo test --workspace
