@@ -6,7 +6,7 @@
 //! - Every method is authorized in one place, by [`crate::auth::policy`], before its handler runs.
 
 mod auth;
-mod call;
+pub(crate) mod call;
 mod clients;
 mod cluster;
 mod concurrency;

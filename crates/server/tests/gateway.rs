@@ -1,8 +1,9 @@
 //! The JSON gateway, and other HTTP endpoints for clients.
 
 use crate::fixture::member::{HttpResponse, TestMember};
-use proto::etcdserverpb::RangeRequest;
+use futures_util::future::join_all;
 use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::{PutRequest, RangeRequest};
 use serde_json::{Value, json};
 use test_support::TIMEOUT;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -108,6 +109,82 @@ async fn streams_return_one_json_object_per_line() {
     let response = member.post("/v3/lease/keepalive", "", &keepalive).await;
     let line = parse(response.body.lines().next().unwrap());
     assert_eq!((response.status, &line["result"]["TTL"]), (200, &json!("60")));
+    member.stop().await;
+}
+
+/// The response to a streaming call, which a client reads chunk by chunk.
+struct Chunks(BufReader<TcpStream>);
+
+impl Chunks {
+    async fn open(member: &TestMember, path: &str, body: &str) -> Chunks {
+        let mut socket = TcpStream::connect(("127.0.0.1", member.port)).await.unwrap();
+        let length = body.len();
+        let request = format!("POST {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{body}");
+        socket.write_all(request.as_bytes()).await.unwrap();
+
+        let mut chunks = Chunks(BufReader::new(socket));
+        while !chunks.line().await.is_empty() {}
+        chunks
+    }
+
+    async fn line(&mut self) -> String {
+        let mut line = String::new();
+        let read = tokio::time::timeout(TIMEOUT, self.0.read_line(&mut line)).await;
+        read.unwrap().unwrap();
+        line.trim_end().to_owned()
+    }
+
+    /// Fails unless the next chunk is exactly one response. Returns `None` at the end of the body.
+    async fn next(&mut self) -> Option<Value> {
+        let len = usize::from_str_radix(&self.line().await, 16).unwrap();
+        let mut chunk = vec![0; len + "\r\n".len()];
+        self.0.read_exact(&mut chunk).await.unwrap();
+        (len > 0).then(|| serde_json::from_slice::<Value>(&chunk).unwrap()["result"].take())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_chunk_of_a_stream_is_one_response() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    let put = async |value_bytes: usize| {
+        let request = PutRequest {
+            key: "a".into(),
+            value: vec![b'\n'; value_bytes].into(),
+            ..PutRequest::default()
+        };
+        member.kv().put(request).await.unwrap();
+    };
+
+    // The watch first catches up, and then follows concurrent writes.
+    let sizes = [3, 3, 30_000, 3, 60_000, 900_000, 3, 3];
+    join_all(sizes.map(&put)).await;
+    let create = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
+    let mut watch = Chunks::open(&member, "/v3/watch", create).await;
+    join_all(sizes.map(&put)).await;
+    let mut received = Vec::new();
+    while received.len() < 2 * sizes.len() {
+        let response = watch.next().await.unwrap();
+        let events = response["events"].as_array().into_iter().flatten();
+        received.extend(events.map(|event| event["kv"]["value"].as_str().unwrap().len() / 4 * 3));
+    }
+    let mut written = sizes.repeat(2);
+    written.sort_unstable();
+    received.sort_unstable();
+    assert_eq!(received, written);
+
+    member.post("/v3/lease/grant", "", r#"{"ID":7,"TTL":60}"#).await;
+    let mut renewals = Chunks::open(&member, "/v3/lease/keepalive", &r#"{"ID":7}"#.repeat(20)).await;
+    for _ in 0..20 {
+        assert_eq!(renewals.next().await.unwrap()["TTL"], "60");
+    }
+
+    let mut snapshot = Chunks::open(&member, "/v3/maintenance/snapshot", "{}").await;
+    let mut base64_length = 0;
+    while let Some(response) = snapshot.next().await {
+        base64_length += response["blob"].as_str().unwrap().len();
+    }
+    assert!(base64_length > written.iter().sum(), "{base64_length}");
     member.stop().await;
 }
 

@@ -40,7 +40,7 @@ pub(super) fn current_record() -> Arc<CallRecord> {
     RECORD.try_with(Clone::clone).ok().flatten().unwrap_or_default()
 }
 
-pub(super) fn status(error: Error) -> Status {
+pub(crate) fn status(error: Error) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.to_string())
 }
 

@@ -8,6 +8,7 @@
 
 mod frames;
 pub mod json;
+mod lines;
 mod routes;
 mod transcoder;
 
@@ -25,6 +26,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use self::frames::JsonResponses;
+use self::lines::JsonLines;
 use crate::grpc::Grpc;
 use crate::grpc::descriptors::POOL;
 use crate::listener::Connection;
@@ -39,6 +41,7 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 #[derive(Debug, Clone)]
 pub struct Gateway {
     member: Arc<Member>,
+    connection: Arc<Connection>,
     grpc: Grpc,
     body_bytes_max: usize,
 }
@@ -49,14 +52,15 @@ pub(super) fn is_gateway(path: &str) -> bool {
 
 impl Gateway {
     pub fn new(member: &Arc<Member>, connection: &Connection) -> Gateway {
-        let connection = Connection {
+        let connection = Arc::new(Connection {
             common_name: None,
             ..connection.clone()
-        };
+        });
         let request_bytes = usize::try_from(member.config.max_request_bytes).unwrap_or(usize::MAX);
         Gateway {
             member: member.clone(),
-            grpc: Grpc::new(member.clone(), Arc::new(connection)),
+            grpc: Grpc::new(member.clone(), connection.clone()),
+            connection,
             body_bytes_max: request_bytes.saturating_mul(JSON_FACTOR).max(1 << 20),
         }
     }
@@ -106,7 +110,7 @@ impl Gateway {
 
         let responses = JsonResponses::new(self.member.clone(), self.grpc.call(call).await, &method);
         if method.is_server_streaming() {
-            Ok(stream(responses).await)
+            Ok(stream(JsonLines::new(self.member.clone(), self.connection.clone(), responses)).await)
         } else {
             unary(responses).await
         }
@@ -217,8 +221,8 @@ async fn unary(mut responses: JsonResponses) -> Result<Response<Body>, Status> {
 }
 
 /// Writes one line per response. The HTTP status is that of the first one, so the headers wait for it.
-async fn stream(mut responses: JsonResponses) -> Response<Body> {
-    match responses.next().await {
+async fn stream(mut lines: JsonLines) -> Response<Body> {
+    match lines.next().await {
         // As in etcd, an empty stream has no content type.
         Ok(None) => Response::new(Body::empty()),
         Err(status) => {
@@ -229,7 +233,7 @@ async fn stream(mut responses: JsonResponses) -> Response<Body> {
             response.headers_mut().insert(CONTENT_TYPE, json);
             response
         }
-        Ok(Some(first)) => typed(responses.into_body(first)),
+        Ok(Some(first)) => typed(lines.into_body(first)),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Converts the response frames of a gRPC call to JSON.
 //!
 //! Invariants:
-//! - The text of a failed call ends with its status, whether that was in the headers or in the trailers.
+//! - A failed call ends with its status, whether that was in the headers or in the trailers.
 //! - Text keeps the frame from which it was made, so the response sees how fast the HTTP client reads.
 
 use std::sync::Arc;
@@ -16,7 +16,6 @@ use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::json;
 use super::transcoder::{Transcoder, WHOLE_BYTES_MAX};
 use crate::member::Member;
 
@@ -79,6 +78,11 @@ impl JsonResponses {
         self.transcoder.lock().is_within_message()
     }
 
+    /// The size of the part of the current message that has not been converted.
+    pub fn unconverted_bytes(&self) -> usize {
+        self.transcoder.lock().unconverted_bytes()
+    }
+
     async fn convert(&mut self, frame: Bytes) -> Result<Bytes, Status> {
         let is_large = frame.len() > WHOLE_BYTES_MAX || self.is_within_message();
         let transcoder = self.transcoder.clone();
@@ -95,14 +99,10 @@ impl JsonResponses {
         convert()
     }
 
-    /// A body with `first` and the remaining text. An error within a message aborts it, so that it looks incomplete.
+    /// A body with `first` and the rest of a unary response. An error aborts it, so that it looks incomplete.
     pub fn into_body(self, first: Bytes) -> Body {
         let rest = futures_util::stream::unfold(self, async |mut responses| {
-            let text = match responses.next().await.transpose()? {
-                Err(status) if !responses.is_within_message() => Ok(json::line("error", &json::status(&status))),
-                other => other,
-            };
-            Some((text, responses))
+            Some((responses.next().await.transpose()?, responses))
         });
         let text = tokio_stream::once(Ok(first)).chain(rest).fuse();
         Body::new(StreamBody::new(text.map(|text| text.map(Frame::data))))

@@ -56,6 +56,11 @@ impl Transcoder {
         !self.open.is_empty()
     }
 
+    /// The size of the part of the current message that has not been converted.
+    pub fn unconverted_bytes(&self) -> usize {
+        self.value_bytes + self.open.iter().map(|message| message.bytes).sum::<usize>()
+    }
+
     /// Returns the text that the next data completes.
     pub fn push(&mut self, data: &[u8]) -> Result<Vec<u8>, Status> {
         self.unread.extend_from_slice(data);
