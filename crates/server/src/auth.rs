@@ -97,18 +97,23 @@ impl Authentication {
         })
     }
 
-    /// Identifies the caller by token, or else by certificate. The entry that created a simple token may not be applied
-    /// here yet, so this waits for it.
+    /// Identifies the caller by token, or else by certificate. Another member may have issued a simple token whose
+    /// entry is not applied here yet, so an unknown one is rejected only after a wait for that entry.
     pub async fn caller(&self, credentials: &Credentials<'_>, handle: &Handle, now: Duration) -> Caller {
-        if !self.table.is_enabled() {
-            return Caller::AuthDisabled;
+        let caller = self.identify(credentials, now);
+        if !matches!(caller, Caller::InvalidToken) {
+            return caller;
         }
-        if let (Tokens::Simple, Some(index)) = (
-            &self.tokens,
-            credentials.metadata.token_text().and_then(tokens::index_of),
-        ) {
-            // After a timeout the lookup below rejects the token.
-            handle.wait_applied(index).await.ok();
+
+        let index = credentials.metadata.token_text().and_then(tokens::index_of);
+        if let (Tokens::Simple, Some(index)) = (&self.tokens, index) {
+            tokio::select! {
+                biased;
+                // After a timeout the lookup below rejects the token.
+                _ = handle.wait_applied(index) => {}
+                // The entry may never come, for example if the token is older than a restore.
+                Ok(()) = handle.read_barrier() => {}
+            }
         }
         self.caller_without_wait(credentials, now)
     }

@@ -29,3 +29,4 @@ mod renewals;
 mod salvage;
 mod sessions;
 mod shutdown;
+mod tokens;

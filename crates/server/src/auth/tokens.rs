@@ -1,7 +1,7 @@
 //! Auth tokens (`--auth-token`): simple ones, which every member keeps in memory, and JWTs, which are not stored.
 //!
-//! Invariant: a simple token is random letters, drawn before the entry is proposed, and the entry's index, so every
-//! member derives the same token from the entry.
+//! Invariant: a simple token is random letters, drawn before the entry is proposed, and the index that precedes the
+//! entry, so every member derives the same token from the entry.
 
 use std::time::Duration;
 
@@ -84,8 +84,8 @@ impl Tokens {
 
 /// The index of the entry that created a simple token.
 pub fn index_of(token: &str) -> Option<u64> {
-    let (_, index) = token.split_once('.')?;
-    index.parse().ok()
+    let (_, preceding_index) = token.split_once('.')?;
+    preceding_index.parse::<u64>().ok()?.checked_add(1)
 }
 
 #[cfg(test)]
@@ -119,7 +119,7 @@ mod tests {
             a.len() == 16 && a.chars().all(|c| c.is_ascii_alphabetic()) && a != b,
             "{a} {b}"
         );
-        assert_eq!(index_of("abc.17"), Some(17));
+        assert_eq!(index_of("abc.17"), Some(18));
         assert_eq!(
             (index_of("abc"), index_of("a.b.3"), index_of("a.-1")),
             (None, None, None)
