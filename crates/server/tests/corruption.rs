@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use crate::fixture::cluster::Cluster;
 use crate::fixture::process::quorate;
 use proto::etcdserverpb::kv_client::KvClient;
-use proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, CompactionRequest, RangeRequest};
+use proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
 use test_support::{eventually, tool};
 
 const VALUE: &[u8] = b"a value that is unique in the database: good";
@@ -34,22 +33,6 @@ fn corrupt(cluster: &Cluster, n: usize) {
     std::fs::write(&path, database).unwrap();
 }
 
-async fn alarms(cluster: &Cluster, n: usize) -> Vec<AlarmMember> {
-    let mut client = MaintenanceClient::new(cluster.channel(n));
-    let response = client.alarm(AlarmRequest::default()).await;
-    response
-        .map(|response| response.into_inner().alarms)
-        .unwrap_or_default()
-}
-
-async fn compact(cluster: &Cluster, revision: i64) {
-    let request = CompactionRequest {
-        revision,
-        physical: true,
-    };
-    KvClient::new(cluster.channel(0)).compact(request).await.ok();
-}
-
 /// Corrupts member 2 while member 0 is the leader. The alarm must name member 2, and the cluster must reject writes.
 async fn finds_corrupt_member(programs: [PathBuf; 3], flags: &[&str]) {
     let leader_is_etcd = programs[0] != quorate();
@@ -63,14 +46,14 @@ async fn finds_corrupt_member(programs: [PathBuf; 3], flags: &[&str]) {
         if n == 4 {
             // No compaction deletes the only version of this key, so that every hash includes it.
             cluster.put(0, "corrupted", VALUE).await.unwrap();
-            compact(&cluster, revision).await;
+            cluster.compact(revision).await.ok();
         }
     }
     let revision = cluster.put(0, "corrupted", VALUE).await.unwrap();
-    compact(&cluster, revision - 3).await;
+    cluster.compact(revision - 3).await.ok();
     // Several checks must not raise an alarm.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(alarms(&cluster, 0).await, vec![], "{}", cluster.log(0));
+    assert_eq!(cluster.alarms(0).await, vec![], "{}", cluster.log(0));
     let corrupt_id = cluster.status(2).await.header.unwrap().member_id;
     eventually("member 2 has applied all entries", async || {
         (cluster.status(2).await.raft_applied_index == cluster.status(0).await.raft_applied_index).then_some(())
@@ -91,14 +74,14 @@ async fn finds_corrupt_member(programs: [PathBuf; 3], flags: &[&str]) {
     let found = eventually("the leader raises an alarm", async || {
         // The compaction check needs a new compaction. The write fails once the alarm is raised.
         if let Ok(revision) = cluster.put(0, "key", b"another value").await {
-            compact(&cluster, revision).await;
+            cluster.compact(revision).await.ok();
             // At the revision of a compaction, a peer returns the hash of that compaction, which starts at an earlier
             // revision than the leader's. The periodic check ignores it, in etcd too.
             cluster.put(0, "key", b"another value").await.ok();
         }
         // Leaves time for a check, because etcd only compares the latest compactions.
         tokio::time::sleep(Duration::from_millis(1500)).await;
-        let mut alarms = alarms(&cluster, 1).await;
+        let mut alarms = cluster.alarms(1).await;
         // While a member has not finished a compaction, etcd first raises an alarm without a member (0).
         alarms.retain(|alarm| !leader_is_etcd || alarm.member_id != 0);
         Some(alarms).filter(|alarms| !alarms.is_empty())

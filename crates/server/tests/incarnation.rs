@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::fixture::cluster::restore_member;
 use crate::fixture::member::{HttpResponse, TestMember, http, start, urls};
 use proto::etcdserverpb::lease_client::LeaseClient;
-use proto::etcdserverpb::{AlarmType, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
+use proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
 use server::config::Config;
 use server::start::Server;
 use test_support::{Identity, eventually, initial_cluster};
@@ -65,18 +66,7 @@ impl Cluster {
     /// Replaces the data of a stopped member with a restored snapshot: the database of a member of this cluster.
     fn restore(&self, n: usize, snapshot: &Path) {
         std::fs::remove_dir_all(self.data_dir(n)).unwrap();
-        let config = ctl::snapshot::RestoreConfig {
-            snapshot: snapshot.to_owned(),
-            data_dir: self.data_dir(n),
-            wal_dir: None,
-            initial_cluster: initial_cluster(&self.members),
-            initial_cluster_token: Config::default().initial_cluster_token,
-            initial_advertise_peer_urls: self.members[n].peer.url(),
-            name: self.members[n].name.clone(),
-            skip_hash_check: true,
-            bump_revision: 0,
-        };
-        ctl::snapshot::restore(&config).unwrap();
+        restore_member(&self.members, n, &self.data_dir(n), snapshot);
     }
 
     /// Makes a request to a member's peer URL.
@@ -245,32 +235,6 @@ async fn restored_snapshot_replaces_all_members_or_none() {
         written.map(|last| last + 1)
     );
     tokio::join!(m0.stop(), m1.stop(), m2.stop());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn members_restored_from_different_files_raise_an_alarm() {
-    let cluster = Cluster::new();
-    let [m0, m1, m2] = cluster.start_all().await;
-    put(&m2, "in all files").await;
-    m2.stop().await;
-    put(&m0, "in the newer file").await;
-    tokio::join!(m0.stop(), m1.stop());
-    let [newer, older] = [0, 2].map(|n| {
-        let file = cluster.dir.path().join(format!("{n}.db"));
-        std::fs::copy(cluster.data_dir(n).join("member/snap/db"), &file).unwrap();
-        file
-    });
-
-    for files in [[&newer, &newer, &older], [&older, &older, &newer]] {
-        (0..3).for_each(|n| cluster.restore(n, files[n]));
-        let (m0, m1) = tokio::join!(cluster.start_and_connect(0), cluster.start_and_connect(1));
-        put(&m0, "the first two agree").await;
-
-        let m2 = cluster.start(2).await;
-        let alarm = eventually("an alarm is raised", async || m0.server.member().alarms().pop()).await;
-        assert_eq!(alarm.alarm(), AlarmType::Corrupt);
-        tokio::join!(m0.stop(), m1.stop(), m2.stop());
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

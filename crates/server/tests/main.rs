@@ -26,6 +26,7 @@ mod member;
 mod metrics;
 mod relative_paths;
 mod renewals;
+mod restored_data;
 mod salvage;
 mod sessions;
 mod shutdown;

@@ -14,7 +14,8 @@ pub(super) struct KvHash {
     pub current_revision: i64,
     /// The revision that was hashed.
     pub revision: i64,
-    /// The compaction at which the hash starts; -1 if there was none.
+    /// The compaction at which the hash starts; -1 if there was none. The stored hash of a compaction starts at the
+    /// previous one, so the member's compact revision may be higher.
     pub compact_revision: i64,
 }
 
@@ -22,7 +23,7 @@ pub(super) struct KvHash {
 pub(super) type Hashes = [(u64, Option<KvHash>)];
 
 /// Returns the first corrupt member with the reason. The leader's hash was calculated `before` the peers', and again
-/// `after` them and a linearizable read.
+/// `after` them and a linearizable read. Both are hashes of its latest revision, which start at its compact revision.
 pub(super) fn find_corrupt(
     leader: u64,
     before: KvHash,

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::etcdserverpb::{AlarmType, HashKvResponse};
+use proto::etcdserverpb::{AlarmType, HashKvResponse, Member as ClusterMember};
 
 use super::compare::{self, Comparison, KvHash};
 use crate::handle::Error;
@@ -70,7 +70,7 @@ fn is_leader(member: &Member) -> bool {
 
 async fn check_data(member: &Member) -> Result<(), Error> {
     let before = kv_hash(&member.hash_kv(0).await?);
-    let followers = fetch_hashes(member, before.revision, member.handle.limits().request_timeout).await;
+    let followers = fetch_hashes(member, before.revision).await;
     member.handle.read_barrier().await?;
     let after = kv_hash(&member.hash_kv(0).await?);
     if let Some((id, reason)) = compare::find_corrupt(member.handle.member_id(), before, after, &followers) {
@@ -108,7 +108,7 @@ async fn check_compactions(member: &Member, progress: &mut CompactionProgress) -
         if own.revision <= progress.checked_revision {
             return checked;
         }
-        let followers = fetch_hashes(member, own.revision, member.handle.limits().request_timeout).await;
+        let followers = fetch_hashes(member, own.revision).await;
         // Unreachable followers are listed too, so an empty list means that the leader is the only member.
         if followers.is_empty() {
             return checked;
@@ -180,26 +180,35 @@ pub(super) async fn raise_alarm(member: &Member, id: u64) {
 }
 
 /// Fetches the hashes of all other members at a revision.
-pub(super) async fn fetch_hashes(member: &Member, revision: i64, timeout: Duration) -> Vec<(u64, Option<KvHash>)> {
-    let client = member.transport.client().with_timeout(timeout);
+async fn fetch_hashes(member: &Member, revision: i64) -> Vec<(u64, Option<KvHash>)> {
+    let timeout = member.handle.limits().request_timeout;
     let mut hashes = Vec::new();
     for peer in member.handle.members() {
-        if peer.id == member.handle.member_id() || peer.peer_ur_ls.is_empty() {
-            continue;
+        if peer.id != member.handle.member_id() && !peer.peer_ur_ls.is_empty() {
+            hashes.push((peer.id, fetch_hash(member, &peer, revision, timeout).await));
         }
-        let hash = match client.fetch_hash_kv(&peer.peer_ur_ls, revision).await {
-            Ok(response) => Some(kv_hash(&response)),
-            Err(error) => {
-                tracing::warn!(remote_peer_id = format!("{:x}", peer.id), revision, %error, "failed hash kv request");
-                None
-            }
-        };
-        hashes.push((peer.id, hash));
     }
     hashes
 }
 
-pub(super) fn kv_hash(response: &HashKvResponse) -> KvHash {
+/// Logs the reason if it returns `None`.
+pub(super) async fn fetch_hash(
+    member: &Member,
+    peer: &ClusterMember,
+    revision: i64,
+    timeout: Duration,
+) -> Option<KvHash> {
+    let client = member.transport.client().with_timeout(timeout);
+    match client.fetch_hash_kv(&peer.peer_ur_ls, revision).await {
+        Ok(response) => Some(kv_hash(&response)),
+        Err(error) => {
+            tracing::warn!(remote_peer_id = format!("{:x}", peer.id), revision, %error, "failed hash kv request");
+            None
+        }
+    }
+}
+
+fn kv_hash(response: &HashKvResponse) -> KvHash {
     KvHash {
         hash: response.hash,
         current_revision: response.header.as_ref().map_or(0, |header| header.revision),

@@ -3,21 +3,32 @@
 //!
 //! Invariants:
 //! - Every member checks its peers, because only the one with fewer revisions can tell a difference from a lag.
+//! - Two hashes are compared only if they cover the same revisions.
 //! - A check that cannot be completed raises no alarm.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::etcdserverpb::Member as ClusterMember;
 use replica::state_machine::membership::Member as StoredMember;
 
-use super::compare::{KvHash, find_corrupt};
-use super::monitor::{fetch_hashes, kv_hash, raise_alarm};
+use super::monitor::{fetch_hash, raise_alarm};
 use crate::handle::Error;
 use crate::member::Member;
 
 /// A peer reads its whole database in this time.
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A comparison is retried if the peer had not applied the latest compaction when it hashed its data.
+const ATTEMPTS: u32 = 5;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Copy)]
+enum Verdict {
+    Equal,
+    Different,
+    Unknown,
+}
 
 /// The other members of a cluster that was restored and has not run yet. Empty for any other cluster.
 pub(in crate::start) fn peers(own_id: u64, revision: i64, members: &[StoredMember]) -> Vec<u64> {
@@ -43,35 +54,56 @@ pub(in crate::start) async fn check(member: Arc<Member>, mut unchecked: Vec<u64>
         unchecked.retain(is_awaited);
 
         // A peer that has not joined may still run with the data from before the restore.
-        let mut hashes = fetch_hashes(&member, 0, HASH_TIMEOUT).await;
-        hashes.retain(|(id, _)| !is_awaited(id));
-        for (id, hash) in hashes {
-            // etcd 3.5 does not report which revision it has hashed.
-            let Some(hash) = hash.filter(|hash| hash.revision > 0) else {
-                continue;
-            };
-            let remote_peer_id = format!("{id:x}");
-            match differs(&member, id, hash).await {
-                Ok(false) => {}
-                Ok(true) => {
+        let has_joined = |peer: &&ClusterMember| peer.id != member.handle.member_id() && !is_awaited(&peer.id);
+        for peer in members.iter().filter(has_joined) {
+            let remote_peer_id = format!("{:x}", peer.id);
+            match compare_with(&member, peer).await {
+                Ok(Verdict::Equal) => tracing::info!(remote_peer_id, "a peer has the same restored data"),
+                Ok(Verdict::Different) => {
                     tracing::error!(
                         remote_peer_id,
                         "a peer has other data: restore all members from one snapshot"
                     );
-                    return raise_alarm(&member, id).await;
+                    return raise_alarm(&member, peer.id).await;
                 }
+                Ok(Verdict::Unknown) => tracing::warn!(
+                    remote_peer_id,
+                    "cannot compare restored data with a peer: found no hash of the same revisions"
+                ),
                 Err(error) => tracing::warn!(remote_peer_id, %error, "cannot compare restored data with a peer"),
             }
         }
     }
 }
 
-async fn differs(member: &Member, peer: u64, theirs: KvHash) -> Result<bool, Error> {
-    // After the barrier, this member has applied every entry that the peer had applied.
-    member.handle.read_barrier().await?;
-    if theirs.revision > member.kv.current_revision() {
-        return Ok(true);
+async fn compare_with(member: &Member, peer: &ClusterMember) -> Result<Verdict, Error> {
+    for _ in 0..ATTEMPTS {
+        // etcd 3.5 does not report which revision it has hashed.
+        let theirs = fetch_hash(member, peer, 0, HASH_TIMEOUT).await;
+        let Some(theirs) = theirs.filter(|hash| hash.revision > 0) else {
+            break;
+        };
+
+        // After the barrier, this member has applied every entry that the peer had applied.
+        member.handle.read_barrier().await?;
+        let view = member.kv.view();
+        if theirs.revision > view.current_revision() || theirs.compact_revision > view.compact_revision() {
+            return Ok(Verdict::Different);
+        }
+
+        if theirs.compact_revision == view.compact_revision() {
+            // The view has no stored hashes. That of a compaction at this revision would start at the previous one.
+            let own = member
+                .read_threads
+                .hash(move || view.hash_kv(theirs.revision))
+                .await??;
+            return Ok(if own.hash == theirs.hash {
+                Verdict::Equal
+            } else {
+                Verdict::Different
+            });
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    let own = kv_hash(&member.hash_kv(theirs.revision).await?);
-    Ok(find_corrupt(member.handle.member_id(), own, own, &[(peer, Some(theirs))]).is_some())
+    Ok(Verdict::Unknown)
 }
