@@ -24,6 +24,7 @@ mod incarnation;
 mod kv_paths;
 mod member;
 mod metrics;
+mod misaddressed;
 mod relative_paths;
 mod renewals;
 mod restored_data;

@@ -54,7 +54,7 @@ pub enum Error {
     MemberNotFound,
     #[error("etcdserver: can only promote a learner member")]
     MemberNotLearner,
-    /// A raft message addressed to another member; answered with 403 (etcd etcdserver/server.go Process).
+    /// A raft message addressed to another member; answered with 412, because etcd's 403 would stop the sender.
     #[error("cannot process message to mismatch member")]
     MismatchedMember,
     /// A raft message from a removed member; answered with 403, upon which the sender shuts down.

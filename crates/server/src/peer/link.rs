@@ -17,7 +17,6 @@ mod redial;
 mod state;
 mod stream;
 
-use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -41,7 +40,7 @@ pub struct Shared {
     pub incarnations: Incarnations,
     /// Set once, before the first link is created.
     pub handle: OnceLock<Handle>,
-    /// Called when a peer reports that this member was removed from the cluster (410 or 403).
+    /// Called when a peer reports that this member was removed from the cluster (410 on a stream).
     pub on_removed: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -181,8 +180,4 @@ impl Drop for Link {
         self.message_queue.close();
         self.msgapp_queue.close();
     }
-}
-
-fn removed_error() -> io::Error {
-    io::Error::other("the peer reports that this member was removed from the cluster")
 }

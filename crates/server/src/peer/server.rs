@@ -3,8 +3,8 @@
 //! Invariants:
 //! - Every response carries the version and cluster headers, errors included: a Go peer reads a missing version as
 //!   2.0.0.
-//! - 410 on a stream and 403 on a POST make a Go peer shut down, so only removed members get them. As in etcd, a
-//!   message for another member also gets a 403.
+//! - 410 on a stream and 403 on a POST make a Go peer shut down, so only removed members get them. A request for
+//!   another member gets a 412, whoever sent it.
 //! - No request can panic this member: malformed ones get a 400, too large ones a 413.
 
 mod api;

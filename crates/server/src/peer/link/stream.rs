@@ -69,7 +69,9 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
             (state.shared.on_removed)();
             // This member was removed. The pause delays the next attempt, which would get the same response.
             sleep(READ_TIMEOUT).await;
-            Err(super::removed_error())
+            Err(io::Error::other(
+                "the peer reports that this member was removed from the cluster",
+            ))
         }
         status => {
             let body = timeout(READ_TIMEOUT, response.into_body().collect()).await?;

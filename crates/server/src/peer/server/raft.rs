@@ -9,7 +9,7 @@ use proto::raftpb::Message;
 use super::response::{HttpError, Response, bad_request, empty, not_started, read_body};
 use crate::handle::Error;
 use crate::peer::codec::StreamKind;
-use crate::peer::protocol::{TO_HEADER, header};
+use crate::peer::protocol::{TO_HEADER, id_header};
 use crate::peer::transport::Transport;
 use crate::peer::{progress, snapshot};
 
@@ -28,6 +28,10 @@ impl Transport {
             _ => return Err(not_found("invalid path")),
         };
         let from = u64::from_str_radix(from, 16).map_err(|_| not_found("invalid from"))?;
+
+        if id_header(headers, TO_HEADER) != Some(self.client().identity().member_id) {
+            return Err(misaddressed());
+        }
         if self.is_removed(from) {
             return Err(HttpError(StatusCode::GONE, "removed member".into()));
         }
@@ -35,10 +39,7 @@ impl Transport {
             self.add_unknown_sender(headers);
             return Err(not_found("error sender not found"));
         };
-        let to = header(headers, TO_HEADER).unwrap_or_default();
-        if to != format!("{:x}", self.client().identity().member_id) {
-            return Err(HttpError(StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
-        }
+
         tracing::debug!(peer = format!("{from:x}"), stream = kind.path(), "attached a stream");
         link.set_active();
         Ok(Response::new(link.queue(kind).attach().boxed_unsync()))
@@ -86,9 +87,14 @@ impl Transport {
     }
 }
 
+fn misaddressed() -> HttpError {
+    HttpError(StatusCode::PRECONDITION_FAILED, "to field mismatch".into())
+}
+
 fn not_delivered(error: &Error) -> HttpError {
     match error {
-        Error::MismatchedMember | Error::RemovedMember => HttpError(StatusCode::FORBIDDEN, error.to_string()),
+        Error::MismatchedMember => misaddressed(),
+        Error::RemovedMember => HttpError(StatusCode::FORBIDDEN, error.to_string()),
         _ => HttpError(
             StatusCode::INTERNAL_SERVER_ERROR,
             "error processing raft message".into(),
