@@ -109,6 +109,8 @@ struct UnfinishedHeaders {
     stream: u32,
     is_last: bool,
     block: Vec<u8>,
+    /// Includes the heads of the CONTINUATION frames, so that endless empty ones reach the limit too.
+    wire_bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

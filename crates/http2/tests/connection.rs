@@ -17,6 +17,7 @@ const CONTINUATION: u8 = 9;
 
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
+const PADDED: u8 = 8;
 const LIMIT: usize = 1 << 20;
 
 const REQUEST: [(&str, &str); 5] = [
@@ -270,6 +271,28 @@ fn splits_large_headers() {
     let mut fields = Fields::default();
     Decoder::default().decode(&trailers, LIMIT, &mut fields).expect("valid");
     assert_eq!(fields.list[1].value, message);
+}
+
+#[test]
+fn header_blocks_may_have_empty_frames() {
+    let frames = [
+        frame(HEADERS, END_STREAM, 1, &[]),
+        frame(CONTINUATION, 0, 1, &[]),
+        frame(CONTINUATION, 0, 1, &block(&REQUEST)),
+        frame(CONTINUATION, END_HEADERS, 1, &[]),
+    ];
+    assert_eq!(Client::new().send(&frames.concat()).expect("valid"), ["request 1 true"]);
+}
+
+#[test]
+fn padding_is_returned_to_the_window() {
+    let mut client = Client::new();
+    client.send(&request(1, 0)).expect("valid");
+
+    let padding = frame(DATA, PADDED, 1, &[[199].as_slice(), &[0; 199]].concat());
+    assert!(client.send(&padding.repeat(6)).expect("valid").is_empty());
+    let update = (WINDOW_UPDATE, 0, 1, 600_u32.to_be_bytes().to_vec());
+    assert_eq!(client.frames(), [update.clone(), update]);
 }
 
 #[test]
@@ -530,7 +553,7 @@ fn other_mistakes_end_the_connection() {
     for (name, input, code) in [
         ("data on stream 0", frame(DATA, 0, 0, b"a"), ErrorCode::Protocol),
         ("data on an idle stream", frame(DATA, 0, 9, b"a"), ErrorCode::Protocol),
-        ("padding", frame(DATA, 8, 1, b"\x05abc"), ErrorCode::Protocol),
+        ("padding", frame(DATA, PADDED, 1, b"\x05abc"), ErrorCode::Protocol),
         ("even stream", request(2, 0), ErrorCode::Protocol),
         (
             "used stream",
@@ -610,7 +633,7 @@ fn other_mistakes_end_the_connection() {
         ),
         (
             "endless headers",
-            [half, frame(CONTINUATION, 0, 3, &[])].concat(),
+            [half, frame(CONTINUATION, 0, 3, &[]).repeat(2000)].concat(),
             ErrorCode::EnhanceYourCalm,
         ),
         ("invalid headers", frame(HEADERS, 4, 3, &[0x80]), ErrorCode::Compression),

@@ -112,8 +112,6 @@ impl Connection {
             return Ok(None);
         };
         stream.receive_window -= payload.len() as i64;
-        // The caller never sees the padding, so it is released here.
-        stream.released += (payload.len() - data.len()) as u32;
 
         let error = if !stream.is_receiving {
             Some(ErrorCode::StreamClosed)
@@ -130,6 +128,9 @@ impl Connection {
         }
 
         stream.is_receiving = !is_last;
+        // The caller never sees the padding, so it is released here.
+        let padding = payload.len() - data.len();
+        stream.release(head.stream, padding, self.config.stream_window, &mut self.output);
         Ok((is_last || !data.is_empty()).then_some(Event::Data {
             stream: head.stream,
             data,
@@ -163,6 +164,7 @@ impl Connection {
             stream: head.stream,
             is_last,
             block: block.to_vec(),
+            wire_bytes: block.len(),
         });
         Ok(None)
     }
@@ -172,8 +174,9 @@ impl Connection {
             return Err(ConnectionError::protocol("unexpected CONTINUATION frame"));
         };
         headers.block.extend_from_slice(payload);
-        // Compressed fields are smaller than the list that they make. Empty frames would never reach the limit.
-        if headers.block.len() > self.config.header_list_bytes_max as usize || payload.is_empty() {
+        headers.wire_bytes += frame::HEAD_BYTES + payload.len();
+        // Compressed fields are smaller than the list that they make.
+        if headers.wire_bytes > self.config.header_list_bytes_max as usize {
             return Err(ConnectionError::new(
                 ErrorCode::EnhanceYourCalm,
                 "a header block is too large",
