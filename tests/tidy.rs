@@ -20,7 +20,17 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("replica", &["raft", "wal", "state-machine", "disk", "proto", "mutant"]),
     (
         "server",
-        &["replica", "http2", "disk", "proto", "tls", "user-text", "load", "ctl"],
+        &[
+            "replica",
+            "http2",
+            "disk",
+            "proto",
+            "tls",
+            "user-text",
+            "load",
+            "mutant",
+            "ctl",
+        ],
     ),
     ("planner", &["mutant"]),
     ("api", &["planner", "user-text"]),

@@ -6,6 +6,8 @@
 //! - A bug is planted for one thread, so that parallel simulations do not affect each other. The environment variable `QUORATE_MUTANT`
 //!   plants one for the whole process, for tests that must fail with it.
 
+pub mod failpoint;
+
 macro_rules! bugs {
     ($($(#[$doc:meta])* $list:ident: $($bug:ident)*;)*) => {
         /// What the program does wrong while the bug is planted.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use disk::Disk;
 use mutant::Bug;
+use mutant::failpoint::{self, Point};
 use proto::raftpb::{Entry, HardState, Message, Snapshot};
 use proto::walpb;
 use wal::{Snapshotter, Wal};
@@ -119,7 +120,9 @@ impl<D: Disk> LogWriter<D> {
                     self.wal.append(&job.hard_state, &[])?;
                     self.wal.sync()?;
                 }
+                failpoint::reach(Point::BeforeSaveSnapshot);
                 self.save_snapshot(snapshot)?;
+                failpoint::reach(Point::AfterSaveSnapshot);
                 // The commit index makes the snapshot's record valid, so it is written before the entries that follow.
                 // Otherwise a power cut between the two would leave a gap in the log.
                 let hard_state = HardState {
@@ -129,11 +132,13 @@ impl<D: Disk> LogWriter<D> {
                 self.wal.append(&hard_state, &[])?;
             }
 
+            failpoint::reach(Point::BeforeLogWrite);
             due |= self.wal.append(&job.hard_state, &job.entries)?;
             if let Some(snapshot) = &job.received {
                 // The hard state must be durable before the segments with the old one are removed (etcd #10219).
                 self.wal.sync()?;
                 self.release_before(snapshot)?;
+                failpoint::reach(Point::AfterLogRelease);
             }
 
             // On a slow disk, a newer snapshot from the leader may have been recorded first.
@@ -161,6 +166,7 @@ impl<D: Disk> LogWriter<D> {
             self.make_space(&result)?;
             result?;
             self.sync_due = false;
+            failpoint::reach(Point::AfterLogSync);
         } else {
             // Until the next database commit, only this commit index tells a restore which entries to replay.
             self.wal.write_pending()?;

@@ -76,7 +76,7 @@ fn print(text: &str) {
 }
 
 fn serve(config: Config, notices: &[Notice]) -> ExitCode {
-    if let Err(error) = crate::logging::init(&config) {
+    if let Err(error) = crate::logging::init(&config).and_then(|()| crate::failpoints::init()) {
         eprintln!("{error}");
         return ExitCode::FAILURE;
     }

@@ -4,6 +4,7 @@ mod admission;
 pub mod auth;
 pub mod clients;
 pub mod config;
+mod failpoints;
 mod files;
 pub mod grpc;
 pub mod handle;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
+use mutant::failpoint::{self, Point};
 use proto::etcdserverpb::{self, LeaseCheckpoint};
 use proto::raftpb::{ConfState, Entry};
 
@@ -339,7 +340,9 @@ impl<D: Disk> StateMachine<D> {
         if self.backend.is_committing() || self.is_applying() {
             return None;
         }
+        failpoint::reach(Point::BeforeWritePosition);
         self.write_position();
+        failpoint::reach(Point::AfterWritePosition);
         self.backend.freeze()
     }
 

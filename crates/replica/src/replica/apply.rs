@@ -1,6 +1,7 @@
 //! Applies committed entries to the state and reports their results.
 
 use disk::Disk;
+use mutant::failpoint::{self, Point};
 use proto::raftpb::{Entry, Message};
 use state_machine::{ApplyOutcome, Error, Uptime};
 
@@ -72,7 +73,10 @@ impl<D: Disk> Replica<D> {
             let entry = task.entries.as_slice()[0].clone();
             match entry.r#type {
                 0 => work += self.apply_normal(&entry, applies_all, now)?,
-                _ => self.apply_conf_change(&entry)?,
+                _ => {
+                    failpoint::reach(Point::BeforeConfChange);
+                    self.apply_conf_change(&entry)?;
+                }
             }
             // A long entry stays in the queue until its last step.
             if !self.state.is_applying() {

@@ -1,6 +1,7 @@
 //! What raft wants to store, as jobs for the log writer, and what may happen once they are durable.
 
 use disk::Disk;
+use mutant::failpoint::{self, Point};
 use proto::raftpb::{HardState, Message, Snapshot};
 use state_machine::Uptime;
 
@@ -117,7 +118,9 @@ impl<D: Disk> Replica<D> {
         }
         let storage = self.raft.storage_mut();
         if let Some(snapshot) = &job.received {
+            failpoint::reach(Point::BeforeApplySnapshot);
             storage.apply_snapshot(snapshot.clone()).map_err(raft::Error::from)?;
+            failpoint::reach(Point::AfterApplySnapshot);
         }
         storage.append(&job.entries).map_err(raft::Error::from)?;
         if job.hard_state != HardState::default() {

@@ -14,6 +14,7 @@ use std::path::Path;
 use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
+use mutant::failpoint::{self, Point};
 use proto::raftpb::{Entry, Message, Snapshot, SnapshotMetadata};
 use raft::tracker::ProgressState;
 use raft::{MemoryStorage, SnapshotStatus, StorageError};
@@ -201,9 +202,10 @@ impl<D: Disk> Replica<D> {
     fn start_defragment_step(&mut self) {
         let (db, pages) = (self.state.backend().db().clone(), self.config.defragment_pages);
         self.start_database_job(JobKind::Defragment(Box::new(move || {
-            db.compact_step(pages)
-                .map(|progress| progress.done)
-                .map_err(|error| error.to_string())
+            failpoint::reach(Point::BeforeDefragmentStep);
+            let progress = db.compact_step(pages).map_err(|error| error.to_string())?;
+            failpoint::reach(Point::AfterDefragmentStep);
+            Ok(progress.done)
         })));
     }
 
@@ -365,6 +367,7 @@ impl<D: Disk> Replica<D> {
         let index = index_of(snapshot);
         let received = self.snapshotter.database_path(index);
         let path = self.config.database();
+        failpoint::reach(Point::BeforeOpenSnapshot);
         self.disk
             .rename(&received, &path)
             .map_err(Fatal::io("renaming", &received))?;

@@ -14,6 +14,7 @@ mod watchers;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use mutant::failpoint::{self, Point};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::watch_server::Watch;
 use proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -156,6 +157,9 @@ impl Session {
                 if let Some(lag) = &mut self.lag {
                     lag.sent(Instant::now(), &self.call.client, &event.kv.key, message.len as u64);
                 }
+            }
+            if let Some(delay) = failpoint::reach_without_sleep(Point::BeforeWatchResponse) {
+                tokio::time::sleep(delay).await;
             }
             self.call.sent();
             self.output.write(message).await?;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use disk::RealDisk;
+use mutant::failpoint::{self, Point};
 use proto::etcdserverpb::Member;
 use replica::Output;
 use replica::state_machine::membership;
@@ -21,6 +22,13 @@ const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 impl RunLoop {
     pub(super) fn handle_output(&mut self, output: Output<RealDisk>) {
         log_messages::output(&output, &self.replica);
+        // A single member has no messages. It is at the same step when it passes its entries to the log.
+        match (&output, self.replica.is_leader()) {
+            (Output::Send(_) | Output::Persist(_), true) => failpoint::reach(Point::BeforeLeaderSend),
+            (Output::Send(_), false) => failpoint::reach(Point::BeforeFollowerSend),
+            _ => {}
+        }
+
         match output {
             // If a worker thread has ended, its error is waiting in the command queue.
             Output::Persist(job) => {

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use disk::Disk;
+use mutant::failpoint::{self, Point};
 
 use super::storage_error;
 use super::table::Tables;
@@ -40,7 +41,10 @@ impl<D: Disk> CommitJob<D> {
     /// - [`Error::DiskFull`]: nothing has changed. Run the job again once there is space.
     /// - [`Error::Storage`]: the content of the disk is unknown and the member must stop.
     pub fn run(&self) -> Result<CommitResult<D>, Error> {
+        failpoint::reach(Point::BeforeTransaction);
         let mut tx = self.db.write().map_err(storage_error)?;
+        failpoint::reach(Point::AfterTransactionStart);
+
         tx.set_fill_percent(Bucket::Key.name(), KEY_FILL_PERCENT)
             .map_err(storage_error)?;
         for bucket in Bucket::ALL {
@@ -51,7 +55,10 @@ impl<D: Disk> CommitJob<D> {
                     .map_err(storage_error)?;
             }
         }
+
+        failpoint::reach(Point::BeforeCommit);
         tx.commit().map_err(storage_error)?;
+        failpoint::reach(Point::AfterCommit);
         Ok(CommitResult {
             file: self.db.read().map_err(storage_error)?,
         })

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use disk::Disk;
+use mutant::failpoint::{self, Point};
 
 use super::hash::KvHasher;
 use super::revision::Revision;
@@ -183,11 +184,14 @@ impl<D: Disk> Store<D> {
 
         // The marker follows the last deletions, so that a restart resumes an unfinished compaction.
         let revision = piece.compaction.revision;
+        failpoint::reach(Point::BeforeFinishCompaction);
         backend.put(
             Bucket::Meta,
             Bytes::from_static(FINISHED_COMPACT),
             Revision::start_of(revision).encode(),
         );
+        failpoint::reach(Point::AfterFinishCompaction);
+
         // The hash of a compaction that was resumed after a restart lacks the records deleted before. It would differ
         // from the other members' hashes, so it is not kept.
         if let Phase::Records(_, hasher) = &piece.compaction.phase
