@@ -21,12 +21,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 \
-  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days ageing conformance
+  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days ageing conformance robustness
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo quick test lint \
-  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days ageing bench bench-volumes bench-size large conformance
+  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days ageing bench bench-volumes bench-size large conformance robustness
 
 EVERYDAY = demo|quick|test|lint|quick-images|images|ci
 TARGETS_HELP = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed 's/^/  /; s/:[^\#]*\#\# /\t/' | expand -t 24
@@ -269,3 +269,9 @@ conformance: release tools ## run etcd's own tests against our server, with its 
 	$(E2E) conformance --package common --ctl ours
 	$(E2E) conformance --package e2e --ctl upstream $(if $(REFERENCE),--reference $(REFERENCE))
 	$(E2E) conformance --package e2e --ctl ours
+
+# Its own target directory keeps the failpoints out of every other build.
+robustness: release ## run etcd's robustness suite on our server with failpoints, alone and mixed with etcd (RUNS=60, ONLY= selects scenarios)
+	e2e/tools/build.sh $(TOOLS) etcd suite robustness
+	cargo build --release -p quorate-server --features failpoints --target-dir target/failpoints
+	$(E2E) --server target/failpoints/release/quorate-server robustness --runs $(or $(RUNS),60) $(if $(ONLY),--only $(ONLY))

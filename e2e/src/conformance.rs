@@ -6,12 +6,11 @@
 //! - The exit code is 0 only if a test passed, and no test failed that etcd passes on this machine.
 
 mod exceptions;
-mod isolation;
 mod workspace;
 
+use crate::harness::isolation::Isolation;
 use crate::harness::process::Programs;
 use anyhow::{Context, bail};
-use isolation::Isolation;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -4,6 +4,7 @@ pub mod access;
 pub mod api_server;
 pub mod hanging_disk;
 pub mod history;
+pub mod isolation;
 pub mod load;
 pub mod local;
 pub mod memory_group;

@@ -35,6 +35,7 @@ mod overload;
 mod power_cuts;
 mod recovery;
 mod repair;
+mod robustness;
 mod rotation;
 mod stores;
 
@@ -131,6 +132,8 @@ enum Suite {
     Large(large::Options),
     /// etcd's own tests on our server
     Conformance(conformance::Options),
+    /// etcd's robustness suite on a server that was built with the feature `failpoints`
+    Robustness(robustness::Options),
 }
 
 #[tokio::main]
@@ -210,6 +213,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::BenchSize(options) => bench_size::suite(&programs, &options).await,
         Suite::Large(options) => large::suite(&programs, &options).await,
         Suite::Conformance(options) => conformance::suite(&programs, &options).await,
+        Suite::Robustness(options) => robustness::suite(&programs, &options).await,
     }
 }
 

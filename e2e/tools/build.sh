@@ -5,6 +5,7 @@
 #   etcd        etcd, etcdctl, etcdutl
 #   users       the clients of `e2e bad-days`
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
+#   robustness  etcd's robustness suite as bin/robustness.test, and etcd 3.6 with its failpoints
 #   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
 #   volume      the model of a cloud volume
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
@@ -113,6 +114,23 @@ build_suite() {
   source=$(go mod download -json "go.etcd.io/etcd/v3@$version" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')
   install -m 644 "$source/etcd.conf.yml.sample" "$dir/etcd.conf.yml.sample"
   finished suite "$versions"
+}
+
+build_robustness() {
+  local versions gofail source
+  versions="$PREVIOUS $(cat "$here"/etcd/go.* | sha256sum)"
+  up_to_date robustness "$versions" && return
+  go test -C "$here/etcd" -c -trimpath -o "$bin/robustness.test" go.etcd.io/etcd/tests/v3/robustness
+
+  # The suite skips a cluster unless every member serves failpoints. gofail turns comments in etcd's sources into them.
+  gofail=$(go list -C "$here/etcd" -m -f '{{.Path}}@{{.Version}}' go.etcd.io/gofail)
+  program gofail go.etcd.io/gofail "$gofail"
+  source=$(go mod download -json "go.etcd.io/etcd/server/v3@$PREVIOUS" | sed -n 's/.*"Dir": "\(.*\)".*/\1/p')
+  rm -rf server && cp -r --no-preserve=mode "$source" server
+  "$bin/gofail" enable server/etcdserver server/storage/{backend,mvcc} server/etcdserver/api/v3rpc
+  go mod edit -require "go.etcd.io/etcd/server/v3@$PREVIOUS" -replace go.etcd.io/etcd/server/v3=./server
+  go build -mod=mod -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/etcd-3.6-failpoints" go.etcd.io/etcd/server/v3
+  finished robustness "$versions"
 }
 
 build_benchmark() {
@@ -284,7 +302,7 @@ build_deny() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd users suite benchmark volume previous kube newest helm helm4 krew s3 prom deny
+[ "$*" != all ] || set -- etcd users suite robustness benchmark volume previous kube newest helm helm4 krew s3 prom deny
 for target in "$@"; do
   [ "$target" != kubeadm ] || target=kube
   declare -F "build_$target" > /dev/null ||

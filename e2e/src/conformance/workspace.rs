@@ -1,7 +1,7 @@
 //! The programs and files that etcd's tests expect around them, and the run of a single test.
 
-use super::isolation::Isolation;
 use super::{Ctl, Package};
+use crate::harness::isolation::Isolation;
 use crate::harness::process::Programs;
 use anyhow::{Context, bail};
 use std::io::Write;

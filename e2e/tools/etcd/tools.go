@@ -11,4 +11,5 @@ import (
 	_ "go.etcd.io/etcd/tests/v3/e2e"
 	_ "go.etcd.io/etcd/tests/v3/framework/e2e"
 	_ "go.etcd.io/etcd/tests/v3/framework/integration"
+	_ "go.etcd.io/etcd/tests/v3/robustness"
 )
