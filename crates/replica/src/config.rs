@@ -121,8 +121,8 @@ pub struct Config {
     pub state: state_machine::Config,
     /// For random election timeouts; must differ between members and between starts.
     pub seed: u64,
-    /// The wall clock in milliseconds since 1970, so that ids do not repeat after a restart.
-    pub unix_ms: u64,
+    /// A random number, so that request ids repeat neither after a restart nor on another member.
+    pub first_request_id: u64,
     /// A random number that names this data directory if it has no name yet.
     pub incarnation: u128,
 }
@@ -160,7 +160,7 @@ impl Default for Config {
             auto_compaction: None,
             state: state_machine::Config::default(),
             seed: 0,
-            unix_ms: 0,
+            first_request_id: 0,
             incarnation: 0,
         }
     }

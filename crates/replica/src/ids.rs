@@ -1,8 +1,9 @@
-//! Request ids that are unique in a cluster and across restarts (etcd pkg/idutil/id.go).
+//! Request ids that are unique in a cluster and across restarts.
 //!
-//! Invariants: the top two bytes are the low bits of the member id, the next five the start time in milliseconds, the
-//! last one a counter that overflows into the time. An id can repeat after a restart a second later only above 256,000
-//! requests per second.
+//! Invariants:
+//! - As in etcd, the top two bytes are the low bits of the member id, and the rest is a counter.
+//! - The counter starts at a random number. Two members can share those two bytes, and a member would take the result of
+//!   the other's request for that of its own if their counters met. etcd starts at the time, where they soon do.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,14 +17,14 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// `unix_ms` is the wall clock at start, in milliseconds.
-    pub fn new(member_id: u64, unix_ms: u64) -> RequestIds {
+    pub fn new(member_id: u64, random: u64) -> RequestIds {
         RequestIds {
             prefix: member_id << 48,
             suffix: AtomicU64::new(if mutant::planted(Bug::ReuseRequestIds) {
                 0
             } else {
-                (unix_ms & ((1 << 40) - 1)) << 8
+                // The upper half is left for counting, so that the ids of one run increase.
+                random & ((1 << 47) - 1)
             }),
         }
     }
@@ -44,19 +45,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn id_layout_matches_etcd() {
-        // From etcd pkg/idutil/id_test.go: member 0x12, 0x3456 ms.
-        let ids = RequestIds::new(0x12, 0x3456);
-        assert_eq!(ids.next(), 0x12000000345601);
-        assert_eq!(ids.next(), 0x12000000345602);
+    fn ids_increase_below_the_member_id() {
         let ids = RequestIds::new(0xabcd_0012, u64::MAX);
-        assert_eq!(ids.next() >> 48, 0x0012);
-        for _ in 0..300 {
-            assert_eq!(
-                ids.next() >> 48,
-                0x0012,
-                "the counter never overflows into the member id"
-            );
-        }
+        assert_eq!([ids.next(), ids.next()], [0x0012_8000_0000_0000, 0x0012_8000_0000_0001]);
+        assert!(ids.is_own(0x0012_0000_0000_0001) && !ids.is_own(0x0013_8000_0000_0000));
     }
 }

@@ -164,7 +164,7 @@ impl<D: Disk> Replica<D> {
 
         let mut replica = Replica {
             disk,
-            ids: Arc::new(RequestIds::new(identity.member_id, config.unix_ms)),
+            ids: Arc::new(RequestIds::new(identity.member_id, config.first_request_id)),
             identity,
             incarnation,
             snapshots: Snapshots::new(snapshot_index, applied),

@@ -166,9 +166,9 @@ fn config(dir: &Path, seed: u64) -> Config {
         compaction_batch: 20,
         defragment_pages: 64,
         seed,
-        unix_ms: std::time::SystemTime::UNIX_EPOCH
+        first_request_id: std::time::SystemTime::UNIX_EPOCH
             .elapsed()
-            .map_or(0, |since| since.as_millis() as u64),
+            .map_or(0, |since| since.as_nanos() as u64),
         incarnation: u128::from(seed) + 1,
         ..Config::default()
     };

@@ -157,7 +157,7 @@ impl World {
             client_urls: vec![format!("http://{}:2379", node.name)],
             start,
             seed: id ^ node.starts,
-            unix_ms: 1_700_000_000_000 + node.starts * 100_000,
+            first_request_id: node.starts << 32,
             incarnation: u128::from(id) << 32 | u128::from(node.starts),
             ..Config::default()
         };

@@ -130,7 +130,7 @@ fn start_member(
         },
         tick: Duration::from_millis(20),
         seed: 7,
-        unix_ms: 1_700_000_000_000,
+        first_request_id: 1 << 40,
         ..Config::default()
     };
     configure(&mut config);

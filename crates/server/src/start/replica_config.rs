@@ -1,6 +1,6 @@
 //! Translates the server's configuration into the replica's.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use replica::Start;
 use replica::state_machine::lease::LeaseConfig;
@@ -34,7 +34,6 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
     // Log entries are kept in memory for slow followers, and a start loads all entries since the last snapshot. With
     // large values, a limit on their number would not keep them within the container's memory.
     let log_bytes = crate::memory::cgroup::limit().map_or(u64::MAX, |limit| limit / 8);
-    let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(replica::Config {
         data_dir: config.data_dir.clone(),
         // Without a trailing slash: the log is built beside its directory, under that name with a suffix.
@@ -65,7 +64,7 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         auto_compaction: config.auto_compaction()?,
         state,
         seed: rand::random(),
-        unix_ms: u64::try_from(unix_time.as_millis()).unwrap_or(0),
+        first_request_id: rand::random(),
         incarnation: rand::random(),
         ..defaults
     })

@@ -212,7 +212,7 @@ impl World {
             commit_interval: uptime(world.commit_interval),
             auto_compaction: world.auto_compaction.map(AutoCompaction::Revision),
             seed,
-            unix_ms,
+            first_request_id: unix_ms << 8,
             incarnation,
             ..Config::default()
         };
