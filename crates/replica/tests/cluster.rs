@@ -548,7 +548,7 @@ fn writes_after_a_pause_reach_the_next_leader() {
 }
 
 #[test]
-fn lost_alarm_proposal_does_not_block_clients() {
+fn lost_alarm_is_raised_by_the_next_write() {
     let mut world = World::new(3, 13, |config| config.state.quota = Quota::Bytes(1));
     let leader = world.elect();
     let full = world.ids().into_iter().find(|&id| id != leader).unwrap();
@@ -558,10 +558,12 @@ fn lost_alarm_proposal_does_not_block_clients() {
         };
         message.r#type == replica::MSG_BOUND_PROPOSAL && message.entries.iter().any(raises_alarm)
     };
-    assert_eq!(world.put(full, "k", "v"), None, "waits for the alarm");
+    world.must_put(full, "k", "v");
     world.ticks(25);
-    let late = world.node(full).results.pop_first().map(|(_, answer)| answer);
-    assert_eq!(late, Some(Err(Error::NoSpace)));
+
+    world.drops = |_| false;
+    world.must_put(full, "k", "v");
+    world.ticks(2);
     assert_eq!(world.put(full, "k", "v"), Some(Err(Error::NoSpace)));
 }
 

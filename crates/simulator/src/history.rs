@@ -70,12 +70,12 @@ impl History {
 
     /// # Errors
     /// A reply that is wrong or not linearizable.
-    pub fn check(&self, oracle: &Oracle, has_quota: bool, stats: &mut Stats) -> Result<(), String> {
-        self.check_by_revision(oracle, has_quota, stats)?;
+    pub fn check(&self, oracle: &Oracle, stats: &mut Stats) -> Result<(), String> {
+        self.check_by_revision(oracle, stats)?;
         self.check_by_search()
     }
 
-    fn check_by_revision(&self, oracle: &Oracle, has_quota: bool, stats: &mut Stats) -> Result<(), String> {
+    fn check_by_revision(&self, oracle: &Oracle, stats: &mut Stats) -> Result<(), String> {
         // Each event is (time, is a reply, operation), so that requests sort before replies of the same time.
         let mut events: Vec<(Time, bool, (usize, u64))> = Vec::new();
         for (key, operation) in &self.operations {
@@ -93,7 +93,7 @@ impl History {
             let operation = &self.operations[&key];
             if is_reply {
                 let before = known_before.get(&key).copied().unwrap_or_default();
-                check_reply(operation, before, &mut known, oracle, has_quota, stats)?;
+                check_reply(operation, before, &mut known, oracle, stats)?;
                 continue;
             }
 
@@ -118,10 +118,7 @@ impl History {
         let mut skipped: HashSet<Bytes> = HashSet::new();
         let mut range_deletes: Vec<(Bytes, Bytes, KeyOperation)> = Vec::new();
         for operation in self.operations.values() {
-            // A request may take effect in spite of this error.
-            let no_space =
-                |reply: &Reply| matches!(reply, Reply::Applied(_, result) if matches!(**result, Err(Error::NoSpace)));
-            let reply = operation.reply.as_ref().filter(|(_, reply)| !no_space(reply));
+            let reply = operation.reply.as_ref();
             let key_operation = |effect: Effect| KeyOperation {
                 requested_at: operation.requested_at,
                 replied_at: reply.map(|(at, _)| *at),
@@ -199,7 +196,7 @@ fn check_reply(
     before: Known,
     known: &mut Known,
     oracle: &Oracle,
-    has_quota: bool,
+
     stats: &mut Stats,
 ) -> Result<(), String> {
     let Some((_, reply)) = &operation.reply else {
@@ -224,9 +221,6 @@ fn check_reply(
                 let is_same = match (&result, &expected) {
                     // If a transaction has several errors, the model does not know which one comes first.
                     (Err(_), Err(_)) if request.txn.is_some() => true,
-                    // Above a member's quota a request is applied and still gets an error; the alarm may have been lost
-                    // with a leader.
-                    (Err(Error::NoSpace), Ok(_)) => has_quota,
                     (result, expected) => result == expected,
                 };
                 if !is_same {

@@ -265,8 +265,7 @@ impl World {
             return Ok(());
         }
         self.compare_all_members()?;
-        let has_quota = self.config.quota.is_some();
-        self.history.check(&self.oracle, has_quota, &mut self.stats)
+        self.history.check(&self.oracle, &mut self.stats)
     }
 
     fn wait_for_recovery(&mut self) -> Result<Recovered, String> {

@@ -3,7 +3,7 @@
 use disk::Disk;
 use mutant::failpoint::{self, Point};
 use proto::raftpb::{Entry, Message};
-use state_machine::{ApplyOutcome, Error, Uptime};
+use state_machine::{ApplyOutcome, Uptime};
 
 use super::Replica;
 use crate::error::Fatal;
@@ -141,10 +141,6 @@ impl<D: Disk> Replica<D> {
         }
         match self.internal_proposals.remove(&applied.id) {
             Some(proposal) => self.internal_proposal_done(proposal, &result),
-            None if matches!(result, Err(Error::NoSpace)) && self.background.is_raising_alarm() => {
-                // The client gets its error once the alarm is raised, as in etcd.
-                self.background.results_after_alarm.push((applied.id, result));
-            }
             None => self.results.push((applied.id, result)),
         }
     }

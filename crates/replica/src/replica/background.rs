@@ -51,32 +51,23 @@ pub(super) struct BackgroundTasks {
     publish_proposed: Option<Uptime>,
     alarm_proposed: Option<Uptime>,
     version_proposed: Option<Uptime>,
-    /// Errors for clients that are held back until the alarm is raised.
-    pub results_after_alarm: Vec<(u64, Result<Response, Error>)>,
     leases_checked: Uptime,
     /// Compactions that are finished in memory and not durable yet.
     pub finished_compactions: Vec<i64>,
-}
-
-impl BackgroundTasks {
-    pub fn is_raising_alarm(&self) -> bool {
-        self.alarm_proposed.is_some()
-    }
 }
 
 impl<D: Disk> Replica<D> {
     /// Runs on every tick.
     pub(super) fn run_background_tasks(&mut self, now: Uptime) -> Result<(), Fatal> {
         self.publish_if_needed(now);
-        // The alarm was lost with a leader: clients get their errors anyway, and the next write beyond the quota raises
-        // it again.
+        // The alarm was lost with a leader. The next write beyond the quota raises it again.
         let timeout = 2 * self.config.election_timeout();
         if self
             .background
             .alarm_proposed
             .is_some_and(|at| now.saturating_sub(at) > timeout)
         {
-            self.send_results_after_alarm();
+            self.background.alarm_proposed = None;
         }
         self.compact_automatically(now);
         let revokes_leases = self.is_leader() || mutant::planted(Bug::RevokeLeasesAfterStepDown);
@@ -220,16 +211,8 @@ impl<D: Disk> Replica<D> {
                     self.outputs.push_back(Output::Published);
                 }
             }
-            InternalProposal::NoSpaceAlarm => self.send_results_after_alarm(),
+            InternalProposal::NoSpaceAlarm => self.background.alarm_proposed = None,
             InternalProposal::Other => {}
-        }
-    }
-
-    fn send_results_after_alarm(&mut self) {
-        self.background.alarm_proposed = None;
-        let results = std::mem::take(&mut self.background.results_after_alarm);
-        if !results.is_empty() {
-            self.outputs.push_back(Output::Applied(results));
         }
     }
 
@@ -237,7 +220,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn handle_actions(&mut self, actions: &[Action], now: Uptime) {
         for action in actions {
             match action {
-                Action::RaiseNoSpace if self.background.is_raising_alarm() => {}
+                Action::RaiseNoSpace if self.background.alarm_proposed.is_some() => {}
                 Action::RaiseNoSpace => {
                     let request = InternalRaftRequest {
                         alarm: Some(AlarmRequest {

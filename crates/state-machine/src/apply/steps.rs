@@ -150,8 +150,8 @@ impl<D: Disk> StateMachine<D> {
             return Ok(applying);
         }
 
-        // A request that exceeds the quota is still executed. `finish_entry` then replaces its response with `NoSpace`
-        // and requests the alarm.
+        // A request that exceeds the quota is still executed, because the files of the members differ in size. It
+        // therefore succeeds, and `finish_entry` requests the alarm that stops the next one.
         applying.fits_quota = self.fits(&request);
         match self.execute(request, &caller, responds(outcome.id), entry, now, &mut outcome.actions)? {
             Started::Done(result) => outcome.result = Some(result),
@@ -169,13 +169,8 @@ impl<D: Disk> StateMachine<D> {
                     error: error.clone(),
                 });
             }
-            Some(Ok(_)) if !applying.fits_quota => {
-                // The request was executed but reports an error: this is how the client and, through the alarm, the
-                // cluster notice.
-                outcome.result = Some(Err(Error::NoSpace));
-                if !self.alarms.is_active(AlarmType::Nospace) {
-                    outcome.actions.push(Action::RaiseNoSpace);
-                }
+            Some(Ok(_)) if !applying.fits_quota && !self.alarms.is_active(AlarmType::Nospace) => {
+                outcome.actions.push(Action::RaiseNoSpace);
             }
             _ => {}
         }

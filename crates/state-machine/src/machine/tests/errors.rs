@@ -230,7 +230,7 @@ fn alarms_restrict_requests() {
 }
 
 #[test]
-fn write_beyond_the_quota_is_applied_but_reports_an_error() {
+fn write_beyond_the_quota_succeeds_and_requests_the_alarm() {
     let quota = Quota::Bytes(1);
     let mut fixture = Fixture::with(Config {
         member_id: ME,
@@ -238,7 +238,7 @@ fn write_beyond_the_quota_is_applied_but_reports_an_error() {
         ..Config::default()
     });
     let applied = fixture.apply(put("a", "1", 0));
-    assert_eq!(applied.result, Some(Err(Error::NoSpace)));
+    assert!(matches!(applied.result, Some(Ok(_))), "{applied:?}");
     assert_eq!(applied.actions, [Action::RaiseNoSpace]);
     assert_eq!(
         fixture.machine.reader().current_revision(),
