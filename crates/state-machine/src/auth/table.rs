@@ -71,7 +71,7 @@ impl AuthTable {
         }
     }
 
-    /// Replaces users and roles with stored ones. Tokens remain valid if authentication is enabled.
+    /// Replaces users and roles with stored ones. A token remains valid if its user still has the same password.
     ///
     /// # Errors
     /// Bucket, key and error of a record that cannot be decoded.
@@ -94,18 +94,13 @@ impl AuthTable {
         });
         let roles = roles.collect::<Result<_, _>>()?;
 
-        let tokens = if enabled {
-            std::mem::take(&mut self.tokens)
-        } else {
-            BTreeMap::new()
-        };
-        *self = AuthTable {
+        let restored = AuthTable {
             enabled,
             revision,
             roles,
-            tokens,
             ..AuthTable::new(self.token_ttl)
         };
+        let previous = std::mem::replace(self, restored);
 
         for (name, user, record) in users {
             // etcd stores unknown fields of the options, so they are part of the database's hash and must be kept.
@@ -113,6 +108,17 @@ impl AuthTable {
             self.keep_unknown_options(&name, user.options.unwrap_or_default(), encoded);
             self.insert_user(name, user);
         }
+
+        // The entries that a snapshot replaces would have dropped the other tokens.
+        let is_valid = |token: &Token| match (previous.users.get(&token.username), self.users.get(&token.username)) {
+            (Some(before), Some(after)) => enabled && before.password == after.password,
+            _ => false,
+        };
+        self.tokens = previous
+            .tokens
+            .into_iter()
+            .filter(|(_, token)| is_valid(token))
+            .collect();
         Ok(())
     }
 
