@@ -345,6 +345,24 @@ fn parses_auto_compaction() {
 }
 
 #[test]
+fn warns_about_a_duration_as_revisions() {
+    let warns = |mode: &str, retention: &str| {
+        let flags = [
+            format!("--auto-compaction-mode={mode}"),
+            format!("--auto-compaction-retention={retention}"),
+        ];
+        let Ok(Invocation::Run { notices, .. }) = load(&flags, &[]) else {
+            panic!("{flags:?} is rejected")
+        };
+        notices
+            .iter()
+            .any(|notice| notice.is_warning && notice.message.contains("retention"))
+    };
+    assert!(warns("revision", "1h"));
+    assert!(!warns("revision", "1000") && !warns("revision", "") && !warns("periodic", "1h"));
+}
+
+#[test]
 fn accepts_flag_names_of_etcd_3_6() {
     let config =
         run("--experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval=5s").unwrap();

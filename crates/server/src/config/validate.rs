@@ -55,6 +55,14 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
             ],
         ));
     }
+    let retention = &config.auto_compaction_retention;
+    if config.auto_compaction_mode == "revision" && !retention.is_empty() && retention.parse::<i64>().is_err() {
+        notices.push(Notice::warning(
+            "--auto-compaction-retention is a duration, and in revision mode its nanoseconds count as revisions, so the \
+             history may never be compacted: use a number of revisions, or --auto-compaction-mode=periodic",
+            vec![("auto-compaction-retention", retention.clone())],
+        ));
+    }
     if config.name == "default" {
         notices.push(Notice::warning(
             "it isn't recommended to use default name, please set a value for --name. \

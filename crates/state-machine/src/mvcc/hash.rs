@@ -55,6 +55,8 @@ pub(super) struct KvHasher {
     revision: i64,
     /// The revisions that a compaction keeps, in order.
     keep: Vec<Revision>,
+    /// All records up to `compacted` are included, whatever `keep` contains.
+    includes_older: bool,
     /// The position in `keep`: all revisions before it are smaller than the last one checked.
     passed: usize,
 }
@@ -65,6 +67,7 @@ impl KvHasher {
             crc: crc32c::crc32c(Bucket::Key.name()),
             compacted,
             revision,
+            includes_older: keep.is_empty(),
             keep,
             passed: 0,
         }
@@ -83,7 +86,7 @@ impl KvHasher {
 
     /// Whether the hash includes a record.
     fn covers(&mut self, revision: Revision, tombstone: bool) -> bool {
-        let may_be_removed = (revision.main <= self.compacted && !self.keep.is_empty() && !self.keeps(revision))
+        let may_be_removed = (revision.main <= self.compacted && !self.includes_older && !self.keeps(revision))
             || (tombstone && revision.main == self.compacted);
         revision.main <= self.revision && !may_be_removed
     }
@@ -105,7 +108,7 @@ impl KvHasher {
 }
 
 impl<D: Disk> KvReader<D> {
-    /// Returns the hash at a revision (0 means the latest) and the current revision. If there was a compaction at this
+    /// Returns the hash at a revision (0 or less means the latest) and the current revision. If there was a compaction at this
     /// revision, its hash is returned, which starts at the previous compaction. A compaction at revision 0, possibly
     /// the first one, has no such hash.
     ///
@@ -153,7 +156,7 @@ impl<D: Disk> KvReader<D> {
 }
 
 impl<D: Disk> ReadView<D> {
-    /// Computes the hash at a revision; 0 means the latest.
+    /// Computes the hash at a revision; 0 or less means the latest.
     ///
     /// # Errors
     /// See [`KvReader::hash_kv`].
@@ -164,11 +167,20 @@ impl<D: Disk> ReadView<D> {
         if revision > self.current {
             return Err(Error::FutureRevision);
         }
-        let revision = if revision == 0 { self.current } else { revision };
-        let mut hasher = KvHasher::new(self.compacted, revision, self.index.revisions_to_hash(revision));
+        let revision = if revision <= 0 { self.current } else { revision };
 
-        // A negative revision covers no record, but its encoding would sort after all of them.
-        let end = Revision::start_of(revision.max(0).saturating_add(1)).encode();
+        // Without a key at this revision, etcd hashes all records that the last compaction has not removed yet. Those
+        // that it will keep give the same hash as after its end, however far it has come.
+        let mut keep = self.index.revisions_to_hash(revision);
+        if keep.is_empty() {
+            keep = self.index.revisions_to_hash(self.compacted);
+        }
+        let mut hasher = KvHasher {
+            includes_older: false,
+            ..KvHasher::new(self.compacted, revision, keep)
+        };
+
+        let end = Revision::start_of(revision.saturating_add(1)).encode();
         let mut hash = hasher.hash();
         let add = |piece: &mut Piece, key: Bytes, value: Bytes| {
             let (at, tombstone) = Revision::decode(&key)?;

@@ -34,13 +34,18 @@ pub(super) fn find_corrupt(
     if is_same_state && before.hash != after.hash {
         return Some((leader, "the leader's hash changed without a write"));
     }
+
+    // After a compaction at the hashed revision, a follower returns that compaction's hash. If no key is left, it
+    // differs from a hash that was calculated before.
+    let may_be_stored = after.compact_revision > before.compact_revision && after.compact_revision >= before.revision;
     followers.iter().find_map(|(id, hash)| {
         let follower = (*hash)?;
         let reason = if follower.current_revision > after.current_revision {
             "the revision of a follower is higher than the leader's"
         } else if follower.compact_revision > after.compact_revision {
             "the compact revision of a follower is higher than the leader's"
-        } else if follower.compact_revision == before.compact_revision && follower.hash != before.hash {
+        } else if !may_be_stored && follower.compact_revision == before.compact_revision && follower.hash != before.hash
+        {
             "the hash of a follower differs at the same compact revision"
         } else {
             return None;
@@ -121,6 +126,7 @@ mod tests {
             Some(3)
         );
         assert_eq!(corrupt(own, later, &[(2, Some(kv_hash(1, 12, 5)))]), None);
+        assert_eq!(corrupt(own, kv_hash(2, 10, 10), &[(2, Some(kv_hash(9, 10, 5)))]), None);
         assert_eq!(corrupt(own, later, &[(2, Some(kv_hash(1, 13, 5)))]), Some(2));
         assert_eq!(corrupt(own, later, &[(2, Some(kv_hash(9, 12, 8)))]), Some(2));
         assert_eq!(
