@@ -2,11 +2,12 @@
 //!
 //! Invariants:
 //! - Passwords leave this module only as bcrypt hashes: they are in no raft entry, log line or error.
-//! - [`policy`] has a rule for every method; a method without one does not compile.
+//! - [`policy`] and [`knowledge`] have a rule for every method; a method without one does not compile.
 //! - Authentication grants nothing by itself: the state machine's tables decide on permissions, when a request arrives
 //!   and again when its entry is applied.
 
 mod jwt;
+pub mod knowledge;
 mod password;
 pub mod policy;
 mod tokens;

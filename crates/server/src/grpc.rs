@@ -22,7 +22,7 @@ mod lease;
 mod limits;
 mod lock;
 mod maintenance;
-pub(crate) mod method;
+pub mod method;
 mod propose;
 mod renewals;
 mod snapshot;

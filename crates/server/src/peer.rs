@@ -30,6 +30,5 @@ mod tests;
 pub use self::client::PeerClient;
 pub use self::handler::RequestHandler;
 pub use self::incarnations::Incarnations;
-pub use self::protocol::BatchedRenewal;
-pub use self::protocol::MIN_CLUSTER_VERSION;
+pub use self::protocol::{BatchedRenewal, MIN_CLUSTER_VERSION, RenewalBatch, Renewer};
 pub use self::transport::Transport;

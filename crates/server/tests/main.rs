@@ -3,6 +3,7 @@
 mod fixture;
 
 mod auth;
+mod behind;
 mod cancellation;
 mod clients;
 mod cold_reads;
@@ -11,6 +12,7 @@ mod corruption;
 mod damage;
 mod damage_campaign;
 mod differential;
+mod documented;
 mod etcdctl;
 mod failover;
 mod flags;

@@ -33,6 +33,7 @@ pub use range_stream::RangeStream;
 pub use read::{KvReader, ReadView};
 pub use records::Records;
 pub use revision::Revision;
+pub use selection::stops_at_limit;
 pub use store::{LoadedStore, Store};
 pub use watch::{Delivery, Event, Notify, StreamOptions, WatchHub, WatchStream};
 pub use write::{Change, Changes, WriteTxn};

@@ -22,9 +22,7 @@ use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{PutRequest, PutResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse};
 
 pub use budget::{Budget, Prefetch, STEP_WORK};
-pub use check::{
-    check_delete_range, check_put, check_range, check_range_stream, check_txn, is_read_only, is_serializable,
-};
+pub use check::{check_delete_range, check_put, check_range, check_range_stream, check_txn, is_read_only};
 pub use cost::{deletion_cost, read_cost};
 pub use deferred::Deferred;
 pub use disputed::{has_empty_range, keeps_part_of_deleted_key};

@@ -158,13 +158,11 @@ impl Auth for Api {
         &self,
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
-        propose_request!(
-            self,
-            request,
-            RoleGrantPermission,
-            AuthRoleGrantPermission,
-            auth_role_grant_permission
-        )
+        let (metadata, _, request) = request.into_parts();
+        self.unary(Method::RoleGrantPermission, &metadata, |caller| {
+            self.grant(caller, request)
+        })
+        .await
     }
 
     async fn role_revoke_permission(
@@ -184,6 +182,33 @@ impl Auth for Api {
 impl Api {
     fn check_admin(&self, caller: &Caller) -> Result<(), Error> {
         Ok(self.member.auth.table.check_admin(&caller.info()?)?)
+    }
+
+    /// Grants a permission in place of the role's previous one for the same range.
+    async fn grant(
+        &self,
+        caller: Caller,
+        request: AuthRoleGrantPermissionRequest,
+    ) -> Result<AuthRoleGrantPermissionResponse, Error> {
+        let response = propose!(self, &caller, AuthRoleGrantPermission, auth_role_grant_permission: request.clone())?;
+        let granted = request.perm.clone().unwrap_or_default();
+        if !self.member.auth.table.has_wider_permission(&request.name, &granted) {
+            return Ok(response);
+        }
+
+        // The entry replaces only the first permission that starts at its key, and etcd's members apply it too. A
+        // revocation removes all that have the range.
+        let revoke = AuthRoleRevokePermissionRequest {
+            role: request.name.clone(),
+            key: granted.key,
+            range_end: granted.range_end,
+        };
+        match propose!(self, &caller, AuthRoleRevokePermission, auth_role_revoke_permission: revoke) {
+            // Another call has revoked it meanwhile.
+            Ok(_) | Err(Error::Refused(Refusal::PermissionNotGranted)) => {}
+            Err(error) => return Err(error),
+        }
+        propose!(self, &caller, AuthRoleGrantPermission, auth_role_grant_permission: request)
     }
 
     /// Verifies a password and creates a token on all members.

@@ -13,6 +13,7 @@ use tonic::{Code, Response, Status};
 
 use super::Api;
 use super::method::{Method, MethodType};
+use crate::auth::knowledge::{self, Knows, Through};
 use crate::auth::policy::{self, Charged, Rule};
 use crate::auth::{Caller, Credentials};
 use crate::clients::ClientName;
@@ -306,7 +307,13 @@ impl Api {
         if policy.rule == Rule::Open {
             return Ok(Caller::AuthDisabled);
         }
-        let caller = self.caller(metadata).await;
+
+        let caller = match knowledge::of(call.method) {
+            Knows::Acknowledged(Through::Barrier) => self.caller_after_barrier(metadata).await?,
+            Knows::Acknowledged(Through::Read | Through::Log | Through::Leader) | Knows::Local => {
+                self.caller(metadata).await
+            }
+        };
         call.client = self.client(&caller);
         let caller = self.authorize(policy.rule, caller)?;
         if policy.charged == Charged::AsEntry {
@@ -356,6 +363,12 @@ impl Api {
     pub(super) async fn caller(&self, metadata: &Metadata) -> Caller {
         let (member, credentials) = (&self.member, self.credentials(metadata));
         member.auth.caller(&credentials, &member.handle, member.uptime()).await
+    }
+
+    /// Identifies the caller once this member has applied everything that was acknowledged before.
+    pub(super) async fn caller_after_barrier(&self, metadata: &Metadata) -> Result<Caller, Error> {
+        self.member.handle.read_barrier().await?;
+        Ok(self.caller(metadata).await)
     }
 
     /// `None` for a token that is invalid, or whose entry is not applied here yet.

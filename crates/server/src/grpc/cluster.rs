@@ -9,6 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::method::Method;
+use crate::auth::knowledge::Form as _;
 use crate::clients::audit::Line;
 use crate::metadata::Metadata;
 
@@ -67,9 +68,10 @@ impl Cluster for Api {
 
     async fn member_list(&self, request: Request<MemberListRequest>) -> Result<Response<MemberListResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MemberList, &metadata, |_| async move {
-            if request.linearizable {
-                self.member.handle.read_barrier().await?;
+        let metadata = &Metadata::from(&metadata);
+        self.unary(Method::MemberList, metadata.clone(), |_| async move {
+            if !request.is_local() {
+                self.caller_after_barrier(metadata).await?.user()?;
             }
             let header = Some(self.member.header_without_revision());
             Ok(MemberListResponse {

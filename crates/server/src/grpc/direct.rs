@@ -37,6 +37,7 @@ use super::kv::{Execute, KvRequest};
 use super::limits::Billable;
 use super::method::Method;
 use crate::auth::Caller;
+use crate::auth::knowledge::Form as _;
 use crate::clients::ClientName;
 use crate::handle::{Completion, Error};
 use crate::inbox::Inbox;
@@ -180,7 +181,7 @@ impl DirectCalls {
             .needs_permit()
             .then(|| self.api.queue.try_acquire(message.len()))
             .flatten();
-        if (request.serializable || permit.is_some())
+        if (request.is_local() || permit.is_some())
             && let Ok(charge) = self.api.admit_now(&client, request.operation())
         {
             let mut call = self.start_call(metadata, client, &request);

@@ -160,8 +160,6 @@ impl Api {
 
     async fn list_leases(&self, caller: Caller) -> Result<LeaseLeasesResponse, Error> {
         let member = self.member.clone();
-        // As in etcd, wait for all committed entries, so that a lease granted just now is listed.
-        member.handle.wait_applied(member.handle.status().commit).await?;
         let list = move || {
             let ids = member.leases.ids_by_expiry();
             member.check_lease_list(&caller, &ids)?;

@@ -36,7 +36,18 @@ impl Maintenance for Api {
             if request.action() != AlarmAction::Get {
                 self.member.auth.table.check_admin(&caller.info()?)?;
             }
-            propose!(self, &caller, Alarm, alarm: request)
+            let mut response = propose!(self, &caller, Alarm, alarm: request)?;
+
+            // The ID 0 means all members, but its entry clears only an alarm that was raised with that ID.
+            if request.action() == AlarmAction::Deactivate && request.member_id == 0 {
+                for AlarmMember { member_id, alarm } in self.member.alarms() {
+                    if alarm == request.alarm && member_id != 0 {
+                        let cleared = propose!(self, &caller, Alarm, alarm: AlarmRequest { member_id, ..request })?;
+                        response.alarms.extend(cleared.alarms);
+                    }
+                }
+            }
+            Ok(response)
         })
         .await
     }
@@ -111,7 +122,7 @@ impl Maintenance for Api {
             let action =
                 DowngradeAction::try_from(request.action).map_err(|_| Error::Refused(Refusal::UnknownMethod))?;
             let version = match action {
-                DowngradeAction::Validate => self.member.validate_downgrade(&request.version).await?,
+                DowngradeAction::Validate => self.member.validate_downgrade(&request.version)?,
                 DowngradeAction::Enable => {
                     self.member
                         .enable_downgrade(&caller, self.origin(&caller), &request.version)

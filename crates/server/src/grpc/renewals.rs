@@ -24,6 +24,9 @@ const ORDER_WAIT: Duration = Duration::from_millis(50);
 /// Renewals of a stream that wait at the same time. Further requests are not read until some have finished.
 const WAITING_MAX: usize = 16_384;
 
+/// An administrator may change several users in a row, and an error would end the stream for all its leases.
+const CATCH_UPS_MAX: usize = 8;
+
 type Outcome = Result<LeaseKeepAliveResponse, Error>;
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -93,8 +96,7 @@ impl Renewals {
 
         let (api, metadata, limit) = (self.api.clone(), self.metadata.clone(), waiting.limit.clone());
         let mut renewal: Boxed<Outcome> = Box::pin(async move {
-            let caller = api.caller(&metadata).await;
-            match api.member.renew_lease(&caller, id, &limit).await {
+            match renew(&api, &metadata, id, &limit).await {
                 // A TTL of 0 reports that the lease is gone. An error would end the stream for all its leases.
                 Err(Error::Refused(Refusal::LeaseNotFound)) => Ok(response(0)),
                 result => result.map(response),
@@ -125,4 +127,19 @@ impl Renewals {
             }
         }
     }
+}
+
+/// Returns the lease's TTL. If the caller was checked against an outdated state, this member catches up first.
+async fn renew(api: &Api, metadata: &Metadata, id: i64, limit: &ForwardLimit) -> Result<i64, Error> {
+    let mut caller = api.caller(metadata).await;
+    for _ in 0..CATCH_UPS_MAX {
+        match api.member.renew_lease(&caller, id, limit).await {
+            // Boxed, so that the rare wait does not enlarge the future of every renewal.
+            Err(Error::Refused(Refusal::AuthOldRevision)) => {
+                caller = Box::pin(api.caller_after_barrier(metadata)).await?
+            }
+            result => return result,
+        }
+    }
+    api.member.renew_lease(&caller, id, limit).await
 }

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A downgrade is by one minor version, and only one is in progress at a time. It is enabled and cancelled through
 //!   the log.
+//! - The calls have passed a read barrier, so they see a downgrade that another member has just started.
 //! - The leader lowers the cluster version, and completes the downgrade when all members run the target version
 //!   (crates/replica, versions).
 
@@ -36,16 +37,14 @@ impl Member {
     /// # Errors
     /// The target is malformed or not the previous minor version, a downgrade is in progress, or the cluster version is
     /// undecided.
-    pub async fn validate_downgrade(&self, target: &str) -> Result<String, Error> {
+    pub fn validate_downgrade(&self, target: &str) -> Result<String, Error> {
         let target = parse_target(target)?;
         let current = major_minor(&self.decided_cluster_version()?);
-        self.check_target(&target).await?;
+        self.check_target(&target)?;
         Ok(current)
     }
 
-    async fn check_target(&self, target: &Version) -> Result<(), Error> {
-        // Another member may have just started a downgrade.
-        self.handle.read_barrier().await?;
+    fn check_target(&self, target: &Version) -> Result<(), Error> {
         let current = self.decided_cluster_version()?;
         let allowed = current
             .minor
@@ -72,7 +71,7 @@ impl Member {
     ) -> Result<String, Error> {
         let enable = async {
             let target = parse_target(target)?;
-            self.check_target(&target).await?;
+            self.check_target(&target)?;
             self.set_downgrade(caller, origin, true, target.to_string()).await
         };
         if let Err(error) = enable.await {
@@ -85,17 +84,11 @@ impl Member {
     /// Cancels the downgrade in progress. Returns the current cluster version as MAJOR.MINOR.
     ///
     /// # Errors
-    /// The cluster version is undecided. As in etcd, other failures are only logged.
+    /// The cancellation was not confirmed, or the cluster version is undecided. As in etcd, it is no error if no
+    /// downgrade is in progress.
     pub async fn cancel_downgrade(&self, caller: &Caller, origin: Option<Origin>) -> Result<String, Error> {
-        let cancel = async {
-            self.handle.read_barrier().await?;
-            if self.handle.membership().downgrade_target.is_none() {
-                return Err(Error::Refused(Refusal::NoInflightDowngrade));
-            }
-            self.set_downgrade(caller, origin, false, String::new()).await
-        };
-        if let Err(error) = cancel.await {
-            tracing::warn!(%error, "failed to cancel downgrade");
+        if self.handle.membership().downgrade_target.is_some() {
+            self.set_downgrade(caller, origin, false, String::new()).await?;
         }
         Ok(major_minor(&self.decided_cluster_version()?))
     }

@@ -18,16 +18,15 @@ impl Member {
         caller: &Caller,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
-        let mut auth_revision = 0;
-        if request.keys {
-            let revision = self.auth.table.revision();
-            self.check_lease_keys(caller, request.id)?;
-            if self.auth.table.is_enabled() {
-                auth_revision = revision;
+        let response = self.find_lease(request).await?;
+
+        // The leader's list is checked, because it may have keys that this member has not applied.
+        let (table, user) = (&self.auth.table, caller.user()?);
+        if table.check_admin(&user).is_err() {
+            for key in &response.keys {
+                table.check_read(&user, key, b"")?;
             }
         }
-        let response = self.find_lease(request).await?;
-        self.check_auth_revision(auth_revision)?;
         Ok(response)
     }
 
@@ -74,24 +73,15 @@ impl Member {
         })
     }
 
-    /// Requires read permission for all keys of the lease.
-    fn check_lease_keys(&self, caller: &Caller, id: i64) -> Result<(), Error> {
-        let table = &self.auth.table;
-        if !table.is_enabled() {
-            return Ok(());
-        }
-        Ok(table.check_lease_read(&caller.user()?, id)?)
-    }
-
     /// Requires read permission for all keys of all listed leases.
     pub fn check_lease_list(&self, caller: &Caller, ids: &[i64]) -> Result<(), Error> {
         if !self.auth.table.is_enabled() {
             return Ok(());
         }
-        caller.user()?;
+        let user = caller.user()?;
         let revision = self.auth.table.revision();
         for id in ids {
-            self.check_lease_keys(caller, *id)?;
+            self.auth.table.check_lease_read(&user, *id)?;
         }
         self.check_auth_revision(revision)
     }

@@ -94,9 +94,11 @@ impl Member {
 
     /// Replaces a member's peer URLs. Returns all members.
     pub async fn update_member(&self, id: u64, peer_urls: Vec<String>) -> Result<Vec<PbMember>, Error> {
+        // etcd's members exit when they apply an invalid URL, also after a restart.
+        parse_urls(&peer_urls).map_err(|_| Error::Refused(Refusal::MemberBadUrls))?;
         let member = StoredMember {
             id,
-            peer_urls,
+            peer_urls: peer_urls.iter().map(|url| url.trim().to_owned()).collect(),
             ..StoredMember::default()
         };
         self.propose_change(ConfChangeType::ConfChangeUpdateNode, id, member.to_json())
@@ -222,12 +224,13 @@ impl Member {
             let members = self.handle.members();
             members.iter().any(|member| member.id == id && member.is_learner)
         };
-        if !self.config.strict_reconfig_check || is_learner() {
+        let voters = self.voters();
+        let remaining: Vec<_> = voters.iter().filter(|member| member.id != id).collect();
+        // Without a voter, the cluster could never start again, so no flag allows that.
+        if is_learner() || !(self.config.strict_reconfig_check || remaining.is_empty()) {
             return Ok(());
         }
 
-        let voters = self.voters();
-        let remaining: Vec<_> = voters.iter().filter(|member| member.id != id).collect();
         let started = remaining.iter().filter(|member| is_started(member)).count();
         if started < quorum(remaining.len()) {
             tracing::warn!(started, "rejecting member remove request; not enough healthy members");

@@ -12,7 +12,7 @@ use crate::auth::Credentials;
 use crate::handle::Error;
 use crate::listener::Connection;
 use crate::metadata::Metadata;
-use crate::peer::{BatchedRenewal, RequestHandler};
+use crate::peer::{BatchedRenewal, RenewalBatch, RequestHandler};
 
 /// The reference is weak because the member owns the transport that holds it.
 #[async_trait]
@@ -43,8 +43,8 @@ impl RequestHandler for Weak<Member> {
         })
     }
 
-    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
-        upgrade(self)?.renew_batch(ids).await
+    async fn renew_leases(&self, batch: &RenewalBatch) -> Result<Vec<BatchedRenewal>, Error> {
+        upgrade(self)?.renew_batch(batch).await
     }
 
     async fn lease_time_to_live(&self, request: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error> {

@@ -10,11 +10,12 @@ use proto::etcdserverpb::{
     AlarmMember, AlarmType, HashKvResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
 };
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::txn;
+use replica::state_machine::{mvcc, txn};
 
 use super::{Member, Order, Reply, Stage};
 use crate::admission::Permit;
 use crate::auth::Caller;
+use crate::auth::knowledge::Form as _;
 use crate::handle::Error;
 use crate::listener::Connection;
 
@@ -23,7 +24,8 @@ const SHORT_RANGE_KEYS_MAX: i64 = 64;
 
 /// A read whose permissions were checked.
 struct AuthorizedRead {
-    auth_revision: u64,
+    /// `None` for a health check, which needs no permission.
+    auth_revision: Option<u64>,
     started: Instant,
 }
 
@@ -122,7 +124,7 @@ impl Member {
         request: &RangeRequest,
         permit: Option<Permit>,
     ) -> Result<Reply, Error> {
-        if !request.serializable {
+        if !request.is_local() {
             self.handle.read_barrier().await?;
         }
         if is_short(request)
@@ -181,7 +183,7 @@ impl Member {
             }
         }
         Ok(AuthorizedRead {
-            auth_revision: auth_info.map_or(0, |info| info.revision),
+            auth_revision: auth_info.map(|info| info.revision),
             started: Instant::now(),
         })
     }
@@ -192,7 +194,9 @@ impl Member {
         let took = read.started.elapsed();
         self.metrics.range_duration.with(&[success]).observe_duration(took);
         self.kv.counts().read(1);
-        self.check_auth_revision(read.auth_revision)?;
+        if let Some(revision) = read.auth_revision {
+            self.check_auth_revision(revision)?;
+        }
         result
     }
 
@@ -204,7 +208,7 @@ impl Member {
         request: TxnRequest,
     ) -> Result<Reply, Error> {
         let started = Instant::now();
-        if !txn::is_serializable(&request) {
+        if !request.is_local() {
             self.handle.read_barrier().await?;
         }
         let auth_info = caller.info()?;
@@ -246,16 +250,17 @@ impl Member {
         }
     }
 
-    /// Fails if permissions have changed since a read was authorized at `auth_revision`; 0 means that it was not
-    /// authorized.
+    /// Fails if permissions have changed since a read was authorized at `auth_revision`; 0 means that authentication was
+    /// disabled.
     ///
     /// # Errors
-    /// `revision of auth store is old`.
+    /// `revision of auth store is old`, `user name is empty`.
     pub fn check_auth_revision(&self, auth_revision: u64) -> Result<(), Error> {
-        if auth_revision != 0 && auth_revision != self.auth.table.revision() {
-            return Err(Error::Refused(Refusal::AuthOldRevision));
+        match self.auth.table.enforced_revision() {
+            Some(_) if auth_revision == 0 => Err(Error::Refused(Refusal::UserEmpty)),
+            Some(revision) if revision != auth_revision => Err(Error::Refused(Refusal::AuthOldRevision)),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Hashes the key space at a revision; 0 is the current one.
@@ -282,7 +287,7 @@ impl Member {
 /// Whether a range reads few keys. A limit guarantees that only without sorting and filtering, and counting only at the
 /// current revision, where it does not visit each key.
 pub(crate) fn is_short(request: &RangeRequest) -> bool {
-    let is_limited = (1..=SHORT_RANGE_KEYS_MAX).contains(&request.limit) && txn::check_range_stream(request).is_ok();
+    let is_limited = (1..=SHORT_RANGE_KEYS_MAX).contains(&request.limit) && mvcc::stops_at_limit(request);
     request.range_end.is_empty() || (request.revision <= 0 && (request.count_only || is_limited))
 }
 

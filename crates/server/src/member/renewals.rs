@@ -2,7 +2,8 @@
 //! it must wait.
 //!
 //! Invariants:
-//! - A renewal preserves the lease's keys, so it requires permissions for all of them, except for root.
+//! - A renewal preserves the lease's keys, so it requires permissions for all of them, except for root. The leader
+//!   repeats a follower's check, because the follower may be behind.
 //! - A renewal that waits is repeated on every tick, which keeps its lease from expiring.
 
 mod forward;
@@ -11,24 +12,27 @@ use std::sync::Arc;
 
 use proto::etcdserverpb::{InternalRaftRequest, LeaseCheckpoint, LeaseCheckpointRequest};
 use replica::state_machine::lease::Renewal;
-use replica::state_machine::{Error as Refusal, Uptime};
+use replica::state_machine::{AuthInfo, Error as Refusal, Uptime};
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::forward::{ForwardLimit, ForwardedRenewals};
 use super::Member;
 use crate::auth::Caller;
 use crate::handle::Error;
-use crate::peer::BatchedRenewal;
+use crate::peer::{BatchedRenewal, RenewalBatch, Renewer};
 
 impl Member {
     /// Renews a lease, here or on the leader, and returns its TTL in seconds.
+    ///
+    /// # Errors
+    /// `revision of auth store is old` if the leader has newer permissions or keys than this member.
     pub(crate) async fn renew_lease(
         self: &Arc<Self>,
         caller: &Caller,
         id: i64,
         limit: &ForwardLimit,
     ) -> Result<i64, Error> {
-        self.check_lease_renewal(caller, id)?;
+        let auth_revision = self.check_lease_renewal(caller, id)?;
         if self.leader() == self.handle.member_id() {
             // Boxed, so that the rare wait does not enlarge the future of every renewal.
             match Box::pin(self.renew_lease_as_leader(id)).await {
@@ -36,7 +40,12 @@ impl Member {
                 result => return result,
             }
         }
-        self.forward_renewal(id, limit).await
+
+        let renewer = Renewer {
+            username: caller.info().unwrap_or_default().username,
+            auth_revision,
+        };
+        self.forward_renewal(id, &renewer, limit).await
     }
 
     /// Renews a lease if the caller may, and that needs no waiting. `None` does not mean that the lease is unknown.
@@ -97,7 +106,38 @@ impl Member {
 
     /// Renews the leases of a follower's clients. It waits for a confirmation of the leadership, but not for single
     /// leases.
-    pub(super) async fn renew_batch(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
+    pub(super) async fn renew_batch(&self, batch: &RenewalBatch) -> Result<Vec<BatchedRenewal>, Error> {
+        let is_current = |n: usize| {
+            let renewer = batch.renewers.get(n);
+            renewer.is_none_or(|renewer| self.confirms_check(renewer, batch.ids[n]))
+        };
+        let current: Vec<usize> = (0..batch.ids.len()).filter(|n| is_current(*n)).collect();
+        let ids: Vec<i64> = current.iter().map(|n| batch.ids[*n]).collect();
+
+        let mut results = vec![BatchedRenewal::Outdated; batch.ids.len()];
+        for (n, result) in current.into_iter().zip(self.renew_all(&ids).await?) {
+            results[n] = result;
+        }
+        Ok(results)
+    }
+
+    /// Whether a follower's permission check also holds for this member's state.
+    fn confirms_check(&self, renewer: &Renewer, id: i64) -> bool {
+        let Some(revision) = self.auth.table.enforced_revision() else {
+            return true;
+        };
+        // A newer revision may have ended the client's token, which only the follower can tell.
+        if renewer.auth_revision != revision {
+            return renewer.auth_revision > revision;
+        }
+        let username = renewer.username.clone();
+        self.auth
+            .table
+            .check_lease(&AuthInfo { username, revision }, id)
+            .is_ok()
+    }
+
+    async fn renew_all(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
         let arrived = self.uptime();
         let mut renewals = vec![Renewal::ConfirmLeadershipFirst; ids.len()];
         let limits = self.handle.limits();
@@ -126,14 +166,14 @@ impl Member {
         renewals.into_iter().map(batched).collect()
     }
 
-    /// Requires write permission for all keys of the lease.
-    fn check_lease_renewal(&self, caller: &Caller, id: i64) -> Result<(), Error> {
-        let table = &self.auth.table;
-        let revision = table.revision();
-        if !table.is_enabled() {
-            return Ok(());
-        }
-        table.check_lease(&caller.user()?, id)?;
-        self.check_auth_revision(revision)
+    /// Requires write permission for all keys of the lease. Returns the auth revision of the check; 0 while
+    /// authentication is disabled.
+    fn check_lease_renewal(&self, caller: &Caller, id: i64) -> Result<u64, Error> {
+        let Some(revision) = self.auth.table.enforced_revision() else {
+            return Ok(0);
+        };
+        self.auth.table.check_lease(&caller.user()?, id)?;
+        self.check_auth_revision(revision)?;
+        Ok(revision)
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, Member};
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 
-use super::BatchedRenewal;
+use super::{BatchedRenewal, RenewalBatch};
 use crate::handle::Error;
 
 /// Answers what peers request besides raft. `promote` and the lease methods fail on a member that is not the leader.
@@ -15,7 +15,7 @@ pub trait RequestHandler: Send + Sync + 'static {
     async fn promote(&self, id: u64, token: Option<&str>) -> Result<Vec<Member>, Error>;
     async fn lease_renew(&self, request: LeaseKeepAliveRequest) -> Result<LeaseKeepAliveResponse, Error>;
     /// Renews the leases that need not wait for entries.
-    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error>;
+    async fn renew_leases(&self, batch: &RenewalBatch) -> Result<Vec<BatchedRenewal>, Error>;
     async fn lease_time_to_live(&self, request: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error>;
     /// Hashes the key space at a revision; 0 is the current one.
     async fn hash_kv(&self, revision: i64) -> Result<HashKvResponse, Error>;

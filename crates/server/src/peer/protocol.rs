@@ -35,7 +35,27 @@ pub const COMPRESSED_SNAPSHOT_PATH: &str = "/quorate/snapshot";
 /// Makes a member drain its clients before it is removed. etcd does not know this path.
 pub const DRAIN_PATH: &str = "/quorate/drain";
 
-/// Lease IDs in the request, and their TTLs in the response.
+/// A request to [`LEASE_RENEWALS_PATH`].
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RenewalBatch {
+    #[prost(int64, repeated, tag = "1")]
+    pub ids: Vec<i64>,
+    /// One for each lease. Earlier releases neither send nor read them.
+    #[prost(message, repeated, tag = "2")]
+    pub renewers: Vec<Renewer>,
+}
+
+/// The client that a follower has allowed to renew a lease.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Renewer {
+    #[prost(string, tag = "1")]
+    pub username: String,
+    /// The follower's auth revision when it identified the client; 0 if authentication was disabled there.
+    #[prost(uint64, tag = "2")]
+    pub auth_revision: u64,
+}
+
+/// The response to a [`RenewalBatch`], with a [`BatchedRenewal`] for each lease.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Numbers {
     #[prost(int64, repeated, tag = "1")]
@@ -69,6 +89,8 @@ pub enum BatchedRenewal {
     Renewed { ttl: i64 },
     /// On the wire: -1. A member that does not know it treats it as 0.
     NotFound,
+    /// On the wire: -2. The follower has checked the permission against an outdated state.
+    Outdated,
     /// On the wire: 0. The lease needs a request of its own.
     Skipped,
 }
@@ -78,6 +100,7 @@ impl From<i64> for BatchedRenewal {
         match number {
             ttl @ 1.. => BatchedRenewal::Renewed { ttl },
             -1 => BatchedRenewal::NotFound,
+            -2 => BatchedRenewal::Outdated,
             _ => BatchedRenewal::Skipped,
         }
     }
@@ -88,6 +111,7 @@ impl From<BatchedRenewal> for i64 {
         match renewal {
             BatchedRenewal::Renewed { ttl } => ttl,
             BatchedRenewal::NotFound => -1,
+            BatchedRenewal::Outdated => -2,
             BatchedRenewal::Skipped => 0,
         }
     }

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::client::PeerClient;
 use super::protocol::{
     BatchedRenewal, CLUSTER_ID_HEADER, COMPRESSED_SNAPSHOT_PATH, CONSUMPTION_PATH, DRAIN_PATH, LEASE_RENEWALS_PATH,
-    Numbers, TO_HEADER, id_header,
+    Numbers, RenewalBatch, TO_HEADER, id_header,
 };
 use super::{incarnations, members};
 use crate::handle::Error;
@@ -104,9 +104,9 @@ impl PeerClient {
     pub async fn forward_lease_renewals(
         &self,
         urls: &[String],
-        ids: Vec<i64>,
+        batch: &RenewalBatch,
     ) -> Result<Option<Vec<BatchedRenewal>>, Error> {
-        let body = Numbers { numbers: ids }.encode_to_vec();
+        let body = batch.encode_to_vec();
         let body = match self.call_lease(urls, LEASE_RENEWALS_PATH, body).await {
             // Here it is the path that was not found.
             Err(Error::Refused(replica::state_machine::Error::LeaseNotFound)) => return Ok(None),

@@ -53,13 +53,13 @@ impl RequestHandler for FakeMember {
             _ => Err(Error::Refused(Refusal::LeaseNotFound)),
         }
     }
-    async fn renew_leases(&self, ids: &[i64]) -> Result<Vec<BatchedRenewal>, Error> {
+    async fn renew_leases(&self, batch: &RenewalBatch) -> Result<Vec<BatchedRenewal>, Error> {
         let renew = |id: &i64| match id {
             7 => BatchedRenewal::Renewed { ttl: 60 },
             8 => BatchedRenewal::NotFound,
             _ => BatchedRenewal::Skipped,
         };
-        Ok(ids.iter().map(renew).collect())
+        Ok(batch.ids.iter().map(renew).collect())
     }
     async fn lease_time_to_live(&self, _: LeaseInternalRequest) -> Result<LeaseInternalResponse, Error> {
         Err(Error::Timeout)
@@ -297,7 +297,11 @@ async fn forwards_requests_with_their_errors() {
     assert_eq!(client.forward_lease_renew(&urls, &renew(7)).await.unwrap().ttl, 60);
     let unknown = client.forward_lease_renew(&urls, &renew(8)).await.unwrap_err();
     assert_eq!(unknown.to_string(), "etcdserver: requested lease not found");
-    let ttls = client.forward_lease_renewals(&urls, vec![7, 8, 9]).await.unwrap();
+    let batch = RenewalBatch {
+        ids: vec![7, 8, 9],
+        renewers: Vec::new(),
+    };
+    let ttls = client.forward_lease_renewals(&urls, &batch).await.unwrap();
     let renewed = BatchedRenewal::Renewed { ttl: 60 };
     assert_eq!(
         ttls,

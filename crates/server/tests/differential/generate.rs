@@ -169,6 +169,8 @@ impl Generator {
             return Op::Checkpoint;
         } else if self.auth_enabled && self.rng.one_in(120) {
             self.probe_empty_ranges();
+        } else if self.rng.one_in(150) {
+            self.probe_differences();
         } else if self.rng.one_in(700) {
             return Op::Learner;
         } else if self.rng.one_in(250) {
@@ -562,6 +564,35 @@ impl Generator {
                 }
                 .encode_to_vec(),
             );
+        }
+    }
+
+    /// Sends the requests for which this server proposes other entries than etcd, or gives another response.
+    fn probe_differences(&mut self) {
+        let narrower = self.rng.pick(&["READ", "WRITE"]);
+        let grant =
+            |end: &str, kind: &str| format!("name: 'narrowed' perm {{key: 'a' range_end: '{end}' permType: {kind}}}");
+        let sorted = "key: 'a' range_end: 'e' sort_target: MOD limit: 12";
+        let token = self.auth_enabled.then_some("root");
+        for (method, text) in [
+            ("Auth/RoleAdd", "name: 'narrowed'"),
+            ("Auth/RoleGrantPermission", &grant("", "READ")),
+            ("Auth/RoleGrantPermission", &grant("b", "READWRITE")),
+            ("Auth/RoleGrantPermission", &grant("b", narrower)),
+            ("Auth/RoleGet", "role: 'narrowed'"),
+            ("Maintenance/Alarm", "action: ACTIVATE alarm: NOSPACE memberID: 0"),
+            ("Maintenance/Alarm", "action: ACTIVATE alarm: NOSPACE memberID: 7"),
+            ("Maintenance/Alarm", "action: DEACTIVATE alarm: NOSPACE memberID: 0"),
+            ("Maintenance/Alarm", "action: GET"),
+            ("Maintenance/HashKV", "revision: -1"),
+            ("KV/Range", sorted),
+            ("KV/RangeStream", sorted),
+            (
+                "KV/Txn",
+                "compare {key: 'a' target: VERSION result: GREATER version: 0}",
+            ),
+        ] {
+            self.scripted(method, token, |message| message.merge_text_format(text).unwrap());
         }
     }
 

@@ -14,12 +14,12 @@ use proto::etcdserverpb::{CompactionRequest, HashKvRequest, HashKvResponse, Hash
 use test_support::{TIMEOUT, tool};
 use tonic::transport::Channel;
 
-use super::client::{Client, Response};
 use super::env_number;
 use super::generate::{Generator, Op, txn_of};
 use super::scramble::scramble;
 use crate::fixture::cluster::Cluster;
 use crate::fixture::process::quorate;
+use crate::fixture::raw_client::{Client, Response};
 
 struct Mixed {
     cluster: Cluster,

@@ -4,7 +4,7 @@
 //! QUORATE_DIFF_OPS and QUORATE_DIFF_SEED set the number of operations and the seed. With QUORATE_DIFF_MINIMIZE=1, the
 //! operations that led to the last difference are minimized.
 
-mod client;
+mod exceptions;
 mod generate;
 mod mixed;
 mod pair;

@@ -20,10 +20,11 @@ use proto::etcdserverpb::{
 use test_support::{ReservedPort, TIMEOUT};
 use tonic::Code;
 
-use super::client::Response;
+use super::exceptions::{self, is_hash_of_compaction_at_zero};
 use super::generate::{Generator, Op};
 use super::target::{HELPER_WATCH_IDS, Target};
 use crate::fixture::process::quorate;
+use crate::fixture::raw_client::Response;
 
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(120);
 /// If the servers report no progress for this long, the comparison of events is postponed.
@@ -87,7 +88,7 @@ impl Pair {
         let [ours, theirs] = &mut self.servers;
         let (a, b) = tokio::join!(
             ours.client.call(method, request, token),
-            theirs.client.call(method, request, token)
+            exceptions::call_etcd(&mut theirs.client, method, request, token)
         );
         [a, b]
     }
@@ -220,9 +221,8 @@ impl Pair {
         if texts[0] == texts[1] {
             return Ok(());
         }
-        let is_compaction_at_zero = method == "Maintenance/HashKV" && is_hash_of_compaction_at_zero(request, theirs);
-        if is_compaction_at_zero || is_expected(method, ours, theirs) {
-            *self.errors.entry("(expected differences)".to_owned()).or_default() += 1;
+        if let Some(name) = exceptions::name_of_difference(method, request, ours, theirs) {
+            *self.errors.entry(format!("(expected: {name})")).or_default() += 1;
             return Ok(());
         }
         let summary = |response: &Response, text: &str| match &response.error {
@@ -435,27 +435,6 @@ impl Pair {
         }
         table
     }
-}
-
-/// After a compaction at revision 0, etcd returns its hash for revision 0, until ten more compactions. Here 0 is always
-/// the current revision.
-fn is_hash_of_compaction_at_zero(request: &[u8], theirs: &Response) -> bool {
-    HashKvRequest::decode(request).is_ok_and(|request| request.revision == 0)
-        && theirs.messages.first().is_some_and(|message| {
-            HashKvResponse::decode(message.clone()).is_ok_and(|message| message.hash_revision == 0)
-        })
-}
-
-/// Whether COMPAT.md describes a difference.
-fn is_expected(method: &str, ours: &Response, theirs: &Response) -> bool {
-    let is_denied = |response: &Response| {
-        response.error.as_ref().is_some_and(|(code, text)| {
-            matches!(code, Code::Unauthenticated | Code::PermissionDenied) || text == "etcdserver: user name is empty"
-        })
-    };
-    // This server checks permissions before it validates the request.
-    let checks_permissions_first = matches!(method, "Cluster/MemberAdd" | "Cluster/MemberUpdate");
-    checks_permissions_first && is_denied(ours) && theirs.error.is_some()
 }
 
 pub fn revision(output: &MessageDescriptor, message: &Bytes) -> Option<i64> {

@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::client::{Client, RawCodec};
 use crate::fixture::process::start_alone;
+use crate::fixture::raw_client::{Client, RawCodec};
 
 /// IDs from here on belong to watchers that only show whether all events have arrived. Their events are not compared.
 pub const HELPER_WATCH_IDS: i64 = 1_000_000;

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::permissions::Access;
-use super::{AuthInfo, AuthTable};
+use super::{AuthInfo, AuthTable, ROOT};
 use crate::error::Error;
 use crate::lease::{Leases, Uptime};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use proto::authpb::User;
+use proto::authpb::permission::Type;
+use proto::authpb::{Permission, User};
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 
 /// A handle to users and roles. Clones share the same tables. Permission checks also read the leases.
@@ -45,6 +46,21 @@ impl Auth {
     pub fn user(&self, name: &str) -> (Option<User>, u64) {
         let table = self.read();
         (table.user(name).cloned(), table.revision())
+    }
+
+    /// Whether a role has a permission for exactly the range of `granted` that allows more than it.
+    pub fn has_wider_permission(&self, role: &str, granted: &Permission) -> bool {
+        let is_wider = |have: &Permission| {
+            (&have.key, &have.range_end) == (&granted.key, &granted.range_end)
+                && have.perm_type != granted.perm_type
+                && granted.perm_type != Type::Readwrite as i32
+        };
+        let table = self.read();
+        // The role `root` permits everything, whatever it lists.
+        table
+            .role(role)
+            .filter(|_| role != ROOT)
+            .is_some_and(|role| role.key_permission.iter().any(is_wider))
     }
 
     /// Returns the user of a simple token and renews the token.

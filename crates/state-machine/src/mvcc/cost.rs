@@ -94,8 +94,7 @@ impl<D: Disk> ReadView<D> {
         let record_bytes = bytes / keys.max(1) as u64;
         let scanned_per_key = match request.sort_target() {
             SortTarget::Value => record_bytes,
-            // This check fails for a sort or a revision filter, both of which visit every key in the range.
-            _ if crate::txn::check_range_stream(request).is_err() => KEY_BYTES,
+            _ if !super::stops_at_limit(request) => KEY_BYTES,
             _ => 0,
         };
 

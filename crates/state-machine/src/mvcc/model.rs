@@ -1,4 +1,5 @@
-//! Compares the store with a simple model: a list of all changes.
+//! Compares the store with a simple model: a list of all changes. The model follows etcd's API guarantees and the
+//! comments of `rpc.proto`, and shares no logic with the store.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -138,9 +139,6 @@ impl Model {
         } else {
             request.limit as usize
         };
-        if request.sort_order() == SortOrder::None && !selection::has_revision_filter(request) {
-            kvs.truncate(limit.saturating_add(1));
-        }
         let ok = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
         kvs.retain(|kv| {
             ok(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
@@ -158,7 +156,7 @@ impl Model {
             SortTarget::Value => kvs.sort_by_key(|kv| kv.value.clone()),
         }
         if request.sort_order() == SortOrder::Descend {
-            // The server's sort is stable, so entries with equal keys keep their order.
+            // The API leaves the order of equal elements open. The store keeps them in key order.
             let key = |kv: &KeyValue| match request.sort_target() {
                 SortTarget::Key => kv.key.to_vec(),
                 SortTarget::Version => kv.version.to_be_bytes().to_vec(),
@@ -209,6 +207,15 @@ impl Harness {
                 ..Model::default()
             },
         }
+    }
+
+    fn delete_all(&mut self) {
+        let all = KeyRange::new(b"\0", b"\0");
+        self.model.current += 1;
+        let count = self.model.delete(Revision::start_of(self.model.current), all);
+        let mut write = self.store.write(&mut self.backend);
+        assert!(count > 0 && write.delete_range(all) == count);
+        assert_eq!(write.end(), self.model.current);
     }
 
     /// Executes a transaction that changes one to four different keys.
@@ -295,6 +302,12 @@ impl Harness {
             key,
             range_end,
             limit,
+            sort_target: if rng.chance(4) {
+                SortTarget::Mod
+            } else {
+                SortTarget::Key
+            }
+            .into(),
             ..RangeRequest::default()
         };
         let reader = self.store.reader();

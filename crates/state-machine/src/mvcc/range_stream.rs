@@ -7,6 +7,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use disk::Disk;
 use proto::etcdserverpb::{RangeRequest, ResponseHeader};
 
+use super::selection::is_in_key_order;
 use super::{KeyRange, Listing, ReadView, Records};
 use crate::error::Error;
 use crate::txn;
@@ -38,7 +39,9 @@ impl RangeStream {
     pub fn new(mut request: RangeRequest, chunk_bytes: usize) -> Result<RangeStream, Error> {
         txn::check_range_stream(&request)?;
         let limit = if request.limit == 0 { i64::MAX } else { request.limit };
-        request.limit = FIRST_CHUNK_KEYS.min(limit);
+        if is_in_key_order(&request) {
+            request.limit = FIRST_CHUNK_KEYS.min(limit);
+        }
         Ok(RangeStream {
             request,
             chunk_bytes,
@@ -57,7 +60,8 @@ impl RangeStream {
     /// # Errors
     /// See [`super::KvReader::range`].
     pub fn read<D: Disk>(mut self, view: &ReadView<D>) -> Result<(Listing, Option<RangeStream>), Error> {
-        if self.request.count_only {
+        // A chunk continues after the last key of the previous one, so any other order needs a single chunk.
+        if self.request.count_only || !is_in_key_order(&self.request) {
             return Ok((view.list(&self.request)?.into(), None));
         }
 
@@ -65,7 +69,7 @@ impl RangeStream {
         let records = Records::new(view.records.clone(), rows)?;
         self.sent += records.keys() as i64;
         self.header = self.header.or(response.header);
-        if self.request.revision == 0 {
+        if self.request.revision <= 0 {
             self.request.revision = view.current;
         }
 

@@ -185,7 +185,8 @@ impl<D: Disk> Selection<'_, D> {
     }
 }
 
-fn is_in_key_order(request: &RangeRequest) -> bool {
+/// A sort target without an order is sorted in ascending order.
+pub(crate) fn is_in_key_order(request: &RangeRequest) -> bool {
     request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
 }
 
@@ -198,19 +199,14 @@ fn passes_filters(request: &RangeRequest, change: &Modification) -> bool {
 /// The number of keys to select; 0 means all. One more than requested shows whether there are more.
 pub(super) fn fetch_limit(request: &RangeRequest) -> usize {
     match request.limit {
-        limit if limit <= 0 || !default_order(request) || has_revision_filter(request) => 0,
+        limit if limit <= 0 || !stops_at_limit(request) => 0,
         limit => usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1),
     }
 }
 
-/// Whether the requested order is that of the index. A sort target without an order counts as such, too: etcd first
-/// applies the limit in key order and then sorts the rest.
-pub(crate) fn default_order(request: &RangeRequest) -> bool {
-    match request.sort_order() {
-        SortOrder::None => true,
-        SortOrder::Ascend => request.sort_target() == SortTarget::Key,
-        SortOrder::Descend => false,
-    }
+/// Whether a range can end at its limit. A sort or a revision filter must visit every key.
+pub fn stops_at_limit(request: &RangeRequest) -> bool {
+    is_in_key_order(request) && !has_revision_filter(request)
 }
 
 pub(crate) fn has_revision_filter(request: &RangeRequest) -> bool {

@@ -11,7 +11,7 @@ use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestO
 
 use super::keeps_part_of_deleted_key;
 use crate::error::Error;
-use crate::mvcc::selection::{default_order, has_revision_filter};
+use crate::mvcc::selection::{has_revision_filter, is_in_key_order};
 
 /// # Errors
 /// [`Error::EmptyKey`], [`Error::InvalidSortOption`].
@@ -29,7 +29,8 @@ pub fn check_range(request: &RangeRequest) -> Result<(), Error> {
 /// Those of [`check_range`], [`Error::RangeStreamSort`], [`Error::RangeStreamFilter`].
 pub fn check_range_stream(request: &RangeRequest) -> Result<(), Error> {
     check_range(request)?;
-    if !default_order(request) {
+    // As in etcd, a sort target without an order is accepted.
+    if request.sort_order() != SortOrder::None && !is_in_key_order(request) {
         return Err(Error::RangeStreamSort);
     }
     if has_revision_filter(request) {
@@ -203,22 +204,6 @@ fn end_of(delete: &DeleteRangeRequest) -> End<'_> {
 /// Whether a transaction contains only ranges, so that it need not go through the log. Nested transactions count as
 /// writes.
 pub fn is_read_only(request: &TxnRequest) -> bool {
-    all_ranges(request, |_| true)
-}
-
-/// Whether a read-only transaction may be served from local state: all its ranges are serializable, or it has no
-/// operations.
-pub fn is_serializable(request: &TxnRequest) -> bool {
-    all_ranges(request, |range| range.serializable)
-}
-
-fn all_ranges(request: &TxnRequest, wanted: impl Fn(&RangeRequest) -> bool) -> bool {
-    request
-        .success
-        .iter()
-        .chain(&request.failure)
-        .all(|op| match &op.request {
-            Some(Request::RequestRange(range)) => wanted(range),
-            _ => false,
-        })
+    let mut ops = request.success.iter().chain(&request.failure);
+    ops.all(|op| matches!(op.request, Some(Request::RequestRange(_))))
 }

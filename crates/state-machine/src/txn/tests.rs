@@ -224,19 +224,14 @@ fn only_ranges_are_read_only() {
         ..range_of("k", b"")
     }));
     let cases = [
-        (vec![], true, true),
-        (vec![serializable.clone()], true, true),
-        (vec![serializable, ranges("a")], true, false),
-        (vec![puts("a")], false, false),
-        (vec![nested(vec![], vec![])], false, false),
-        (vec![RequestOp::default()], false, false),
+        (vec![], true),
+        (vec![serializable, ranges("a")], true),
+        (vec![puts("a")], false),
+        (vec![nested(vec![], vec![])], false),
+        (vec![RequestOp::default()], false),
     ];
-    for (ops, reads, local) in cases {
-        assert_eq!(
-            (is_read_only(&then(ops.clone())), is_serializable(&then(ops.clone()))),
-            (reads, local),
-            "{ops:?}"
-        );
+    for (ops, reads) in cases {
+        assert_eq!(is_read_only(&then(ops.clone())), reads, "{ops:?}");
     }
 }
 

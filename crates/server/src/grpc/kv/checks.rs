@@ -8,6 +8,7 @@ use replica::state_machine::Error as Refusal;
 use replica::state_machine::quota::{put_cost, txn_cost};
 use replica::state_machine::txn;
 
+use crate::auth::knowledge::Form as _;
 use crate::clients::operations::Operation;
 use crate::grpc::method::Method;
 use crate::handle::Error;
@@ -52,14 +53,14 @@ impl KvRequest for RangeRequest {
     }
 
     fn validate(&self, member: &Member) -> Result<(), Error> {
-        if member.is_learner() && !self.serializable {
+        if member.is_learner() && !self.is_local() {
             return Err(Error::Refused(Refusal::NotSupportedForLearner));
         }
         Ok(txn::check_range(self)?)
     }
 
     fn needs_permit(&self) -> bool {
-        !self.serializable && is_short(self)
+        !self.is_local() && is_short(self)
     }
 }
 

@@ -1,15 +1,18 @@
 //! RangeStream. Each chunk is read once the client has taken the previous one and its read limit allows it.
+//!
+//! Invariant: a chunk is sent only if the caller still has the permission to read it.
 
 use std::time::Duration;
 
 use proto::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use proto::fields::{field_len, put_field_prefix};
 use replica::state_machine::mvcc::RangeStream;
-use replica::state_machine::txn;
+use replica::state_machine::{AuthInfo, txn};
 use tonic::{Code, Response, Status};
 
 use super::KvRequest as _;
 use crate::auth::Caller;
+use crate::auth::knowledge::Form as _;
 use crate::clients::demand::Demand;
 use crate::grpc::call::Call;
 use crate::grpc::encoded::{self, Frames, NoMessages};
@@ -39,7 +42,7 @@ pub(super) async fn serve(
         call.charge = api
             .admit(&caller, Demand::Kv(request.operation()), patience(&metadata))
             .await?;
-        if !request.serializable {
+        if !request.is_local() {
             member.handle.read_barrier().await?;
         }
         member.auth.table.check_range(&caller.info()?, &request)?;
@@ -71,6 +74,13 @@ async fn send_chunks(
     frames: &Frames,
 ) -> Result<(), Error> {
     let member = &api.member;
+    // As for a watcher, the current permissions decide, however old the login is.
+    let user = AuthInfo {
+        revision: u64::MAX,
+        ..caller.info()?
+    };
+    let range = chunks.next_request().clone();
+
     loop {
         let kv = member.kv.clone();
         kv.counts().read(1);
@@ -80,6 +90,7 @@ async fn send_chunks(
             stage: Stage::Streaming,
         };
         let (mut chunk, rest) = member.list(order, move || chunks.clone().read(&kv.view())).await?;
+        member.auth.table.check_range(&user, &range)?;
         // Only the last chunk has a header.
         if rest.is_none() {
             member.fill_header(chunk.listing.header_mut());
@@ -90,16 +101,13 @@ async fn send_chunks(
         call.sent();
         send_chunk(api, chunk, frames).await?;
 
-        let Some(rest) = rest else { break };
+        let Some(rest) = rest else { return Ok(()) };
         // The size of this chunk is the estimate for the next one.
         call.charge = api
             .admit(caller, Demand::Read(receipt.response_bytes as u64), Duration::MAX)
             .await?;
         chunks = rest;
     }
-
-    // Permissions may have changed during the read.
-    member.check_auth_revision(caller.info()?.revision)
 }
 
 /// Returns once the connection has taken the whole chunk.

@@ -15,7 +15,7 @@ use crate::handle::Error;
 use crate::peer::handler::RequestHandler;
 use crate::peer::members;
 use crate::peer::protocol::{
-    CLUSTER_ID_HEADER, FROM_HEADER, LEASE_RENEWALS_PATH, Numbers, TO_HEADER, header, id_header,
+    CLUSTER_ID_HEADER, FROM_HEADER, LEASE_RENEWALS_PATH, Numbers, RenewalBatch, TO_HEADER, header, id_header,
 };
 use crate::peer::transport::Transport;
 
@@ -81,8 +81,8 @@ impl Transport {
             let response = handler.lease_renew(request).await;
             response.map(|response| response.encode_to_vec())
         } else if path == LEASE_RENEWALS_PATH {
-            let Numbers { numbers } = Numbers::decode(body).map_err(malformed)?;
-            let renewals = handler.renew_leases(&numbers).await;
+            let batch = RenewalBatch::decode(body).map_err(malformed)?;
+            let renewals = handler.renew_leases(&batch).await;
             renewals.map(|renewals| {
                 let numbers = renewals.into_iter().map(i64::from).collect();
                 Numbers { numbers }.encode_to_vec()

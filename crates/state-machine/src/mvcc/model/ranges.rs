@@ -92,6 +92,25 @@ fn hash_is_independent_of_compaction_progress() {
     assert_eq!((stored[0].compact_revision, stored[0].revision), (-1, current - 100));
 }
 
+#[test]
+fn hash_of_an_empty_store_is_independent_of_compaction_progress() {
+    for revisions_after_compaction in [0, 50] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut harness, mut rng) = (Harness::new(&dir.path().join("db")), Rng(5));
+        (0..200).for_each(|_| harness.write(&mut rng));
+        harness.delete_all();
+
+        let (reader, current) = (harness.store.reader(), harness.model.current);
+        let compacted = current - revisions_after_compaction;
+        harness.store.compact(&mut harness.backend, compacted).unwrap();
+        let first = reader.hash_kv(0).unwrap().0;
+        while harness.store.compact_step(&mut harness.backend, 10).unwrap() != CompactionStatus::Idle {
+            assert_eq!(reader.hash_kv(0).unwrap().0, first);
+        }
+        assert_eq!(reader.hash_kv(-1).unwrap().0, first);
+    }
+}
+
 /// A member that still runs one compaction when the next is scheduled computes the same hashes as the others.
 #[test]
 fn overlapping_compactions_compute_the_same_hashes() {
@@ -111,6 +130,35 @@ fn overlapping_compactions_compute_the_same_hashes() {
     });
     assert_eq!(hashes[0].len(), 4);
     assert_eq!(hashes[0], hashes[1]);
+}
+
+#[test]
+fn stream_of_the_latest_revision_shows_one_state() {
+    for revision in [0, -1] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut harness, mut rng) = (Harness::new(&dir.path().join("db")), Rng(5));
+        while harness.model.live.len() < 15 {
+            harness.write(&mut rng);
+        }
+        let request = RangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            revision,
+            ..RangeRequest::default()
+        };
+        let (reader, keys) = (harness.store.reader(), harness.model.live.len());
+
+        let (_, rest) = RangeStream::new(request, 1 << 20)
+            .unwrap()
+            .read(&reader.view())
+            .unwrap();
+        harness.delete_all();
+        let (last, _) = rest.unwrap().read(&reader.view()).unwrap();
+        let crate::apply::Response::Range(last) = last.load().unwrap().into() else {
+            panic!("not a range")
+        };
+        assert_eq!(last.count, keys as i64);
+    }
 }
 
 /// etcd #17780, #6633.
