@@ -164,38 +164,58 @@ async fn log_in(world: &World, password: &'static str) -> Caller {
     Caller { token, password }
 }
 
-async fn check_every_row(catch_up: CatchUp) {
-    let mut world = prepare(catch_up).await;
-    let anonymous = Caller {
+/// Starves the member, and makes the change that it misses. Returns the credentials from before.
+async fn miss(world: &mut World, missed: Missed) -> Caller {
+    let mut caller = Caller {
         token: None,
         password: "first",
     };
+    if missed != Missed::Writes {
+        make_writes(world).await;
+    }
+    if matches!(missed, Missed::RevokedPermission | Missed::ChangedPassword) {
+        enable_authentication(world).await;
+        caller = log_in(world, "first").await;
+    }
 
     world.starve().await;
-    make_writes(&world).await;
-    let mut faults = send_while_behind(&world, &anonymous, Missed::Writes).await;
+    match missed {
+        Missed::Writes => make_writes(world).await,
+        Missed::EnabledAuthentication => enable_authentication(world).await,
+        Missed::RevokedPermission => {
+            world.change(Method::UserRevokeRole, "name: 'admin' role: 'root'").await;
+        }
+        Missed::ChangedPassword => {
+            let change = "name: 'admin' password: 'second'";
+            world.change(Method::UserChangePassword, change).await;
+        }
+    }
+    caller
+}
 
-    world.starve().await;
-    enable_authentication(&mut world).await;
-    faults.extend(send_while_behind(&world, &anonymous, Missed::EnabledAuthentication).await);
+async fn check_every_row(catch_up: CatchUp) {
+    let mut faults = Vec::new();
+    for missed in [
+        Missed::Writes,
+        Missed::EnabledAuthentication,
+        Missed::RevokedPermission,
+        Missed::ChangedPassword,
+    ] {
+        // After a snapshot, a leader keeps its log for a while, so each case has a cluster of its own.
+        let mut world = prepare(catch_up).await;
+        let caller = miss(&mut world, missed).await;
+        faults.extend(send_while_behind(&world, &caller, missed).await);
 
-    let caller = log_in(&world, "first").await;
-    world.starve().await;
-    world.change(Method::UserRevokeRole, "name: 'admin' role: 'root'").await;
-    faults.extend(send_while_behind(&world, &caller, Missed::RevokedPermission).await);
-    world.change(Method::UserGrantRole, "user: 'admin' role: 'root'").await;
-
-    world.starve().await;
-    world
-        .change(Method::UserChangePassword, "name: 'admin' password: 'second'")
-        .await;
-    faults.extend(send_while_behind(&world, &caller, Missed::ChangedPassword).await);
+        if missed == Missed::ChangedPassword && faults.is_empty() {
+            assert_answers_every_row(&world, &log_in(&world, "second").await).await;
+        }
+    }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
 
-    // A member that has caught up answers every row.
-    let caller = log_in(&world, "second").await;
+async fn assert_answers_every_row(world: &World, caller: &Caller) {
     for row in ROWS {
-        let result = send(&world, &caller, row).await;
+        let result = send(world, caller, row).await;
         let shows = row.shows.is_empty() || result.as_ref().is_ok_and(|text| text.contains(row.shows));
         assert!(is_answered(&result) && shows, "{row:?} returns {result:?}");
     }
