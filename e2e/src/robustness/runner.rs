@@ -68,11 +68,14 @@ impl Runner {
         command
     }
 
-    /// Go lists no subtests. Without a temporary directory, each of them prints its name and fails at once.
+    /// Go lists no subtests. With an invalid setting for its members, each of them prints its name and fails at once.
     pub async fn list_scenarios(&self) -> anyhow::Result<Vec<String>> {
-        let directory = self.programs.path();
-        let mut command = self.command(directory);
-        let output = command.env("TMPDIR", directory.join("missing")).output().await?;
+        let directory = tempfile::tempdir()?;
+        let mut command = self.command(directory.path());
+        command
+            .env("TMPDIR", directory.path())
+            .env("ETCD_THREAD_LAYOUT", "none");
+        let output = command.output().await?;
 
         let text = String::from_utf8_lossy(&output.stdout);
         let names = text
