@@ -135,7 +135,7 @@ impl<D: Disk> Replica<D> {
             incarnation,
         } = bootstrap::open(&disk, &config)?;
 
-        let raft_config = raft::Config {
+        let mut raft_config = raft::Config {
             id: identity.member_id,
             election_tick: config.election_ticks,
             heartbeat_tick: 1,
@@ -150,6 +150,11 @@ impl<D: Disk> Replica<D> {
             seed: config.seed ^ identity.member_id,
             ..raft::Config::default()
         };
+        if mutant::failpoint::IS_ENABLED {
+            // The partitions of etcd's robustness suite only drop a follower's responses, for five seconds. It falls
+            // behind only if the window fills in that time, and batched appends fill the usual one too slowly.
+            raft_config.max_inflight_msgs = 32;
+        }
 
         let snapshot_index = log.first_index() - 1;
         // Renewals wait for unapplied entries that concern their lease, including those from before the restart.

@@ -67,6 +67,10 @@ fn verdict(log: &str, has_passed: Option<bool>) -> Verdict {
         return Verdict::Violation(line.trim().to_owned());
     }
 
+    if has_kept_up(log) {
+        return Verdict::Undecided("the partitioned member kept up, so it needed no snapshot");
+    }
+
     let mut undecided = None;
     for error in log.lines().filter_map(error_in) {
         match UNDECIDED.iter().find(|(text, _)| error.contains(text)) {
@@ -88,6 +92,22 @@ fn verdict(log: &str, has_passed: Option<bool>) -> Verdict {
         (None, None) if is_checking => Verdict::Undecided(TIMED_OUT),
         (None, None) => Verdict::Failed("the scenario did not end in time".into()),
     }
+}
+
+/// Whether the suite has waited in vain for a partitioned member to fall behind, while the cluster served writes.
+fn has_kept_up(log: &str) -> bool {
+    const WRITES_MIN: i64 = 500;
+    let revision = |line: &str| {
+        line.split_once("clusterRevision: ")?
+            .1
+            .split(',')
+            .next()?
+            .parse::<i64>()
+            .ok()
+    };
+    let revisions: Vec<i64> = log.lines().filter_map(revision).collect();
+    log.contains("failed triggering failpoint, err: context deadline exceeded")
+        && matches!(revisions[..], [first, .., last] if last - first >= WRITES_MIN)
 }
 
 /// The suite reports errors from these two files and through assertions. Its other lines are information.
@@ -115,6 +135,19 @@ mod tests {
             verdict("Validating linearizable operations", None),
             Verdict::Undecided(TIMED_OUT)
         );
+    }
+
+    #[test]
+    fn partition_without_effect_is_undecided_only_if_writes_continued() {
+        let waited_until = |revision: i64| {
+            let log = format!(
+                "clusterRevision: 90, blackholed\nclusterRevision: {revision}, blackholed\n\
+                 main_test.go:142: failed triggering failpoint, err: context deadline exceeded"
+            );
+            verdict(&log, Some(false))
+        };
+        assert!(matches!(waited_until(4000), Verdict::Undecided(_)));
+        assert!(matches!(waited_until(95), Verdict::Failed(_)));
     }
 
     #[test]
