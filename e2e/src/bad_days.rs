@@ -10,7 +10,6 @@
 mod conditions;
 mod day;
 mod health;
-mod relay;
 mod users;
 
 use self::conditions::Condition;

@@ -7,16 +7,15 @@
 mod bystander;
 mod data;
 mod requests;
-mod slow_link;
 
 pub use self::data::Data;
 pub use self::requests::Request;
 
-use self::slow_link::{SlowLink, Speed};
 use crate::harness::access::Access;
 use crate::harness::process::{Programs, own_memory_mib};
 use crate::harness::report::Report;
 use crate::harness::servers::Servers;
+use crate::harness::slow_link::{SlowLink, Speed};
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use std::time::{Duration, Instant};

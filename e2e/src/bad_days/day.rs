@@ -2,10 +2,10 @@
 
 use super::conditions::{Condition, Fault};
 use super::health;
-use super::relay::{Links, Network};
 use super::users::{Outcome, Settings, Users};
 use crate::harness::hanging_disk::HangingDisk;
 use crate::harness::process::{Programs, signal_user_of};
+use crate::harness::relay::{Links, Network};
 use crate::harness::servers::Servers;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
