@@ -21,12 +21,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 \
-  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days ageing conformance robustness
+  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days clients ageing conformance robustness
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo quick test lint \
-  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days ageing bench bench-volumes bench-size large conformance robustness
+  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness
 
 EVERYDAY = demo|quick|test|lint|quick-images|images|ci
 TARGETS_HELP = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed 's/^/  /; s/:[^\#]*\#\# /\t/' | expand -t 24
@@ -240,6 +240,12 @@ chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 bad-days: release ## count what clients notice on etcd and on our server when disks, CPUs and links are slow or fail (needs root and strace)
 	e2e/tools/build.sh $(TOOLS) etcd users
 	$(E2E) bad-days
+
+clients: release ## run unmodified client libraries on etcd, on release/previous and on the build (needs root; LIBRARIES= selects, MEMORY=256 limits members, in MiB)
+	e2e/tools/packages.sh /usr/share/doc/python3-venv:python3-venv npm:npm javac:default-jdk-headless mvn:maven
+	e2e/tools/build.sh $(TOOLS) etcd go-client python-clients node-client java-client
+	previous=$$(e2e/tools/previous-release.sh $(TOOLS)) && \
+	  $(E2E) clients --etcd --previous $$previous/bin/quorate-server $(if $(MEMORY),--memory-limit $(MEMORY)) $(LIBRARIES)
 
 ageing: release tools ## compare the size of aged databases with etcd's (WORKLOADS=30; SEED= selects the first)
 	$(E2E) ageing --workloads $(or $(WORKLOADS),30) $(if $(SEED),--seed $(SEED))

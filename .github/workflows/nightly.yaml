@@ -21,14 +21,14 @@ jobs:
       matrix: {suite: "${{ fromJSON(needs.list.outputs.suites) }}"}
     steps:
     - uses: actions/checkout@v7
-      # e2e-upgrade builds an earlier commit.
+      # e2e-upgrade and clients build an earlier commit.
       with: {fetch-depth: 0}
     - uses: ./.github/actions/rust
       if: matrix.suite == 'e2e-arm64'
     - run: rustup target add aarch64-unknown-linux-gnu
       if: matrix.suite == 'e2e-arm64'
     - uses: actions/cache@v5
-      if: matrix.suite == 'e2e-upgrade'
+      if: matrix.suite == 'e2e-upgrade' || matrix.suite == 'clients'
       with: {path: target/e2e-tools/release-*, key: "previous-${{ hashFiles('release/previous', 'e2e/tools/prev*') }}"}
     # Without build caches, which would evict those of pull requests.
     - uses: ./.github/actions/suite

@@ -17,6 +17,7 @@ mod bench_size;
 mod bench_volumes;
 mod bursts;
 mod chaos;
+mod clients;
 mod conformance;
 mod consumers;
 mod doctor;
@@ -85,6 +86,8 @@ enum Suite {
     Chaos(chaos::Options),
     /// What the same clients notice on etcd and on our server when disks, CPUs and links are slow or fail. Needs root and strace
     BadDays(bad_days::Options),
+    /// Unmodified client libraries on our server, and for comparison on etcd and the previous release
+    Clients(clients::Options),
     /// Lost directories, lost quorum, scaling, an exceeded quota, a killed operator
     Repair {
         /// [default: all]
@@ -190,6 +193,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Engines => engines::suite(&programs).await,
         Suite::Chaos(options) => chaos::suite(&programs, &options).await,
         Suite::BadDays(options) => bad_days::suite(&programs, &options).await,
+        Suite::Clients(options) => clients::suite(&programs, &options).await,
         Suite::Repair { parts } => {
             let parts = if parts.is_empty() { repair::ALL } else { &parts };
             repair::suite(&programs, parts).await

@@ -4,6 +4,9 @@
 # Targets (default: etcd):
 #   etcd        etcd, etcdctl, etcdutl
 #   users       the clients of `e2e bad-days`
+#   go-client, python-clients, node-client, java-client
+#               the scenarios of `e2e clients`, as bin/scenarios-LIBRARY. The last three need Python 3.11 with venv, Node.js 18
+#               with npm, and Maven with JDK 17, so they are not part of all
 #   suite       etcd's own tests as bin/common.test and bin/e2e.test; DIR/etcd-fixtures names the directory of their certificates
 #   robustness  etcd's robustness suite as bin/robustness.test, and etcd 3.6 with its failpoints
 #   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
@@ -98,6 +101,60 @@ build_users() {
   up_to_date users "$versions" && return
   go build -C "$here/etcd" -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/users" ./users
   finished users "$versions"
+}
+
+build_go-client() {
+  local versions
+  versions=$(cat "$here"/etcd/go.* "$here"/etcd/scenarios/* | sha256sum)
+  up_to_date go-client "$versions" && return
+  go build -C "$here/etcd" -trimpath -buildvcs=false -ldflags '-s -w' -o "$bin/scenarios-go" ./scenarios
+  finished go-client "$versions"
+}
+
+# Writes a script that runs a command with further arguments.
+launcher() { # name command...
+  printf '#!/usr/bin/env bash\nexec %s"$@"\n' "$(printf '%q ' "${@:2}")" > "$bin/$1"
+  chmod +x "$bin/$1"
+}
+
+build_python-clients() {
+  local target=$dir/python-clients versions library
+  # A virtual environment works only with the interpreter that made it.
+  versions="$(/usr/bin/python3 --version) $(sha256sum < "$here/python-versions.txt")"
+  if ! up_to_date python-clients "$versions"; then
+    /usr/bin/python3 -m venv --clear "$target"
+    "$target/bin/pip" install --quiet --constraint "$here/python-versions.txt" etcd3gw 'patroni[etcd3]' 'psycopg[binary]'
+    finished python-clients "$versions"
+  fi
+  cp "$here"/clients/python/*.py "$target"
+  for library in etcd3gw patroni; do
+    launcher "scenarios-$library" "$target/bin/python" "$target/${library}_scenarios.py"
+  done
+}
+
+build_node-client() {
+  local target=$dir/node-client versions
+  versions=$(sha256sum < "$here/clients/node/package-lock.json")
+  mkdir -p "$target"
+  cp "$here"/clients/node/*.{js,json} "$target"
+  if ! up_to_date node-client "$versions"; then
+    npm ci --prefix "$target" --no-audit --no-fund --ignore-scripts
+    finished node-client "$versions"
+  fi
+  launcher scenarios-node node "$target/main.js"
+}
+
+build_java-client() {
+  local target=$dir/java-client versions
+  versions=$(cat "$here"/clients/java/* | sha256sum)
+  up_to_date java-client "$versions" && return
+  rm -rf "$target"
+  cp -r "$here/clients/java" "$target"
+  mvn --batch-mode --quiet --file "$target/pom.xml" dependency:copy-dependencies
+  javac -d "$target/classes" -cp "$target/target/dependency/*" "$target"/*.java
+  # Each process runs for seconds, which the optimising compiler does not repay.
+  launcher scenarios-jetcd java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$target/classes:$target/target/dependency/*" Main
+  finished java-client "$versions"
 }
 
 build_suite() {
@@ -302,7 +359,7 @@ build_deny() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd users suite robustness benchmark volume previous kube newest helm helm4 krew s3 prom deny
+[ "$*" != all ] || set -- etcd users go-client suite robustness benchmark volume previous kube newest helm helm4 krew s3 prom deny
 for target in "$@"; do
   [ "$target" != kubeadm ] || target=kube
   declare -F "build_$target" > /dev/null ||

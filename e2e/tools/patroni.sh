@@ -4,7 +4,7 @@
 set -euo pipefail
 dir=$(mkdir -p "${1:?usage: patroni.sh DIR}" && cd "$1" && pwd)
 
-PACKAGES=('patroni[etcd3]==4.1.6' python-etcd==0.4.5 urllib3==2.8.1 'psycopg[binary]==3.3.11')
+versions=$(dirname "$0")/python-versions.txt
 # Patroni does not run as root, and an interpreter on PATH may be in root's home directory.
 PYTHON=/usr/bin/python3
 
@@ -26,9 +26,9 @@ if ! newest_initdb > /dev/null; then
   install postgresql
 fi
 
-if [ "$(cat "$dir/patroni/stamp" 2> /dev/null)" != "${PACKAGES[*]}" ]; then
+if [ "$(cat "$dir/patroni/stamp" 2> /dev/null)" != "$(< "$versions")" ]; then
   "$PYTHON" -m venv --clear "$dir/patroni"
-  "$dir/patroni/bin/pip" install --quiet "${PACKAGES[@]}"
-  echo "${PACKAGES[*]}" > "$dir/patroni/stamp"
+  "$dir/patroni/bin/pip" install --quiet --constraint "$versions" 'patroni[etcd3]' 'psycopg[binary]'
+  cp "$versions" "$dir/patroni/stamp"
 fi
 ln -sfn "$(dirname "$(newest_initdb)")" "$dir/patroni/postgresql"

@@ -1,4 +1,4 @@
-//! The network between members: each advertises a relay in front of its peer port.
+//! The network between members, or from clients to them: each member advertises a relay in front of its port.
 //!
 //! Invariant: a connection is affected if the victim is at either end. The caller is found by its socket, because not all of etcd's
 //! requests name their sender.
@@ -43,7 +43,7 @@ impl Network {
         }
     }
 
-    /// Starts a relay to a member's peer address, and returns the URL to advertise.
+    /// Starts a relay to an address of a member, and returns the URL to advertise.
     pub async fn add_member(&mut self, address: SocketAddr, is_victim: bool) -> anyhow::Result<String> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let relay = listener.local_addr()?;

@@ -35,6 +35,25 @@ impl Member {
     pub fn peer_address(&self) -> SocketAddr {
         (Ipv4Addr::LOCALHOST, self.ports[1].number()).into()
     }
+
+    /// Where it listens for clients.
+    pub fn client_address(&self) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, self.ports[0].number()).into()
+    }
+
+    /// The response of /metrics, with its HTTP header.
+    pub async fn metrics(&self) -> anyhow::Result<String> {
+        let mut stream = TcpStream::connect(&self.metrics_address).await?;
+        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await?;
+        Ok(text)
+    }
+
+    /// The log of all its starts. It is empty while the member is stopped.
+    pub fn log(&self) -> String {
+        self.process.as_ref().map(BackgroundProcess::log).unwrap_or_default()
+    }
 }
 
 /// The members of one new cluster.
@@ -353,10 +372,7 @@ impl Servers {
     async fn metric_values(&self, series: &str) -> anyhow::Result<Vec<Option<f64>>> {
         let mut values = Vec::new();
         for member in &self.members {
-            let mut stream = TcpStream::connect(&member.metrics_address).await?;
-            stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-            let mut text = String::new();
-            stream.read_to_string(&mut text).await?;
+            let text = member.metrics().await?;
             let value = text
                 .lines()
                 .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
