@@ -127,7 +127,9 @@ bugs! {
         RenewDespiteUnappliedRevocation
         RetryCancelledProposals
         SendProposalsAfterDeadline
-        ConfirmChangeBeforeSync;
+        ConfirmChangeBeforeSync
+        CampaignTwoChangesBehind
+        KeepTermBehindLog;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use mutant::Bug;
-use proto::raftpb::{Entry, Snapshot};
+use proto::raftpb::{Entry, EntryType, Snapshot};
 
 use crate::entry::{EntryId, encoded_size_of, extend_limited, limit_size};
 use crate::logger::{Logger, info};
@@ -285,16 +285,10 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.restore(snapshot);
     }
 
-    /// Whether any entry in `[lo, hi)` matches. Reads the log in pages of `page_size` to bound memory.
-    pub(crate) fn any(
-        &self,
-        mut lo: u64,
-        hi: u64,
-        page_size: u64,
-        wanted: impl Fn(&Entry) -> bool,
-    ) -> Result<bool, Error> {
+    /// The index of the first configuration change in `[lo, hi)`. Reads the log in pages to bound memory.
+    pub(crate) fn first_conf_change(&self, mut lo: u64, hi: u64) -> Result<Option<u64>, Error> {
         while lo < hi {
-            let page = self.slice(lo, hi, page_size)?;
+            let page = self.slice(lo, hi, self.max_applying_size)?;
             if page.is_empty() {
                 return Err(Error::OutOfRange {
                     lo,
@@ -303,12 +297,12 @@ impl<S: Storage> RaftLog<S> {
                     last: self.last_index(),
                 });
             }
-            if page.iter().any(&wanted) {
-                return Ok(true);
+            if let Some(change) = page.iter().find(|entry| entry.r#type != EntryType::EntryNormal as i32) {
+                return Ok(Some(change.index));
             }
             lo += page.len() as u64;
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Entries `[lo, hi)`, limited to `max_size` but at least one.

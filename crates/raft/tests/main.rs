@@ -2,6 +2,7 @@
 
 mod network;
 
+mod configurations;
 mod elections;
 mod group;
 mod interaction;

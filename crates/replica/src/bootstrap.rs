@@ -244,12 +244,8 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     let mut hard_state = contents.hard_state;
     let mut entries = contents.entries;
     // The commit index is not always synced, but every entry in the database was committed.
-    if hard_state.commit < applied {
-        hard_state.commit = applied;
-        // Raft does not store it again, and a snapshot record is valid only if the log has a commit index that reaches
-        // it.
-        wal.append(&hard_state, &[])?;
-    }
+    let last_term = entries.last().map_or(newest.term(), |entry| entry.term);
+    advance_hard_state(&mut wal, &mut hard_state, last_term, applied)?;
 
     if let Some(others) = forced_out {
         // etcd truncates the log at the commit index. But the stored index may be behind what was acknowledged, and
@@ -274,6 +270,29 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         members,
         incarnation,
     })
+}
+
+/// Raises the hard state to a term and a commit index that the member's other data proves.
+///
+/// A hard state is written after its entries, so a torn write can keep entries of a term that it lacks. Whatever this
+/// member appended next in its own term would then go back in time. It has not sent a vote in the lost term, because a
+/// vote is sent only once it is durable.
+fn advance_hard_state<D: Disk>(
+    wal: &mut Wal<D>,
+    hard_state: &mut HardState,
+    term: u64,
+    commit: u64,
+) -> Result<(), OpenError> {
+    let stored = *hard_state;
+    if stored.term < term && !mutant::planted(Bug::KeepTermBehindLog) {
+        (hard_state.term, hard_state.vote) = (term, raft::NONE);
+    }
+    hard_state.commit = stored.commit.max(commit);
+    // Raft does not store it again, and a snapshot record is valid only if the log has a commit index that reaches it.
+    if *hard_state != stored {
+        wal.append(hard_state, &[])?;
+    }
+    Ok(())
 }
 
 /// Reads the member and cluster ids from the log's metadata.

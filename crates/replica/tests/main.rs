@@ -1,5 +1,6 @@
 //! The integration tests of the replica. They share one binary, so that it is linked once and they run side by side.
 
+mod torn_log;
 mod world;
 
 mod close;

@@ -3,10 +3,11 @@
 //! Invariants:
 //! - A node campaigns only if it is a voter, has no pending snapshot and has applied all committed configuration
 //!   changes. Otherwise it might not know the current voters.
+//! - Its configuration is then at most one change behind its log, even if its commit index is stale.
 //! - A vote is recorded before its response is queued, and the response leaves only once the vote is durable.
 
 use mutant::Bug;
-use proto::raftpb::{Entry, EntryType, Message, MessageType};
+use proto::raftpb::{Entry, Message, MessageType};
 
 use super::{Raft, StateType};
 use crate::entry::EntryId;
@@ -111,6 +112,7 @@ impl<S: Storage> Raft<S> {
             warning!(self.logger, "{:x} is unpromotable and can not campaign", self.id);
             return Ok(());
         }
+        self.commit_earlier_conf_changes()?;
         if self.has_unapplied_conf_changes()? {
             warning!(
                 self.logger,
@@ -128,13 +130,26 @@ impl<S: Storage> Raft<S> {
     }
 
     fn has_unapplied_conf_changes(&self) -> Result<bool, Error> {
-        let is_change = |entry: &Entry| entry.r#type != EntryType::EntryNormal as i32;
-        self.log.any(
-            self.log.applied + 1,
-            self.log.committed + 1,
-            self.log.max_applying_size,
-            is_change,
-        )
+        let log = &self.log;
+        Ok(log.first_conf_change(log.applied + 1, log.committed + 1)?.is_some())
+    }
+
+    /// Commits every configuration change that another one follows in the log, because a leader appends a change only
+    /// after it has applied the previous one.
+    ///
+    /// The commit index that came with the entries says the same, but a torn write can keep the entries and lose the
+    /// index. This node would then count votes two changes behind, in a quorum that need not overlap the current one.
+    fn commit_earlier_conf_changes(&mut self) -> Result<(), Error> {
+        if self.disable_conf_change_validation || mutant::planted(Bug::CampaignTwoChangesBehind) {
+            return Ok(());
+        }
+        let end = self.log.last_index() + 1;
+        while let Some(change) = self.log.first_conf_change(self.log.committed + 1, end)?
+            && self.log.first_conf_change(change + 1, end)?.is_some()
+        {
+            self.log.commit_to(change)?;
+        }
+        Ok(())
     }
 
     pub(super) fn campaign(&mut self, campaign: Campaign) -> Result<(), Error> {
