@@ -129,7 +129,8 @@ bugs! {
         SendProposalsAfterDeadline
         ConfirmChangeBeforeSync
         CampaignTwoChangesBehind
-        KeepTermBehindLog;
+        KeepTermBehindLog
+        ApplyChangeOverSnapshot;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

@@ -42,6 +42,7 @@
 //! - A single voter also answers reads only after it has committed an entry of its term.
 //! - A configuration change re-evaluates pending reads, not only the commit index; a change of role drops them.
 //! - Before it campaigns, a node commits and applies every configuration change in its log that another one follows.
+//! - A configuration change that is applied after a later snapshot has arrived has no effect.
 //! - With [`Config::rank_pre_candidates`], simultaneous pre-candidates agree on one of them.
 //! - There is no `Bootstrap`: a group starts from a storage that holds its first entries or a snapshot.
 //!

@@ -82,7 +82,8 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Applies a committed change and returns the new configuration. Call this when the entry is applied; if the
-    /// application rejects the change, set its `node_id` to 0. An error changes nothing.
+    /// application rejects the change, set its `node_id` to 0. An error changes nothing. Neither does a change
+    /// that a snapshot has overtaken: see [`RawNode::awaits_snapshot`].
     pub fn apply_conf_change(&mut self, change: impl Into<AnyConfChange>) -> Result<ConfState, Error> {
         self.raft.apply_conf_change(&change.into().into_v2())
     }

@@ -2,8 +2,8 @@
 
 use crate::network::{Network, storage};
 use prost::Message as _;
-use proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType};
-use raft::{MemoryStorage, StateType};
+use proto::raftpb::{ConfChange, ConfChangeType, Entry, EntryType, Message, MessageType};
+use raft::{MemoryStorage, StateType, Storage};
 
 fn change(kind: ConfChangeType, node_id: u64) -> ConfChange {
     ConfChange {
@@ -62,4 +62,38 @@ fn one_uncommitted_change_does_not_delay_a_campaign() {
         (group.node(3).state(), group.node(3).committed()),
         (StateType::Candidate, 1)
     );
+}
+
+#[test]
+fn change_that_a_snapshot_has_overtaken_has_no_effect() {
+    let addition = change(ConfChangeType::ConfChangeAddNode, 5);
+    let mut group = Network::new(&[1, 2, 3], &[4], |_| {});
+    group.add(3, storage_with(std::slice::from_ref(&addition)), |config| {
+        config.async_storage_writes = true
+    });
+    let from_leader = |kind: MessageType| Message {
+        r#type: kind as i32,
+        from: 1,
+        to: 3,
+        term: 1,
+        ..Message::default()
+    };
+    let node = group.node(3);
+    let heartbeat = Message {
+        commit: 2,
+        ..from_leader(MessageType::MsgHeartbeat)
+    };
+    node.step_peer(heartbeat).unwrap();
+    assert_eq!(node.ready().unwrap().committed_entries.len(), 1);
+
+    // The new voter is removed again, and a snapshot arrives before its addition is applied.
+    let mut snapshot = storage(&[1, 2, 3], &[4]).snapshot().unwrap();
+    snapshot.metadata.as_mut().unwrap().index = 10;
+    let message = Message {
+        snapshot: Some(snapshot),
+        ..from_leader(MessageType::MsgSnap)
+    };
+    node.step_peer(message).unwrap();
+    node.apply_conf_change(addition).unwrap();
+    assert_eq!(node.conf_state().voters, [1, 2, 3]);
 }

@@ -1,6 +1,8 @@
 //! Applying configuration changes.
 //!
-//! Invariant: the configuration changes when the entry is applied, never when it is appended.
+//! Invariants:
+//! - The configuration changes when the entry is applied, never when it is appended.
+//! - A snapshot's configuration takes effect at once, and includes all entries that still wait to be applied.
 
 use mutant::Bug;
 use proto::raftpb::{ConfChangeV2, ConfState};
@@ -13,6 +15,11 @@ use crate::{Error, NONE, Storage};
 impl<S: Storage> Raft<S> {
     /// Applies a committed change. An error changes nothing.
     pub(crate) fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, Error> {
+        // No entry is handed out while a snapshot is pending, so this one is older. Applying it again could bring back a
+        // removed voter, or demote a promoted one.
+        if self.log.has_unstable_snapshot() && !mutant::planted(Bug::ApplyChangeOverSnapshot) {
+            return Ok(self.tracker.config.conf_state());
+        }
         let changer = Changer {
             tracker: &self.tracker,
             last_index: self.log.last_index(),

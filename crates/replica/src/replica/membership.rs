@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use disk::Disk;
 use mutant::Bug;
-use proto::raftpb::{Entry, Message, MessageType};
+use proto::raftpb::{ConfState, Entry, Message, MessageType};
 use state_machine::Error;
 use state_machine::membership::Member;
 
@@ -93,14 +93,23 @@ impl<D: Disk> Replica<D> {
         }
     }
 
+    /// The configuration at the applied index. Raft's is ahead of it from the arrival of a snapshot until it is loaded.
+    pub(super) fn applied_conf_state(&self) -> ConfState {
+        if self.raft.awaits_snapshot() {
+            self.state.membership().conf_state().unwrap_or_default()
+        } else {
+            self.raft.conf_state()
+        }
+    }
+
     pub(super) fn apply_conf_change(&mut self, entry: &Entry) -> Result<(), Fatal> {
         let applied = self.state.apply_conf_change(entry)?;
         let Some(change) = &applied.raft_change else {
             return Ok(());
         };
-        let conf_state = self.raft.apply_conf_change(change.clone())?;
+        self.raft.apply_conf_change(change.clone())?;
         if matches!(applied.result, Some(Ok(_))) {
-            self.state.set_conf_state(conf_state);
+            self.state.set_conf_state(self.applied_conf_state());
             self.cluster_changed();
         }
         if let Some(result) = applied.response(&self.state)

@@ -271,7 +271,7 @@ impl<D: Disk> Replica<D> {
     fn snapshot_of_state(&self) -> Snapshot {
         let position = self.state.applied();
         let metadata = SnapshotMetadata {
-            conf_state: Some(self.raft.conf_state()).filter(|_| !mutant::planted(Bug::OmitConfStateFromSnapshot)),
+            conf_state: Some(self.applied_conf_state()).filter(|_| !mutant::planted(Bug::OmitConfStateFromSnapshot)),
             index: position.index,
             term: position.term,
         };
@@ -298,7 +298,7 @@ impl<D: Disk> Replica<D> {
         }
 
         self.snapshots.memory_index = applied;
-        let conf_state = self.raft.conf_state();
+        let conf_state = self.applied_conf_state();
         // The receiver of a snapshot needs the entries after it, so those are retained. Beyond this size, another
         // snapshot is cheaper than the entries.
         let bytes_max = if mutant::planted(Bug::KeepLogForStalledTransfer) {
