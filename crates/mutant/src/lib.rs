@@ -130,7 +130,8 @@ bugs! {
         ConfirmChangeBeforeSync
         CampaignTwoChangesBehind
         KeepTermBehindLog
-        ApplyChangeOverSnapshot;
+        ApplyChangeOverSnapshot
+        KeepEntriesReplacedBySnapshot;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

@@ -3,12 +3,14 @@
 //! Invariants:
 //! - A later entry with the same index replaces the earlier one and all entries after it. This is an uncommitted tail
 //!   that a new leader has overwritten.
+//! - A snapshot from the leader replaces the whole log, including the entries with a higher index.
 //! - All segments carry the same metadata, so a segment of another member or cluster is rejected.
 
 use std::path::Path;
 
 use bytes::Bytes;
 use disk::{Disk, File, Open};
+use mutant::Bug;
 use prost::Message;
 use proto::raftpb::{Entry, EntryType, HardState};
 use proto::walpb;
@@ -50,9 +52,50 @@ impl Scan {
     }
 }
 
+/// Decides whether a snapshot has replaced the entries after its index. They stay in the file, and only the next entry
+/// overwrites them.
+#[derive(Debug, Default)]
+struct Replacement {
+    /// The log has an entry of another term at the snapshot's index.
+    is_conflict: bool,
+    /// The snapshot was recorded during that conflict, and the entries after its index are still the old ones.
+    has_stale_entries: bool,
+}
+
+impl Replacement {
+    fn entry(&mut self, entry: &Entry, start: &walpb::Snapshot) {
+        if entry.index <= start.index() {
+            self.is_conflict = entry.index == start.index() && entry.term != start.term();
+        }
+        self.has_stale_entries &= entry.index - 1 > start.index();
+    }
+
+    fn snapshot(&mut self, record: &walpb::Snapshot, start: &walpb::Snapshot) {
+        self.has_stale_entries |= self.is_conflict && record.index() == start.index();
+    }
+
+    fn commit(&mut self, commit: u64, start: &walpb::Snapshot) {
+        // From here on the log continues the snapshot, so a second record of it replaces nothing.
+        self.is_conflict &= commit < start.index();
+        // `--force-new-cluster` of earlier releases has committed such entries, and the database has them.
+        self.has_stale_entries &= commit <= start.index();
+    }
+}
+
+/// Like [`scan`], but keeps no entries.
+pub(crate) fn scan_without_entries<F: File>(segments: &[Segment<F>]) -> Result<Scan, Error> {
+    let after_all = walpb::Snapshot {
+        index: Some(u64::MAX),
+        ..walpb::Snapshot::default()
+    };
+    scan(segments, &after_all)
+}
+
 /// Reads all records. An incomplete tail is reported in the result, any other problem is an error.
-/// Only the entries after the index `start` are kept.
-pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan, Error> {
+/// Only the entries that follow `snapshot` are kept.
+fn scan<F: File>(segments: &[Segment<F>], snapshot: &walpb::Snapshot) -> Result<Scan, Error> {
+    let start = snapshot.index();
+    let mut replacement = Replacement::default();
     let mut decoder = Decoder::new(segments)?;
     let mut scan = Scan::default();
     let mut metadata: Option<Bytes> = None;
@@ -83,6 +126,7 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
                     return Err(decoder.corrupt(record.offset, "invalid entry"));
                 }
                 scan.last_entry = entry.index;
+                replacement.entry(&entry, snapshot);
                 if entry.index > start {
                     let position = entry.index - start - 1;
                     if position > entries.len() as u64 {
@@ -104,6 +148,7 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
                 if scan.contents.hard_state.term == 0 {
                     return Err(decoder.corrupt(record.offset, "hard state without a term"));
                 }
+                replacement.commit(scan.contents.hard_state.commit, snapshot);
             }
             Kind::Metadata => match &metadata {
                 // Different metadata means that the segment belongs to another member or cluster.
@@ -113,14 +158,18 @@ pub(crate) fn scan<F: File>(segments: &[Segment<F>], start: u64) -> Result<Scan,
                 _ => metadata = Some(record.data),
             },
             Kind::Snapshot => {
-                let snapshot =
+                let recorded =
                     walpb::Snapshot::decode(record.data.clone()).map_err(|error| undecodable(&decoder, error))?;
-                scan.snapshots.push(snapshot);
+                replacement.snapshot(&recorded, snapshot);
+                scan.snapshots.push(recorded);
             }
             Kind::Crc => unreachable!("the decoder does not return checksum records"),
         }
     }
 
+    if replacement.has_stale_entries && !mutant::planted(Bug::KeepEntriesReplacedBySnapshot) {
+        entries.clear();
+    }
     scan.contents.metadata = metadata.unwrap_or_default();
     (scan.end, scan.crc) = (decoder.offset(), decoder.crc());
     Ok(scan)
@@ -175,7 +224,7 @@ pub(crate) fn scan_from<D: Disk>(
                 .iter()
                 .try_for_each(|segment| lock(&segment.file, &segment.path))?;
         }
-        let scan = scan(&segments, start.index())?;
+        let scan = scan(&segments, start)?;
         Ok::<_, Error>((segments, scan))
     };
     let (opened, scan) = read(segments_from(disk, dir, start.index())?)?;
@@ -218,8 +267,7 @@ pub fn valid_snapshots<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<walpb::Snaps
         });
     }
     let segments = open_named(disk, dir, all, Open::Read)?;
-    // The entries are not needed: this index skips all of them.
-    let scan = scan(&segments, u64::MAX)?;
+    let scan = scan_without_entries(&segments)?;
     let commit = scan.contents.hard_state.commit;
     let mut valid = scan.snapshots;
     valid.retain(|record| record.index() <= commit);

@@ -10,7 +10,7 @@ use disk::{Disk, File, Open};
 
 use crate::Error;
 use crate::names::{pair_name, segments};
-use crate::read::scan;
+use crate::read::scan_without_entries;
 use crate::record::Segment;
 
 /// Truncates an incomplete tail. Returns the path of the copy, or `None` if no repair was needed or the disk has no
@@ -27,8 +27,7 @@ pub fn repair<D: Disk>(disk: &D, dir: &Path) -> Result<Option<PathBuf>, Error> {
     lock(&file, &path)?;
 
     let last = [Segment { path, file }];
-    // Only the end of the records is needed. With this start index, the scan keeps no entries.
-    let scan = scan(&last, u64::MAX)?;
+    let scan = scan_without_entries(&last)?;
     if scan.torn.is_none() {
         return Ok(None);
     }

@@ -630,3 +630,56 @@ fn overwritten_entries_do_not_follow_a_snapshot() {
 
     assert_eq!(wal::read(&RealDisk, &dir, &snapshot).unwrap().entries, []);
 }
+
+type Step<'a> = &'a dyn Fn(&mut Wal<MemoryDisk>) -> Result<(), Error>;
+
+/// Writes entries 1 to 6 in term 1, and then the steps. Returns the indexes of the entries that follow a snapshot.
+fn entries_after(snapshot: &walpb::Snapshot, steps: &[Step]) -> Vec<u64> {
+    let (disk, dir) = (MemoryDisk::new(0), Path::new("/wal"));
+    // The entries and the snapshot are in different segments.
+    let mut wal = Wal::create_sized(&disk, dir, b"meta", 1024).unwrap();
+    for index in 1..=6 {
+        wal.save(&state(1, 1), &[entry(index, 1, 400)]).unwrap();
+    }
+    for step in steps {
+        step(&mut wal).unwrap();
+    }
+    wal.close().unwrap();
+    let entries = wal::read(&disk, dir, snapshot).unwrap().entries;
+    entries.iter().map(|entry| entry.index).collect()
+}
+
+#[test]
+fn received_snapshot_replaces_entries_with_a_higher_index() {
+    type Log = Wal<MemoryDisk>;
+    let received = record(4, 2);
+    let snapshot = |wal: &mut Log| wal.save_snapshot(&received);
+    let commit = |index| move |wal: &mut Log| wal.save(&state(2, index), &[]);
+    let append = |index, term| move |wal: &mut Log| wal.save(&HardState::default(), &[entry(index, term, 10)]);
+
+    assert!(entries_after(&received, &[&snapshot, &commit(4)]).is_empty());
+    assert_eq!(entries_after(&received, &[&snapshot, &commit(4), &append(5, 2)]), [5]);
+    // etcd writes the commit index after the entries.
+    assert_eq!(entries_after(&received, &[&snapshot, &append(5, 2), &commit(4)]), [5]);
+    // The member takes a snapshot of its own at the same index.
+    assert!(entries_after(&received, &[&snapshot, &commit(4), &snapshot]).is_empty());
+    assert_eq!(
+        entries_after(&received, &[&snapshot, &commit(4), &append(5, 2), &snapshot]),
+        [5]
+    );
+    // A crash has interrupted the first attempt, and the previous leader has sent further entries.
+    for index in [5, 7] {
+        assert!(entries_after(&received, &[&snapshot, &append(index, 1), &snapshot, &commit(4)]).is_empty());
+    }
+    // An earlier release has committed the replaced entries with --force-new-cluster.
+    assert_eq!(
+        entries_after(&received, &[&snapshot, &commit(4), &append(7, 2), &commit(7)]),
+        [5, 6, 7]
+    );
+
+    let own = record(4, 1);
+    assert_eq!(
+        entries_after(&own, &[&commit(4), &|wal| wal.save_snapshot(&own)]),
+        [5, 6]
+    );
+}
