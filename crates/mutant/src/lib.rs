@@ -131,7 +131,8 @@ bugs! {
         CampaignTwoChangesBehind
         KeepTermBehindLog
         ApplyChangeOverSnapshot
-        KeepEntriesReplacedBySnapshot;
+        KeepEntriesReplacedBySnapshot
+        IgnoreUncommittedSnapshot;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

@@ -214,14 +214,14 @@ fn first_entry(member: &Member, index: u64) -> Entry {
 /// Every later start.
 fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Result<MemberStorage<D>, OpenError> {
     let wal_dir = config.wal_dir();
-    let newest = wal::valid_snapshots(disk, &wal_dir)?.pop().unwrap_or_default();
+    let newest = newest_snapshot(disk, &wal_dir, &snapshotter)?;
     let log = LockedLog::read(disk, &wal_dir, &newest)?;
     let identity = stored_identity(log.contents(), &wal_dir)?;
     check_identity(config, identity)?;
 
     let snapshot = newest.index();
     let last = snapshot + log.contents().entries.len() as u64;
-    let (mut wal, contents, state) = open_log_and_database(disk, config, &snapshotter, identity, log, snapshot, last)?;
+    let (mut wal, contents, state) = open_log_and_database(disk, config, &snapshotter, identity, log, &newest, last)?;
     let applied = state.applied().index;
 
     let me = identity.member_id;
@@ -272,6 +272,30 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
     })
 }
 
+/// The snapshot to start from, including one that a crash has interrupted between its record and its commit index.
+///
+/// If that record were ignored, it would become valid whenever the commit index passes it. After `--force-new-cluster`
+/// that happens in another history, whose data the snapshot's database would then replace.
+fn newest_snapshot<D: Disk>(
+    disk: &D,
+    wal_dir: &Path,
+    snapshotter: &Snapshotter<D>,
+) -> Result<proto::walpb::Snapshot, OpenError> {
+    let mut records = wal::snapshot_records(disk, wal_dir)?;
+    for record in records.uncommitted.into_iter().rev() {
+        if has_received(disk, snapshotter, record.index())? && !mutant::planted(Bug::IgnoreUncommittedSnapshot) {
+            return Ok(record);
+        }
+    }
+    Ok(records.valid.pop().unwrap_or_default())
+}
+
+/// Whether the database of a snapshot from the leader waits to replace the current one.
+fn has_received<D: Disk>(disk: &D, snapshotter: &Snapshotter<D>, index: u64) -> Result<bool, OpenError> {
+    let path = snapshotter.database_path(index);
+    disk.exists(&path).map_err(OpenError::io("looking for", &path))
+}
+
 /// Raises the hard state to a term and a commit index that the member's other data proves.
 ///
 /// A hard state is written after its entries, so a torn write can keep entries of a term that it lacks. Whatever this
@@ -313,22 +337,20 @@ fn stored_identity(contents: &Contents, wal_dir: &Path) -> Result<Identity, Open
     })
 }
 
-/// Opens the log for appending, and a database that ends between the log's indexes `snapshot` and `last`. Repairs what
-/// a crash may have left: an incomplete tail, and a received database that has not replaced the old one yet.
+/// Opens the log for appending, and a database that ends between the snapshot `newest` and the index `last`. Repairs
+/// what a crash may have left: an incomplete tail, and a received database that has not replaced the old one yet.
 fn open_log_and_database<D: Disk>(
     disk: &D,
     config: &Config,
     snapshotter: &Snapshotter<D>,
     identity: Identity,
     log: LockedLog<'_, D>,
-    snapshot: u64,
+    newest: &proto::walpb::Snapshot,
     last: u64,
 ) -> Result<(Wal<D>, Contents, StateMachine<D>), OpenError> {
-    let path = config.database();
+    let (path, snapshot) = (config.database(), newest.index());
     let received = snapshotter.database_path(snapshot);
-    let has_received = disk
-        .exists(&received)
-        .map_err(OpenError::io("looking for", &received))?;
+    let has_received = has_received(disk, snapshotter, snapshot)?;
     let found = match open_state(disk, config, identity) {
         // A power cut can undo the rename that replaced this file, after its space was reused. The received database
         // and the log contain everything that it did.
@@ -340,7 +362,12 @@ fn open_log_and_database<D: Disk>(
     if let Some(state) = &found {
         check_log_end(state, &path, last)?;
     }
-    let (wal, contents) = log.open_or_repair()?;
+    let (mut wal, mut contents) = log.open_or_repair()?;
+    if contents.hard_state.commit < snapshot {
+        // Once the received database has been renamed, only the commit index leads the next start to this snapshot.
+        advance_hard_state(&mut wal, &mut contents.hard_state, newest.term(), snapshot)?;
+        wal.sync()?;
+    }
 
     let state = match found {
         Some(state) if state.applied().index >= snapshot || !has_received => state,

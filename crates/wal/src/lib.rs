@@ -19,6 +19,6 @@ mod snapshotter;
 pub use error::Error;
 pub use locked::LockedLog;
 pub use log::{SEGMENT_BYTES, Wal, exists};
-pub use read::{Contents, read, valid_snapshots};
+pub use read::{Contents, SnapshotRecords, read, snapshot_records, valid_snapshots};
 pub use repair::repair;
 pub use snapshotter::Snapshotter;

@@ -257,8 +257,22 @@ pub fn read<D: Disk>(disk: &D, dir: &Path, start: &walpb::Snapshot) -> Result<Co
     Ok(scan.contents)
 }
 
-/// The snapshot records up to the persisted commit index, oldest first. A member may only start from one of these.
+/// The snapshot records of a log, oldest first.
+#[derive(Debug)]
+pub struct SnapshotRecords {
+    /// Those up to the persisted commit index.
+    pub valid: Vec<walpb::Snapshot>,
+    /// Snapshots from a leader whose commit index a crash has lost.
+    pub uncommitted: Vec<walpb::Snapshot>,
+}
+
+/// The snapshot records up to the persisted commit index, oldest first.
 pub fn valid_snapshots<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<walpb::Snapshot>, Error> {
+    Ok(snapshot_records(disk, dir)?.valid)
+}
+
+/// Reads the snapshot records of all segments.
+pub fn snapshot_records<D: Disk>(disk: &D, dir: &Path) -> Result<SnapshotRecords, Error> {
     let all = segments(disk, dir)?;
     if all.is_empty() {
         return Err(Error::NoSegment {
@@ -269,9 +283,9 @@ pub fn valid_snapshots<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<walpb::Snaps
     let segments = open_named(disk, dir, all, Open::Read)?;
     let scan = scan_without_entries(&segments)?;
     let commit = scan.contents.hard_state.commit;
-    let mut valid = scan.snapshots;
-    valid.retain(|record| record.index() <= commit);
+    let mut records = scan.snapshots;
     // A snapshot from the leader can be recorded before an older one of the member itself.
-    valid.sort_by_key(walpb::Snapshot::index);
-    Ok(valid)
+    records.sort_by_key(walpb::Snapshot::index);
+    let (valid, uncommitted) = records.into_iter().partition(|record| record.index() <= commit);
+    Ok(SnapshotRecords { valid, uncommitted })
 }
