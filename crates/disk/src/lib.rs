@@ -65,6 +65,10 @@ pub trait Pacer: Debug + Send + Sync {
 pub trait Disk: Clone + Debug + Send + Sync + 'static {
     type File: File;
 
+    /// Whether syncs are skipped on purpose, so that their success proves nothing.
+    fn skips_syncs(&self) -> bool {
+        false
+    }
     fn open(&self, path: &Path, mode: Open) -> io::Result<Self::File>;
     /// Atomically renames `from` to `to`, replacing it. Durable only after [`Disk::sync_dir`] of the parent.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;

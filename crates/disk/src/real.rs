@@ -73,6 +73,10 @@ impl Drop for RealFile {
 impl Disk for RealDisk {
     type File = RealFile;
 
+    fn skips_syncs(&self) -> bool {
+        !sync_enabled()
+    }
+
     fn open(&self, path: &Path, mode: Open) -> io::Result<RealFile> {
         let mut options = fs::OpenOptions::new();
         options.read(true).mode(0o600);

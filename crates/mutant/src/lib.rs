@@ -132,7 +132,8 @@ bugs! {
         KeepTermBehindLog
         ApplyChangeOverSnapshot
         KeepEntriesReplacedBySnapshot
-        IgnoreUncommittedSnapshot;
+        IgnoreUncommittedSnapshot
+        TakeHoleForTornTail;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

@@ -1,7 +1,8 @@
 //! etcd's write-ahead log and `.snap` files (etcd server/storage/wal, etcdserver/api/snap).
 //!
 //! Invariants:
-//! - Synced bytes are never truncated: a tail is removed only if it belongs to an incomplete write.
+//! - Synced bytes are never truncated: a tail is removed only if it looks like an incomplete write, and no record
+//!   behind it was written after a later sync.
 //! - A length read from disk is checked against the file size before memory is allocated for it.
 //! - After a failed write or sync the log rejects all operations: only a restart shows what is durable.
 //! - A snapshot is valid only if it has a record in the log *and* the persisted commit index has reached it.
@@ -15,6 +16,7 @@ mod record;
 mod repair;
 pub mod salvage;
 mod snapshotter;
+mod sync_mark;
 
 pub use error::Error;
 pub use locked::LockedLog;

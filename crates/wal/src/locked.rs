@@ -1,8 +1,8 @@
 //! A log that is locked and read, but not changed yet.
 //!
-//! A zeroed sector looks like the end of the log, and opening the log erases everything after its end. A member
-//! therefore compares the contents with its database first. If entries are missing, the rest of the log is kept for a
-//! salvage.
+//! Without a sync mark behind it, a zeroed sector looks like the end of the log, and opening the log erases everything
+//! after its end. A member therefore compares the contents with its database first. If entries are missing, the rest of
+//! the log is kept for a salvage.
 
 use std::path::Path;
 

@@ -18,20 +18,20 @@ use prost::Message as _;
 use proto::raftpb::{Entry, HardState};
 use proto::walpb;
 
-use crate::Error;
 use crate::error::is_full;
 use crate::locked::LockedLog;
 use crate::names::{pair_name, parse_pair, segments};
 use crate::read::Contents;
 use crate::record::{Encoder, Kind, Segment};
 use crate::repair::lock;
+use crate::{Error, sync_mark};
 
 /// A new segment starts before the write that would exceed this size (etcd storage/wal SegmentSizeBytes). On a full
 /// disk, only what fits has space.
 pub const SEGMENT_BYTES: u64 = 64 * 1000 * 1000;
 /// Unsynced records beyond this size are written to the file early.
 const MAX_PENDING_BYTES: usize = 8 << 20;
-/// The most that a record adds to its data, and the size of a record with a hard state.
+/// The most that a record adds to its data, and the size of a record with a hard state and a sync mark.
 const RECORD_BYTES: usize = 32;
 const STATE_BYTES: usize = 72;
 /// Capacity of the write buffer that is kept between writes. Batches under load vary below this size, and each change
@@ -68,6 +68,8 @@ pub struct Wal<D: Disk> {
     zeroed: u64,
     /// End of the header of the last segment; 0 if unknown.
     header_end: u64,
+    /// The running checksum at the start of the last segment.
+    first_crc: u32,
     last_entry: u64,
     /// The highest index of a snapshot record. It is beyond the entries after a snapshot from the leader.
     last_snapshot: u64,
@@ -140,6 +142,7 @@ impl<D: Disk> Wal<D> {
             evicted: 0,
             zeroed: 0,
             header_end: 0,
+            first_crc: 0,
             last_entry: 0,
             last_snapshot: 0,
             segments: vec![new_segment(disk, temporary.join(&name), segment_bytes)?],
@@ -234,6 +237,7 @@ impl<D: Disk> Wal<D> {
             evicted: 0,
             zeroed: 0,
             header_end: 0,
+            first_crc: scan.first_crc,
             last_entry: scan.last_entry,
             last_snapshot: scan.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0),
             segments,
@@ -243,6 +247,7 @@ impl<D: Disk> Wal<D> {
             poisoned: false,
         };
 
+        wal.mark_synced();
         if wal.offset == 0 {
             // The start of the last segment was lost. Without a new one, later records could not be read.
             wal.write_header();
@@ -320,7 +325,15 @@ impl<D: Disk> Wal<D> {
             tail.file.evict(self.evicted, end - self.evicted);
             self.evicted = end;
         }
+        self.mark_synced();
         Ok(())
+    }
+
+    /// Lets the next record show that everything before it is durable.
+    fn mark_synced(&mut self) {
+        if !self.disk.skips_syncs() {
+            self.encoder.mark_next(sync_mark::value(self.first_crc, self.offset));
+        }
     }
 
     /// [`Wal::append`], followed by [`Wal::sync`] if required.
@@ -495,14 +508,14 @@ impl<D: Disk> Wal<D> {
                 .map_err(Error::io("removing", &next.path))?;
             return Err(Error::allocating("writing", &next.path)(error));
         }
-        let result = self.switch_to(next, header.len() as u64);
+        let result = self.switch_to(next, header.len() as u64, checksum);
         // A partially completed switch cannot be resumed.
         self.poisoned |= result.is_err();
         result
     }
 
     /// Ends the last segment and gives the next one, which has its header, its final name.
-    fn switch_to(&mut self, next: Segment<D::File>, header_len: u64) -> Result<(), Error> {
+    fn switch_to(&mut self, next: Segment<D::File>, header_len: u64, first_crc: u32) -> Result<(), Error> {
         let tail = self.segments.last().expect("a log has a segment");
         tail.file
             .set_len(self.offset)
@@ -514,6 +527,7 @@ impl<D: Disk> Wal<D> {
         self.sync()?;
         self.segments.push(next);
         (self.offset, self.header_end, self.evicted, self.zeroed) = (header_len, header_len, 0, 0);
+        self.first_crc = first_crc;
         self.sync()?;
         let next = self.segments.last_mut().expect("pushed above");
         self.disk

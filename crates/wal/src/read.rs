@@ -41,6 +41,8 @@ pub(crate) struct Scan {
     /// End of the records in the last segment, and the running checksum there.
     pub end: u64,
     pub crc: u32,
+    /// The running checksum at the start of the last segment.
+    pub first_crc: u32,
     /// Set if the record at `end` is incomplete.
     pub torn: Option<Error>,
 }
@@ -171,7 +173,7 @@ fn scan<F: File>(segments: &[Segment<F>], snapshot: &walpb::Snapshot) -> Result<
         entries.clear();
     }
     scan.contents.metadata = metadata.unwrap_or_default();
-    (scan.end, scan.crc) = (decoder.offset(), decoder.crc());
+    (scan.end, scan.crc, scan.first_crc) = (decoder.offset(), decoder.crc(), decoder.first_crc());
     Ok(scan)
 }
 

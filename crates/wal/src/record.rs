@@ -13,7 +13,7 @@ use mutant::Bug;
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 
-use crate::Error;
+use crate::{Error, sync_mark};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -48,6 +48,8 @@ pub(crate) struct Encoder {
     crc: u32,
     /// Buffer for one message, because the checksum precedes the data.
     scratch: Vec<u8>,
+    /// The sync mark for the next record.
+    mark: Option<u64>,
 }
 
 impl Encoder {
@@ -62,6 +64,11 @@ impl Encoder {
     /// The running checksum, for [`Encoder::after`].
     pub fn checksum(&self) -> u32 {
         self.crc
+    }
+
+    /// Gives the next record a sync mark, unless a new segment starts first.
+    pub fn mark_next(&mut self, mark: u64) {
+        self.mark = Some(mark);
     }
 
     /// Appends a record that contains `message`.
@@ -87,12 +94,20 @@ impl Encoder {
 
     /// Appends the checksum record that starts a segment.
     pub fn crc(&mut self, out: &mut Vec<u8>) {
+        self.mark = None;
         let body = 1 + encoded_len_varint(Kind::Crc as u64) + 1 + encoded_len_varint(self.crc.into());
         self.frame(out, Kind::Crc, body, None);
     }
 
     fn frame(&mut self, out: &mut Vec<u8>, kind: Kind, body: usize, data: Option<&[u8]>) {
+        let mark = self.mark.take();
+        let body = body + mark.map_or(0, |mark| 1 + encoded_len_varint(mark));
         out.extend_from_slice(&(body as u64 | padding_byte(body as u64) << 56).to_le_bytes());
+        // The mark comes first, because a salvage expects the data at the end of the record.
+        if let Some(mark) = mark {
+            out.push(sync_mark::KEY);
+            encode_varint(mark, out);
+        }
         // In proto2, type and crc are encoded even if they are zero.
         out.push(0x08);
         encode_varint(kind as u64, out);
@@ -133,6 +148,8 @@ pub(crate) struct Decoder<'a, F> {
     /// End of the last valid record in the current segment.
     offset: u64,
     crc: u32,
+    /// The running checksum at the start of the current segment.
+    first_crc: u32,
     /// Whether only the checksum record of the current segment has been read.
     at_start: bool,
     window: Vec<u8>,
@@ -149,6 +166,7 @@ impl<'a, F: File> Decoder<'a, F> {
             len: 0,
             offset: 0,
             crc: 0,
+            first_crc: 0,
             at_start: true,
             window: Vec::new(),
             window_offset: 0,
@@ -167,6 +185,11 @@ impl<'a, F: File> Decoder<'a, F> {
         self.crc
     }
 
+    /// The running checksum at the start of the current segment.
+    pub fn first_crc(&self) -> u32 {
+        self.first_crc
+    }
+
     /// The path of the current segment.
     pub fn path(&self) -> &PathBuf {
         &self.segments[self.current].path
@@ -182,12 +205,18 @@ impl<'a, F: File> Decoder<'a, F> {
     }
 
     fn start_segment(&mut self, index: usize) -> Result<(), Error> {
-        let segment = &self.segments[index];
+        (self.current, self.offset, self.window_offset, self.at_start) = (index, 0, 0, true);
+        self.first_crc = self.crc;
+        self.refresh()
+    }
+
+    /// Forgets the length and the bytes that were read from the current segment.
+    fn refresh(&mut self) -> Result<(), Error> {
+        let segment = &self.segments[self.current];
         self.len = segment
             .file
             .len()
             .map_err(Error::io("reading the length of", &segment.path))?;
-        (self.current, self.offset, self.window_offset, self.at_start) = (index, 0, 0, true);
         self.window.clear();
         Ok(())
     }
@@ -198,6 +227,26 @@ impl<'a, F: File> Decoder<'a, F> {
 
     /// Returns the next record, or `None` at the end of the last segment. Checksum records are only verified.
     pub fn next(&mut self) -> Result<Option<Record>, Error> {
+        let is_end = |result: &Result<Option<Record>, Error>| matches!(result, Ok(None) | Err(Error::Torn { .. }));
+        let result = self.decode();
+        if !is_end(&result) || mutant::planted(Bug::TakeHoleForTornTail) {
+            return result;
+        }
+        let Some(synced) = sync_mark::find_after(&self.segments[self.current], self.first_crc, self.offset)? else {
+            return result;
+        };
+        // A reader without the lock may have seen the end before a running member wrote the marked record.
+        self.refresh()?;
+        let result = self.decode();
+        if is_end(&result) {
+            let reason = format!("records are missing, although the log was synced up to byte {synced}");
+            return Err(self.corrupt(self.offset, reason));
+        }
+        result
+    }
+
+    /// Like [`Decoder::next`], but takes a hole for the end of the log.
+    fn decode(&mut self) -> Result<Option<Record>, Error> {
         loop {
             let start = self.offset;
             let Some((body, padding)) = self.frame_header()? else {
@@ -245,7 +294,7 @@ impl<'a, F: File> Decoder<'a, F> {
                         "the checksum does not continue that of the previous file".to_owned()
                     }
                     Some(Kind::Crc) => {
-                        self.crc = record.crc;
+                        (self.crc, self.first_crc) = (record.crc, record.crc);
                         self.offset = start + FRAME_HEADER + size;
                         continue;
                     }
@@ -355,15 +404,19 @@ impl<'a, F: File> Decoder<'a, F> {
         let from = start + FRAME_HEADER;
         let rest = self.len - from;
         let previous_crc = self.crc;
-        // Two tags with numbers of up to ten bytes each, and the tag and length of the data.
-        let head_len = rest.min(33) as usize;
+        // Three tags with numbers of up to ten bytes each, and the tag and length of the data.
+        let head_len = rest.min(44) as usize;
         let mut head = self.bytes(from, head_len)?;
         let before = head.len();
+        let is_marked = head.first() == Some(&sync_mark::KEY);
         let mut number = |tag: u8| {
             let found = head.first() == Some(&tag);
             head = if found { &head[1..] } else { &[] };
             prost::encoding::decode_varint(&mut head).ok().filter(|_| found)
         };
+        if is_marked {
+            number(sync_mark::KEY);
+        }
         let (Some(kind), Some(crc)) = (number(0x08), number(0x10)) else {
             return Ok(false);
         };
