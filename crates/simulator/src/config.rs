@@ -109,6 +109,9 @@ pub struct WorldConfig {
     /// Probability that a client waits for less than an election.
     #[serde(default)]
     pub impatience: u64,
+    /// Probability that an image of a disk is started with `--force-new-cluster`, at each start and received snapshot.
+    #[serde(default)]
+    pub forced_starts: u64,
     #[serde(default)]
     pub mode: Mode,
 }
@@ -147,7 +150,7 @@ impl WorldConfig {
             20_000 + page_size as u64 * 10
         });
 
-        WorldConfig {
+        let mut config = WorldConfig {
             members,
             clients: random.within(2, 6) as usize,
             keys,
@@ -196,7 +199,27 @@ impl WorldConfig {
             late_proposals: *random.pick(&[0, 0, 10, 50]),
             fast_renewals: random.chance(500),
             impatience: *random.pick(&[0, 100, 500]),
+            forced_starts: *random.pick(&[0, 0, 500]),
             mode,
+        };
+        if members > 1 && random.chance(200) {
+            config.favor_combined_fault(random);
+        }
+        config
+    }
+
+    /// Makes one of the faults with several steps frequent, and sets the limits with which it reaches its last step.
+    fn favor_combined_fault(&mut self, random: &mut Random) {
+        let fault = *random.pick(&[Fault::TornCatchUp, Fault::SlowCatchUp, Fault::StrandedWrites]);
+        self.faults.extend(vec![fault; 2 * self.faults.len()]);
+        self.backlog_bytes = unlimited();
+        match fault {
+            // The member gets all missing entries in one message.
+            Fault::TornCatchUp => (self.catch_up_entries, self.append_bytes) = (200, 1 << 20),
+            // It stops applying soon, and needs a snapshot.
+            Fault::SlowCatchUp => (self.batch_bytes, self.catch_up_entries, self.memory_interval) = (1000, 5, 5),
+            // It gets a snapshot that ends before its own entries.
+            _ => (self.catch_up_entries, self.memory_interval, self.forced_starts) = (1, 2, 1000),
         }
     }
 }

@@ -48,6 +48,12 @@ pub enum Fault {
     MembershipChange,
     /// Some members wrongly conclude that the process has exited.
     FalseExitReport,
+    /// The member misses the replacement of another voter, and loses power while it catches up.
+    TornCatchUp,
+    /// The member misses the replacement of another voter while its database hangs.
+    SlowCatchUp,
+    /// The leader is isolated, and appends many entries that never commit.
+    StrandedWrites,
 }
 
 impl Fault {
@@ -87,6 +93,9 @@ impl Fault {
         Fault::MisplacedPage,
         Fault::Scrub,
         Fault::FalseExitReport,
+        Fault::TornCatchUp,
+        Fault::SlowCatchUp,
+        Fault::StrandedWrites,
     ];
 }
 

@@ -4,12 +4,14 @@
 //! - Every member applies the same entry at the same index, with the same effect on its database.
 //! - A term has one leader, in one process. A member's term never decreases and it votes once a term, across restarts
 //!   too.
+//! - A candidate counts votes in a configuration that is at most one change of voters behind its log.
 //! - Leases do not expire early.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
+use proto::raftpb::{ConfChange, ConfChangeType, Message};
 use replica::state_machine::Audit;
 
 use crate::impatience::WithdrawnWrites;
@@ -81,6 +83,11 @@ impl Oracle {
             None => Some(1),
             Some(place) => self.revisions.get(place as usize).copied(),
         }
+    }
+
+    /// The committed entry with this index, if any member has applied it.
+    pub fn entry(&self, index: u64) -> Option<&Audit> {
+        self.log.get(index.checked_sub(1)? as usize)
     }
 
     pub fn request(&self, id: u64) -> Option<&AppliedRequest> {
@@ -237,6 +244,25 @@ impl Oracle {
         }
     }
 
+    /// A member that has applied the log up to `applied` requests a vote. Quorums that are two changes apart need not
+    /// overlap, so it could win although the current voters have another leader.
+    pub fn campaigns(&self, request: &Message, applied: u64) -> Result<(), String> {
+        let unapplied = self.log.iter().take(request.index as usize).skip(applied as usize);
+        // The candidate has every entry up to the last one that shares the term of its own last entry.
+        let in_its_log = unapplied.rev().skip_while(|entry| entry.term != request.log_term);
+        let changes: Vec<u64> = in_its_log
+            .filter(|entry| may_change_voters(entry))
+            .map(|entry| entry.index)
+            .collect();
+        if changes.len() > 1 {
+            let candidate = request.from;
+            return Err(format!(
+                "{candidate:x} campaigns without applying the changes of voters {changes:?} in its log"
+            ));
+        }
+        Ok(())
+    }
+
     /// A member has voted.
     pub fn votes(&mut self, member: u64, term: u64, candidate: u64) -> Result<(), String> {
         match *self.votes.entry((member, term)).or_insert(candidate) {
@@ -256,4 +282,9 @@ impl Oracle {
         *last = term;
         Ok(())
     }
+}
+
+fn may_change_voters(entry: &Audit) -> bool {
+    let kinds = [ConfChangeType::ConfChangeAddNode, ConfChangeType::ConfChangeRemoveNode];
+    entry.kind != 0 && ConfChange::decode(entry.data.clone()).is_ok_and(|change| kinds.contains(&change.r#type()))
 }

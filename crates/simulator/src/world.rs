@@ -11,12 +11,14 @@ mod checks;
 mod damage;
 mod event;
 mod faults;
+mod forced;
 mod health;
 mod liveness;
 mod maintenance;
 mod member;
 mod memory;
 mod network;
+mod replacement;
 mod replica_thread;
 mod snapshots;
 mod threads;
@@ -34,6 +36,7 @@ use self::event::ScheduledEvent;
 use self::faults::FaultSource;
 use self::liveness::Liveness;
 use self::maintenance::Maintenance;
+use self::replacement::Replacement;
 use crate::client::Client;
 use crate::config::{Mode, WorldConfig};
 use crate::fault::ScheduledFault;
@@ -93,6 +96,7 @@ pub struct World {
     pub(crate) faults_over: bool,
     pub(crate) liveness: Liveness,
     maintenance: Maintenance,
+    replacement: Option<Replacement>,
     /// The current members, and the index of the entry that changed them last.
     membership: (u64, Vec<ClusterMember>),
     /// Membership changes that were proposed and not applied anywhere. They may still take effect, much later.
@@ -192,6 +196,7 @@ impl World {
             faults_over: false,
             liveness: Liveness::default(),
             maintenance: Maintenance::default(),
+            replacement: None,
             membership: (0, Vec::new()),
             open_changes: BTreeSet::new(),
             power_cut_at_snapshot: None,

@@ -21,7 +21,7 @@ const UNLIMITED_ENTRIES_BYTES: u64 = 5_000;
 const UNLIMITED_CHANGES_BYTES: usize = 400_000;
 
 /// All keys at the newest revision.
-fn everything() -> RangeRequest {
+pub(super) fn everything() -> RangeRequest {
     RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
@@ -227,6 +227,12 @@ impl World {
             _ => Ok(()),
         };
         self.check(vote);
+        if matches!(kind, MessageType::MsgPreVote | MessageType::MsgVote)
+            && let Some(applied) = self.process(message.from).map(|process| process.replica.applied())
+        {
+            let campaign = self.oracle.campaigns(message, applied);
+            self.check(campaign);
+        }
         let is_promise = matches!(
             kind,
             MessageType::MsgAppResp | MessageType::MsgVoteResp | MessageType::MsgVote

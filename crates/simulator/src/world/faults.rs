@@ -10,9 +10,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use disk::{Disk, File};
+use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest};
 use replica::{Fatal, Input};
 
 use super::member::Pauses;
+use super::replacement::Hindrance;
 use super::{Event, MS, SECOND, Time, World};
 use crate::fault::{Fault, ScheduledFault};
 use crate::random::Random;
@@ -116,6 +118,8 @@ impl World {
                     self.process_failed(target, "replica", &fatal.to_string());
                     return true;
                 }
+                // The stop has completed a partly applied entry, which no other member may have applied yet.
+                self.check_progress(target);
                 self.restart(target, random);
             }
             Fault::PowerCutAtDiskCall => {
@@ -138,11 +142,16 @@ impl World {
             }
             Fault::ClockJump => member.wall_offset += random.within(0, 7_200_000) as i64 - 3_600_000,
             Fault::IsolatedMember => {
-                for other in others {
-                    self.block_link(target, other);
-                    self.block_link(other, target);
-                }
+                self.isolate(target);
                 self.schedule_at(end, Event::Recover(Recovery::Links));
+            }
+            Fault::StrandedWrites => {
+                let Some(leader) = self.leader() else {
+                    return false;
+                };
+                self.isolate(leader);
+                self.schedule_at(end, Event::Recover(Recovery::Links));
+                self.propose_burst(leader, random.within(20, 200));
             }
             Fault::Partition => {
                 let side: Vec<u64> = ids.iter().copied().filter(|_| random.chance(500)).collect();
@@ -222,8 +231,26 @@ impl World {
             }
             Fault::Scrub => self.scrub(target),
             Fault::MembershipChange => self.maintenance.requested_changes.push(target),
+            Fault::TornCatchUp => return self.start_replacement(target, Hindrance::TornWrite),
+            Fault::SlowCatchUp => return self.start_replacement(target, Hindrance::SlowApply),
         }
         true
+    }
+
+    /// Proposes deletions of a key that never exists. They are not retried with the next leader.
+    pub(super) fn propose_burst(&mut self, at: u64, count: u64) {
+        let end = self.now + self.config.election_timeout() / 2;
+        let deadline = self.process(at).map(|process| process.uptime(end));
+        let request = InternalRaftRequest {
+            delete_range: Some(DeleteRangeRequest {
+                key: "absent".into(),
+                ..DeleteRangeRequest::default()
+            }),
+            ..InternalRaftRequest::default()
+        };
+        for _ in 0..count {
+            self.propose_until(at, request.clone(), deadline);
+        }
     }
 
     /// Whether a member's disk may lose acknowledged data: only if no other disk is affected, and the other members are
@@ -426,6 +453,7 @@ impl World {
         self.restore_links();
         self.maintenance.requested_changes.clear();
         self.power_cut_at_snapshot = None;
+        self.replacement = None;
 
         let ids: Vec<u64> = self.members.keys().copied().collect();
         for id in ids {
@@ -441,6 +469,7 @@ impl World {
                 member.pauses = None;
             }
             member.power_cut_at_message = false;
+            member.power_cut_at_entries = false;
             member.power_cut_at_start = None;
             member.disk.clear_faults();
             if member.process.is_none() {

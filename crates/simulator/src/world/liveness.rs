@@ -158,6 +158,7 @@ impl World {
     }
 
     pub(super) fn desired_members(&self) -> usize {
-        self.config.members + self.liveness.extra_members
+        let is_replacing = self.replacement.is_some_and(|it| it.needs_extra_member());
+        self.config.members + self.liveness.extra_members + usize::from(is_replacing)
     }
 }

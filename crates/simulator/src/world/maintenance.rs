@@ -63,8 +63,9 @@ impl World {
     }
 
     pub(super) fn maintain(&mut self) {
-        let pause = self.random.within(150 * MS, 400 * MS);
+        let pause = self.admin_delay(150 * MS, 400 * MS);
         self.schedule(pause, Event::Maintenance);
+        self.continue_replacement();
         if self.is_change_pending() {
             return;
         }
@@ -81,6 +82,12 @@ impl World {
         self.free_space(leader);
         self.publish_versions(leader);
         self.maintain_members(leader);
+    }
+
+    /// The administrator hurries with a replacement, so that the leader may still have the entries that the bystander
+    /// misses.
+    fn admin_delay(&mut self, low: Time, high: Time) -> Time {
+        self.random.within(low, high) / if self.replacement.is_some() { 8 } else { 1 }
     }
 
     fn is_change_pending(&mut self) -> bool {
@@ -205,7 +212,19 @@ impl World {
             return;
         }
 
-        // 4. Change healthy members on request.
+        // 4. Remove a voter if there are too many.
+        if voters.len() > self.desired_members() && self.liveness.retired.is_empty() {
+            let bystander = self.replacement.map(|replacement| replacement.bystander);
+            let mut spare = voters.clone();
+            spare.retain(|id| Some(*id) != bystander && has_quorum_without(&voters, &healthy, *id));
+            if !spare.is_empty() {
+                let id = *self.random.pick(&spare);
+                self.remove_member(leader, id);
+            }
+            return;
+        }
+
+        // 5. Change healthy members on request.
         while let Some(id) = self.maintenance.requested_changes.pop() {
             if !voters.contains(&id) || !learners.is_empty() || self.faults_over {
                 continue;
@@ -306,7 +325,7 @@ impl World {
         };
         self.add_member(id, &name, start);
         self.propose_change(leader, ConfChangeType::ConfChangeAddLearnerNode, id, context.to_json());
-        let delay = self.random.within(100 * MS, SECOND);
+        let delay = self.admin_delay(100 * MS, SECOND);
         self.schedule(delay, Event::Start(id));
     }
 }

@@ -59,6 +59,8 @@ pub struct Member {
     pub(super) database_hangs_until: Time,
     /// Power fails at the next message that it sends.
     pub(crate) power_cut_at_message: bool,
+    /// Power fails while it writes its next entries.
+    pub(super) power_cut_at_entries: bool,
     /// Power fails after this many disk calls of the next start.
     pub(crate) power_cut_at_start: Option<u64>,
 }
@@ -178,6 +180,7 @@ impl World {
             log_hangs_until: 0,
             database_hangs_until: 0,
             power_cut_at_message: false,
+            power_cut_at_entries: false,
             power_cut_at_start: None,
         };
         self.members.insert(id, member);
@@ -237,13 +240,15 @@ impl World {
 
     /// Starts a member from its disk.
     pub(super) fn start(&mut self, id: u64) {
+        let may_start = |member: &Member| member.process.is_none() && !member.removed && !member.lost;
+        if !self.members.get(&id).is_some_and(may_start) {
+            return;
+        }
+        self.maybe_force_new_cluster(id);
+
         let Some(member) = self.members.get_mut(&id) else {
             return;
         };
-        if member.process.is_some() || member.removed || member.lost {
-            return;
-        }
-
         member.generation += 1;
         member.paused_until = 0;
         if let Some(calls) = member.power_cut_at_start.take() {

@@ -160,6 +160,14 @@ impl World {
         }
     }
 
+    /// Blocks all links of a member.
+    pub(super) fn isolate(&mut self, id: u64) {
+        for other in self.members.keys().copied().collect::<Vec<_>>() {
+            self.block_link(id, other);
+            self.block_link(other, id);
+        }
+    }
+
     pub(super) fn slow_down_link(&mut self, from: u64, to: u64, delay: Time) {
         self.slow_links.insert((from, to), delay);
     }

@@ -220,7 +220,7 @@ impl World {
     }
 
     /// Checks what a replica has done since the last call, before any other event runs.
-    fn check_progress(&mut self, id: u64) {
+    pub(super) fn check_progress(&mut self, id: u64) {
         let now = self.now;
         let Some(process) = self.process(id) else {
             return;

@@ -42,9 +42,11 @@ impl World {
             return self.schedule_at(hangs_until, Event::WriteLog(pid));
         }
         self.remember_failed_syncs(pid.member);
+        self.tear_write_if_due(pid.member);
         let Some(process) = self.process(pid.member) else {
             return;
         };
+        let awaits_snapshot = process.replica.awaits_snapshot();
         let result = process.writer.persist(&mut process.log_jobs);
         if matches!(&result, Err(fatal) if fatal.is_no_space()) {
             return self.schedule(SPACE_RETRY, Event::WriteLog(pid));
@@ -54,6 +56,9 @@ impl World {
         self.schedule(delay, Event::LogWritten(pid, Box::new(result)));
         if succeeded {
             self.check_failed_syncs(pid.member, "log");
+            if awaits_snapshot {
+                self.maybe_force_new_cluster(pid.member);
+            }
         }
     }
 

@@ -1,0 +1,53 @@
+seed: 103
+config:
+  members: 5
+  clients: 2
+  keys: 3
+  watchers: 4
+  pause: 60000
+  value_bytes:
+  - 8
+  - 20
+  leases: false
+  txns: false
+  duration: 8000000
+  drop: 0
+  duplicate: 0
+  reorder: false
+  latency: 10000
+  sync: 100
+  drift: 20
+  snapshot_count: 50
+  catch_up_entries: 5
+  segment_bytes: 65536
+  commit_interval: 10000
+  batch_ops: 10000
+  page_size: 1024
+  pre_vote: true
+  tick: 100000
+  election_ticks: 10
+  checkpoint: true
+  watch_buffer: 128
+  catch_up_window: 1000
+  thread_delay: 0
+  memory_interval: 5
+  release_delay: 0
+  append_bytes: 1048576
+  compaction_batch: 1000
+  compaction_pause: 10000
+  log_segments: 2
+  transfer: 20000
+  leader_isolation: 0
+  auto_compaction: null
+  quota: null
+  backlog_bytes: 67108864
+  batch_bytes: 1000
+  detects_exits: false
+  upstream_leaders: false
+  late_proposals: 0
+  fast_renewals: true
+  impatience: 500
+  forced_starts: 0
+  mode: Recovery
+faults:
+- 3241685 SlowCatchUp m2 17578280123521099960
