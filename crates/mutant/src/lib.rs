@@ -133,7 +133,8 @@ bugs! {
         ApplyChangeOverSnapshot
         KeepEntriesReplacedBySnapshot
         IgnoreUncommittedSnapshot
-        TakeHoleForTornTail;
+        TakeHoleForTornTail
+        CountZombieVoters;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

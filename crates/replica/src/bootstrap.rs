@@ -287,7 +287,13 @@ fn newest_snapshot<D: Disk>(
             return Ok(record);
         }
     }
-    Ok(records.valid.pop().unwrap_or_default())
+    let mut newest = records.valid.pop().unwrap_or_default();
+    // etcd 3.4 wrote the configuration only to the `.snap` file, and later releases keep its records.
+    if newest.index() > 0 && newest.conf_state.is_none() {
+        let file = snapshotter.load_newest(std::slice::from_ref(&newest))?;
+        newest.conf_state = file.and_then(|snapshot| snapshot.metadata?.conf_state);
+    }
+    Ok(newest)
 }
 
 /// Whether the database of a snapshot from the leader waits to replace the current one.
@@ -430,7 +436,7 @@ fn raft_storage<D: Disk>(
         // As in etcd 3.7, the configuration comes from the database, which may be ahead of the snapshot: entries in the
         // database are not applied to raft again.
         let metadata = SnapshotMetadata {
-            conf_state: Some(conf_state(state)),
+            conf_state: Some(without_zombies(conf_state(state), newest, entries)),
             index: newest.index(),
             term: newest.term(),
         };
@@ -444,6 +450,21 @@ fn raft_storage<D: Disk>(
     storage.append(entries).map_err(raft::Error::from)?;
     storage.set_hard_state(hard_state);
     Ok(storage)
+}
+
+/// Leaves out the members that neither the snapshot nor any entry after it has added to raft (etcd #20967).
+///
+/// A restore by etcd 3.4 leaves the previous cluster's members in the database, where etcd ignores them up to 3.5. They
+/// never vote, so counting them could make a quorum impossible, even for the change that removes them.
+fn without_zombies(mut members: ConfState, snapshot: &proto::walpb::Snapshot, entries: &[Entry]) -> ConfState {
+    let knows_all_members = snapshot.index() == 0 || snapshot.conf_state.is_some();
+    if knows_all_members && !mutant::planted(Bug::CountZombieVoters) {
+        // Unapplied entries count too, because etcd may store a member before the index of its entry.
+        let has_joined = |id: &u64| joined_by(*id, u64::MAX, snapshot, entries);
+        members.voters.retain(has_joined);
+        members.learners.retain(has_joined);
+    }
+    members
 }
 
 /// Every entry in the database was durable in the log before, so a log that ends earlier is damaged.
@@ -488,12 +509,12 @@ fn is_restored(snapshot: &proto::walpb::Snapshot, applied: u64, later: &[Entry])
     voters > 0 && snapshot.term() == 1 && snapshot.index() == voters && applied == voters && later.is_empty()
 }
 
-/// Whether this member had joined the cluster at entry `applied`, according to the log. A member that catches up from
+/// Whether a member had joined the cluster at entry `applied`, according to the log. A member that catches up from
 /// the first entry may stop before the one that adds it.
-fn joined_by(me: u64, applied: u64, snapshot: &proto::walpb::Snapshot, entries: &[Entry]) -> bool {
+fn joined_by(member: u64, applied: u64, snapshot: &proto::walpb::Snapshot, entries: &[Entry]) -> bool {
     let by_snapshot = snapshot.conf_state.as_ref().is_some_and(|state| {
         let mut all = state.voters.iter().chain(&state.learners);
-        all.any(|id| *id == me)
+        all.any(|id| *id == member)
     });
     let mut changes = entries
         .iter()
@@ -505,7 +526,7 @@ fn joined_by(me: u64, applied: u64, snapshot: &proto::walpb::Snapshot, entries: 
                 ConfChangeType::ConfChangeAddNode,
                 ConfChangeType::ConfChangeAddLearnerNode,
             ];
-            adds.contains(&change.r#type()) && change.node_id == me
+            adds.contains(&change.r#type()) && change.node_id == member
         })
 }
 

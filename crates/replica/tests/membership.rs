@@ -1,10 +1,10 @@
-//! Membership changes around a power cut, and promotions that a database has lost.
+//! Membership changes around a power cut, and databases whose members differ from those of the log.
 
-use crate::world::World;
+use crate::world::{World, url};
 use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
 use proto::raftpb::{ConfChange, ConfChangeType};
 use replica::state_machine::backend::Backend;
-use replica::state_machine::membership::member_key;
+use replica::state_machine::membership::{Member, member_key};
 use replica::state_machine::schema::Bucket;
 use replica::{Input, OpenError, Replica, Start};
 
@@ -151,4 +151,34 @@ fn member_does_not_start_if_its_database_lists_both_peers_as_learners() {
     }
     assert!(matches!(open(1), Err(OpenError::TooManyLearners { .. })));
     assert!(matches!(open(2), Err(OpenError::LostPromotions { .. })));
+}
+
+#[test]
+fn member_that_only_the_database_lists_does_not_vote() {
+    let configurations: [fn(&mut replica::Config); 2] = [|_| {}, |config| config.snapshot_count = 5];
+    // The log starts with the first entry, or with a snapshot.
+    for configure in configurations {
+        let mut world = World::new(1, 7, configure);
+        let id = world.elect();
+        let zombie = Member::new("zombie", &url("zombie"), "previous cluster", None);
+        for round in 0..2 {
+            for _ in 0..10 {
+                world.must_put(id, "k", "v");
+            }
+            world.node(id).replica.close().unwrap();
+            world.crash(id);
+            if round == 0 {
+                let (disk, config) = (world.nodes[&id].disk.clone(), world.config(id, Start::Resume));
+                let mut database = Backend::open(disk, &config.database(), config.state.backend.clone()).unwrap();
+                database.put(Bucket::Members, member_key(zombie.id), zombie.to_json().into());
+                database.commit().unwrap();
+            }
+            world.restart(id);
+            world.elect();
+            assert_eq!(world.node(id).replica.conf_state().voters, [id]);
+        }
+        assert_eq!(world.node(id).replica.members().len(), 2);
+        let members = world.change(id, ConfChangeType::ConfChangeRemoveNode, zombie.id, String::new());
+        assert_eq!(members.unwrap().len(), 1);
+    }
 }
