@@ -67,6 +67,8 @@ struct State {
     /// Whether a crash may leave a sector half old and half new.
     tear_sectors: bool,
     torn_sectors: u64,
+    /// The operation of [`MemoryDisk::tear_write_at`].
+    torn_write: Option<u64>,
     /// The operation and file hit by the last planned fault.
     last_fault: Option<(&'static str, PathBuf)>,
     inodes: BTreeMap<u64, Inode>,
@@ -122,6 +124,7 @@ impl MemoryDisk {
             page_cache: None,
             tear_sectors: true,
             torn_sectors: 0,
+            torn_write: None,
             last_fault: None,
             inodes: BTreeMap::new(),
             names: Names::default(),
@@ -146,6 +149,13 @@ impl MemoryDisk {
     /// without effect, and all later ones fail until [`MemoryDisk::crash`].
     pub fn cut_power_at(&self, operation: u64) {
         self.state().faults.insert(operation, Fault::PowerLoss);
+    }
+
+    /// Like [`MemoryDisk::cut_power_at`], but if the operation is a write, the device works in order: the file keeps its
+    /// earlier changes, and the first sectors of this one.
+    pub fn tear_write_at(&self, operation: u64) {
+        self.cut_power_at(operation);
+        self.state().torn_write = Some(operation);
     }
 
     /// Makes one operation fail: a write after a part of it, a sync after losing some of the data, any other operation
@@ -582,6 +592,7 @@ impl MemoryFile {
             Change::SetLen(_) => "truncate",
             Change::Preallocate(_) => "preallocate",
         };
+        let is_due = state.torn_write == Some(state.operations);
         // A failed call still changes the file. After a power loss, `crash` decides how much of the change survives.
         let mut result = match state.start_operation(call, &|state| state.names.path_of(self.inode))? {
             None => Ok(()),
@@ -591,6 +602,11 @@ impl MemoryFile {
                 Err(kind.into())
             }
         };
+
+        let is_torn = is_due && !state.powered;
+        if is_torn {
+            change.shorten(&mut |n| state.random.below(n), false);
+        }
 
         let free = state.free();
         let State { inodes, random, .. } = &mut *state;
@@ -609,6 +625,9 @@ impl MemoryFile {
         // must not keep the later bytes without the earlier ones.
         if !inode.journal.last_mut().is_some_and(|last| last.absorb(&change)) {
             inode.journal.push(change);
+        }
+        if is_torn {
+            inode.journal.drain(..).for_each(|change| inode.durable.apply(&change));
         }
         result
     }

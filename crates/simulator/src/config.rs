@@ -214,8 +214,10 @@ impl WorldConfig {
         self.faults.extend(vec![fault; 2 * self.faults.len()]);
         self.backlog_bytes = unlimited();
         match fault {
-            // The member gets all missing entries in one message.
-            Fault::TornCatchUp => (self.catch_up_entries, self.append_bytes) = (200, 1 << 20),
+            // The member gets all missing entries in one message, and writes them to one segment.
+            Fault::TornCatchUp => {
+                (self.catch_up_entries, self.append_bytes, self.segment_bytes) = (200, 1 << 20, 64 << 10);
+            }
             // It stops applying soon, and needs a snapshot.
             Fault::SlowCatchUp => (self.batch_bytes, self.catch_up_entries, self.memory_interval) = (1000, 5, 5),
             // It gets a snapshot that ends before its own entries.

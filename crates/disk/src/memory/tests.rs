@@ -209,3 +209,21 @@ fn restored_file_is_damaged_unless_it_was_open() {
     }
     assert!(damaged > 3 && intact > 3, "{damaged} damaged, {intact} intact");
 }
+
+#[test]
+fn torn_write_keeps_its_first_sectors() {
+    let mut lengths = BTreeSet::new();
+    for seed in 0..100 {
+        let disk = MemoryDisk::new(seed);
+        let f = file(&disk, "/f");
+        disk.sync_dir(Path::new("/")).unwrap();
+        f.write_all_at(&[1; 512], 0).unwrap();
+        disk.tear_write_at(disk.operations());
+        assert!(f.write_all_at(&[1; 1500], 512).is_err() && disk.is_off());
+        disk.crash();
+        let data = read(&disk, "/f").unwrap();
+        assert!(!data.contains(&0), "seed {seed}");
+        lengths.insert(data.len());
+    }
+    assert_eq!(lengths, BTreeSet::from([512, 1024, 1536]));
+}

@@ -114,7 +114,7 @@ impl World {
             return;
         }
         member.power_cut_at_entries = false;
-        member.disk.cut_power_at(member.disk.operations());
+        member.disk.tear_write_at(member.disk.operations());
         self.isolate(id);
         self.schedule(5 * self.config.election_timeout(), Event::Recover(Recovery::Links));
     }
