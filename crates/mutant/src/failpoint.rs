@@ -1,5 +1,8 @@
 //! The places at which etcd's robustness suite crashes or delays a member.
 //!
+//! etcd's points around its write-back buffer and around the commits of a compaction are absent. This server has no such
+//! buffer, and a compaction shares the commits of other writes.
+//!
 //! Invariant: without the feature `failpoints`, which no default and no release build enables, nothing can be set, and
 //! [`reach`] does nothing.
 
