@@ -87,10 +87,11 @@ async fn abandoned_writes_are_not_sent_to_a_later_leader() {
         name: "lock".into(),
         lease: 1,
     };
+    // The grant waits for a read barrier, so it is not a proposal yet.
     let calls = async { tokio::join!(kv.put(put("cancelled")), leases.lease_grant(grant(3)), locks.lock(lock)) };
     tokio::select! {
         results = calls => panic!("calls end without a leader: {results:?}"),
-        () = wait_for_proposals(&cluster, 4) => drop(socket),
+        () = wait_for_proposals(&cluster, 3) => drop(socket),
     }
     wait_for_proposals(&cluster, 0).await;
 

@@ -23,6 +23,8 @@ pub enum Knows {
 pub enum Through {
     /// The common checks wait for a read barrier before they identify the caller.
     Barrier,
+    /// The same, for a call that then proposes an entry.
+    BarrierBeforeEntry,
     /// The handler waits for the barrier, unless the request [is local](Form::is_local), and checks the caller
     /// afterwards. The common checks would make each of these frequent calls wait on a task of its own.
     Read,
@@ -83,12 +85,9 @@ pub fn of(method: Method) -> Knows {
         | Method::MemberUpdate
         | Method::Compact
         | Method::LeaseGrant
-        | Method::LeaseLeases
         | Method::LeaseRevoke
-        | Method::LeaseTimeToLive
-        | Method::Alarm
-        | Method::Downgrade
-        | Method::MoveLeader => Through::Barrier,
+        | Method::Alarm => Through::BarrierBeforeEntry,
+        Method::LeaseLeases | Method::LeaseTimeToLive | Method::Downgrade | Method::MoveLeader => Through::Barrier,
     };
     Knows::Acknowledged(through)
 }

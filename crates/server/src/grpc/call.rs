@@ -310,6 +310,7 @@ impl Api {
 
         let caller = match knowledge::of(call.method) {
             Knows::Acknowledged(Through::Barrier) => self.caller_after_barrier(metadata).await?,
+            Knows::Acknowledged(Through::BarrierBeforeEntry) => self.caller_before_write(metadata).await?,
             Knows::Acknowledged(Through::Read | Through::Log | Through::Leader) | Knows::Local => {
                 self.caller(metadata).await
             }
@@ -368,6 +369,12 @@ impl Api {
     /// Identifies the caller once this member has applied everything that was acknowledged before.
     pub(super) async fn caller_after_barrier(&self, metadata: &Metadata) -> Result<Caller, Error> {
         self.member.handle.read_barrier().await?;
+        Ok(self.caller(metadata).await)
+    }
+
+    /// The same, but a timeout has the error of a write.
+    pub(super) async fn caller_before_write(&self, metadata: &Metadata) -> Result<Caller, Error> {
+        self.member.handle.barrier_before_write().await?;
         Ok(self.caller(metadata).await)
     }
 

@@ -60,7 +60,7 @@ impl LocalClient {
             ttl: LEASE_TTL,
             ..LeaseGrantRequest::default()
         };
-        let caller = self.api.caller_after_barrier(&self.metadata).await?;
+        let caller = self.api.caller_before_write(&self.metadata).await?;
         let grant = self.api.do_lease_grant(&caller, request);
         let granted = self.api.charged(&caller, &self.metadata, Demand::Lease, grant).await?;
         Ok(granted.id)

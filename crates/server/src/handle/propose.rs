@@ -160,6 +160,16 @@ impl Handle {
         self.send(command).ok();
     }
 
+    /// A read barrier that times out like the write that follows it. Patroni tries another member only after the error
+    /// of a write.
+    pub async fn barrier_before_write(&self) -> Result<(), Error> {
+        let started = Instant::now();
+        match self.read_barrier().await {
+            Err(error) if error.is_timeout() => Err(self.time_out_write(started)),
+            result => result,
+        }
+    }
+
     /// The error of a write that has waited since `started` for too long. etcd returns another one if it had no leader
     /// to send it to.
     pub fn time_out_write(&self, started: Instant) -> Error {
