@@ -169,12 +169,10 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
 }
 
 async fn proclaim(client: &LocalClient, leader: &LeaderKey, value: Bytes) -> Result<Option<ResponseHeader>, Error> {
-    // A key that does not exist has the creation revision 0, so the comparison would let anybody become the leader.
-    if leader.rev == 0 {
-        return Err(Error::Internal(NOT_LEADER.into()));
-    }
+    // A key that does not exist has the creation revision 0, so a comparison with 0 would let anybody become the leader.
+    let created = if leader.rev == 0 { -1 } else { leader.rev };
     let request = TxnRequest {
-        compare: vec![was_created_at(&leader.key, leader.rev)],
+        compare: vec![was_created_at(&leader.key, created)],
         success: vec![put(&leader.key, value, leader.lease)],
         ..TxnRequest::default()
     };
