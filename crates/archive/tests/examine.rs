@@ -22,10 +22,17 @@ fn write_history(path: &Path, random: &mut StdRng) -> (i64, u64) {
         write.create_bucket(bucket.as_bytes()).unwrap();
     }
     let (length, keys) = ([0, 3, 10, 200][random.random_range(0..4)], random.random_range(1..12));
+    let markers = ["scheduledCompactRev", "finishedCompactRev"].map(|name| random.random_bool(0.6).then_some(name));
     let (mut live, mut last) = (BTreeSet::new(), 0);
     for main in 2..2 + length {
         for sub in 0..random.random_range(1..4) {
-            let key = format!("/key/{}", random.random_range(0..keys));
+            // One key outlives a compaction. Without any, the summary includes what the compaction has not removed
+            // yet, as etcd and stored manifests do, and a member does not.
+            let key = if (main, sub) == (2, 0) && markers.iter().any(Option::is_some) {
+                "/kept".to_owned()
+            } else {
+                format!("/key/{}", random.random_range(0..keys))
+            };
             let mut position = Revision { main, sub }.encode().to_vec();
             let mut record = KeyValue {
                 key: key.clone().into(),
@@ -42,12 +49,10 @@ fn write_history(path: &Path, random: &mut StdRng) -> (i64, u64) {
             last = main;
         }
     }
-    for name in ["scheduledCompactRev", "finishedCompactRev"] {
+    for name in markers.into_iter().flatten() {
         let main = [random.random_range(0..=last), last, last + 1][random.random_range(0..3)];
-        if random.random_bool(0.6) {
-            let value = Revision { main, sub: 0 }.encode();
-            write.put(b"meta", name.as_bytes(), &value).unwrap();
-        }
+        let value = Revision { main, sub: 0 }.encode();
+        write.put(b"meta", name.as_bytes(), &value).unwrap();
     }
     write.commit().unwrap();
     (last, live.len() as u64)

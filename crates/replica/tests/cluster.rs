@@ -549,9 +549,13 @@ fn writes_after_a_pause_reach_the_next_leader() {
 
 #[test]
 fn lost_alarm_is_raised_by_the_next_write() {
-    let mut world = World::new(3, 13, |config| config.state.quota = Quota::Bytes(1));
+    let mut world = World::new(3, 13, defaults);
     let leader = world.elect();
     let full = world.ids().into_iter().find(|&id| id != leader).unwrap();
+    world.configure = |config| config.state.quota = Quota::Bytes(1);
+    world.crash(full);
+    world.restart(full);
+    world.ticks(5);
     world.drops = |message| {
         let raises_alarm = |entry: &Entry| {
             InternalRaftRequest::decode(entry.data.clone()).is_ok_and(|request| request.alarm.is_some())

@@ -61,7 +61,7 @@ pub struct World {
     pub hung: BTreeSet<u64>,
     /// Messages in transit.
     pub queue: VecDeque<Message>,
-    configure: fn(&mut Config),
+    pub configure: fn(&mut Config),
     pub snapshots_sent: usize,
     pub transfers: Transfers,
     /// Selects messages that are lost.

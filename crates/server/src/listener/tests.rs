@@ -117,7 +117,8 @@ async fn stalled_member_refuses_renewals_with_a_token_that_it_has_not_applied() 
             calls: None,
         }
     }));
-    for (token, is_served) in [("simple.7", true), ("signed.e30.c2ln", true), ("simple.8", false)] {
+    // A simple token names the index before its entry.
+    for (token, is_served) in [("simple.6", true), ("signed.e30.c2ln", true), ("simple.7", false)] {
         let stream = TokioIo::new(TcpStream::connect(("127.0.0.1", port)).await.unwrap());
         let (mut client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
             .await
