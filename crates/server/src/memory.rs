@@ -53,10 +53,12 @@ pub(crate) enum Lane {
     Oversized,
     /// The unsent frames of watch streams. The events are shared between clients, so the store counts those.
     Events,
+    /// Lines of JSON streams, which are assembled in memory.
+    Lines,
 }
 
 impl Lane {
-    const ALL: [Lane; 7] = [
+    const ALL: [Lane; 8] = [
         Lane::Small,
         Lane::Pages,
         Lane::Lists,
@@ -64,6 +66,7 @@ impl Lane {
         Lane::Snapshots,
         Lane::Oversized,
         Lane::Events,
+        Lane::Lines,
     ];
 
     /// The lane of a read of this size.
@@ -75,7 +78,7 @@ impl Lane {
     fn share_of(self, budget: u64) -> u64 {
         let tenths = match self {
             Lane::Lists | Lane::Events | Lane::Oversized => 3,
-            Lane::Pages => 2,
+            Lane::Pages | Lane::Lines => 2,
             Lane::Small | Lane::Writes | Lane::Snapshots => 1,
         };
         budget / 10 * tenths
@@ -373,6 +376,18 @@ mod tests {
         assert!(other.is_crowded());
         drop(frame);
         assert!(!other.is_crowded());
+    }
+
+    #[test]
+    fn client_that_reads_a_long_line_has_not_stalled() {
+        let (budget, client) = (budget(), Connection::default());
+        let _line = budget.flow(Lane::Lines, &client).frame(vec![0; 4 << 20]);
+        let start = Instant::now();
+        let disconnect_after = |seconds| budget.disconnect_stalled(start + Duration::from_secs(seconds), |_| true);
+
+        client.http1_sent_bytes.fetch_add(1 << 20, Relaxed);
+        assert_eq!(disconnect_after(10), 0);
+        assert_eq!(disconnect_after(20), 1);
     }
 
     #[test]

@@ -110,7 +110,8 @@ impl Gateway {
 
         let responses = JsonResponses::new(self.member.clone(), self.grpc.call(call).await, &method);
         if method.is_server_streaming() {
-            Ok(stream(JsonLines::new(self.member.clone(), self.connection.clone(), responses)).await)
+            let lines = JsonLines::new(self.member.clone(), self.connection.clone(), head.version, responses);
+            Ok(stream(lines).await)
         } else {
             unary(responses).await
         }

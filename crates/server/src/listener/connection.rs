@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -41,6 +42,8 @@ pub struct Connection {
     /// Closes the connection at once.
     pub disconnect: CancellationToken,
     pub turns: Arc<Turns>,
+    /// What the socket has taken. It stays 0 with HTTP/2, where that would not show the progress of one response.
+    pub http1_sent_bytes: Arc<AtomicUsize>,
 }
 
 /// Sets the options that Go sets on every connection: TCP_NODELAY, and keepalive to detect a peer that is gone.

@@ -251,7 +251,7 @@ async fn accept_loop<F, C>(
             else {
                 return;
             };
-            let stream = ClientStream::new(stream, traffic);
+            let stream = ClientStream::new(stream, traffic, &connection);
             // When memory is short, this token disconnects a client that does not read its responses.
             let disconnect = connection.disconnect.clone();
             if let Some(Err(error)) = disconnect

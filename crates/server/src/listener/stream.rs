@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
+
+use super::Connection;
 
 /// Bytes received from and sent to clients, not counting TLS.
 #[derive(Debug, Default)]
@@ -27,15 +29,18 @@ pub(super) type MaybeTlsStream = Either<RawStream, Box<TlsStream<RawStream>>>;
 pub(super) struct ClientStream {
     stream: MaybeTlsStream,
     traffic: Arc<Traffic>,
+    /// `None` once the client has chosen HTTP/2.
+    http1_sent_bytes: Option<Arc<AtomicUsize>>,
     /// Bytes that were read to recognise the version.
     first: BytesMut,
 }
 
 impl ClientStream {
-    pub fn new(stream: MaybeTlsStream, traffic: Arc<Traffic>) -> ClientStream {
+    pub fn new(stream: MaybeTlsStream, traffic: Arc<Traffic>, connection: &Connection) -> ClientStream {
         ClientStream {
             stream,
             traffic,
+            http1_sent_bytes: Some(connection.http1_sent_bytes.clone()),
             first: BytesMut::new(),
         }
     }
@@ -48,6 +53,7 @@ impl ClientStream {
                 return check_request_line(&self.first).map(|()| false);
             }
             if len == http2::PREFACE.len() {
+                self.http1_sent_bytes = None;
                 return Ok(true);
             }
             if self.stream.read_buf(&mut self.first).await? == 0 {
@@ -119,6 +125,9 @@ impl ClientStream {
     fn count_sent(&self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(len)) = &result {
             self.traffic.sent.fetch_add(*len as u64, Ordering::Relaxed);
+            if let Some(sent) = &self.http1_sent_bytes {
+                sent.fetch_add(*len, Ordering::Relaxed);
+            }
         }
         result
     }
@@ -133,7 +142,11 @@ mod tests {
     /// The version that is recognised, and the bytes that are read afterwards.
     async fn detect(pieces: impl Iterator<Item = &[u8]>) -> (bool, Vec<u8>) {
         let (client, server) = tokio::net::UnixStream::pair().expect("a pair of sockets");
-        let mut server = ClientStream::new(Either::Left(Either::Right(server)), Arc::default());
+        let mut server = ClientStream::new(
+            Either::Left(Either::Right(server)),
+            Arc::default(),
+            &Connection::default(),
+        );
         let write = async move {
             let mut client = client;
             for piece in pieces {

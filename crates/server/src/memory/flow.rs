@@ -18,7 +18,7 @@ use super::Lane;
 use super::pool::{Pool, Reservation};
 use crate::listener::Connection;
 
-/// A client that takes no frame for this long has stalled.
+/// A client that takes nothing for this long has stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -45,7 +45,8 @@ impl Flow {
             state: Arc::downgrade(&state),
             remote: client.remote,
             disconnect: client.disconnect.clone(),
-            last_seen: (Instant::now(), 0),
+            http1_sent_bytes: client.http1_sent_bytes.clone(),
+            last_seen: (Instant::now(), client.http1_sent_bytes.load(Relaxed)),
         };
         (Flow(state), progress)
     }
@@ -108,7 +109,9 @@ pub(super) struct Progress {
     state: Weak<State>,
     remote: Option<SocketAddr>,
     disconnect: CancellationToken,
-    /// When the client was last seen to keep up, and the frames that it had taken by then.
+    /// Shows progress within a frame, which may be a long line of JSON.
+    http1_sent_bytes: Arc<AtomicUsize>,
+    /// When the client was last seen to keep up, and the sum of the frames and bytes that it had taken by then.
     last_seen: (Instant, usize),
 }
 
@@ -121,7 +124,7 @@ impl Progress {
         let Some(state) = self.state.upgrade() else {
             return false;
         };
-        let sent = state.sent_frames.load(Relaxed);
+        let sent = state.sent_frames.load(Relaxed) + self.http1_sent_bytes.load(Relaxed);
         if sent != self.last_seen.1 || state.unsent_bytes.load(Relaxed) == 0 {
             self.last_seen = (now, sent);
         }

@@ -3,10 +3,12 @@
 //! Invariants:
 //! - A frame of the body, and so an HTTP/1.1 chunk, is exactly one line. Clients such as etcd3gw decode each chunk.
 //! - A chunk starts with its length, so a large line is assembled in memory. It waits for its turn in the budget first.
+//! - A line that could never be assembled is split, which still serves the clients that read lines.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use http::Version;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio_stream::StreamExt as _;
@@ -27,22 +29,32 @@ const TEXT_FACTOR: u64 = 2;
 pub(super) struct JsonLines {
     member: Arc<Member>,
     connection: Arc<Connection>,
+    has_chunks: bool,
     responses: JsonResponses,
-    /// Text that was converted and not returned yet. It starts with a line.
+    /// Text that was converted and not returned yet.
     unread: Bytes,
+    /// The start of the current line has been returned without its end.
+    is_split: bool,
 }
 
 impl JsonLines {
-    pub fn new(member: Arc<Member>, connection: Arc<Connection>, responses: JsonResponses) -> JsonLines {
+    pub fn new(
+        member: Arc<Member>,
+        connection: Arc<Connection>,
+        version: Version,
+        responses: JsonResponses,
+    ) -> JsonLines {
         JsonLines {
             member,
             connection,
+            has_chunks: version == Version::HTTP_11,
             responses,
             unread: Bytes::new(),
+            is_split: false,
         }
     }
 
-    /// The next line. An error is the end of the call.
+    /// The next line, or the next part of a split one. An error is the end of the call.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if self.unread.is_empty() {
             let Some(text) = self.responses.next().await? else {
@@ -50,10 +62,18 @@ impl JsonLines {
             };
             self.unread = text;
         }
-        match self.take_line_end() {
-            Some(line) => Ok(Some(line)),
-            None => self.assemble().await.map(Some),
+        if let Some(line) = self.take_line_end() {
+            self.is_split = false;
+            return Ok(Some(line));
         }
+
+        // The message stays in memory until its line is complete, and may take half of what is free.
+        let bytes = self.unread.len() as u64 + self.responses.unconverted_bytes() as u64 * TEXT_FACTOR;
+        self.is_split |= !self.has_chunks || self.member.budget.check_fits(2 * bytes).is_err();
+        if self.is_split {
+            return Ok(Some(std::mem::take(&mut self.unread)));
+        }
+        self.assemble(bytes).await.map(Some)
     }
 
     /// Takes the unread text up to the end of its line, if that has arrived.
@@ -66,18 +86,16 @@ impl JsonLines {
         Some(self.unread.split_to(len))
     }
 
-    /// Completes the line with which the unread text starts.
-    async fn assemble(&mut self) -> Result<Bytes, Status> {
+    /// Completes the line with which the unread text starts, and which needs about `bytes`.
+    async fn assemble(&mut self, bytes: u64) -> Result<Bytes, Status> {
         let (member, connection) = (self.member.clone(), self.connection.clone());
         let budget = &member.budget;
         // Copying releases the frames, so the call produces the rest without waiting for its client.
         let mut line = std::mem::take(&mut self.unread).to_vec();
 
-        let bytes = line.len() as u64 + self.responses.unconverted_bytes() as u64 * TEXT_FACTOR;
         let mut grant = None;
         if bytes > budget.immediate_bytes() {
-            budget.check_fits(bytes).map_err(status)?;
-            let turn = budget.reserve(Lane::of_read(bytes), bytes, &connection).await;
+            let turn = budget.reserve(Lane::Lines, bytes, &connection).await;
             grant = Some(turn.map_err(status)?);
         }
 
@@ -102,16 +120,17 @@ impl JsonLines {
         })
     }
 
-    /// A body with `first` and the remaining lines. An error becomes the last line.
+    /// A body with `first` and the remaining lines. An error becomes the last line, or aborts a split one.
     pub fn into_body(self, first: Bytes) -> Body {
         let rest = futures_util::stream::unfold(Some(self), async |lines| {
             let mut lines = lines?;
             match lines.next().await.transpose()? {
-                Ok(line) => Some((line, Some(lines))),
-                Err(status) => Some((json::line("error", &json::status(&status)), None)),
+                Ok(line) => Some((Ok(line), Some(lines))),
+                Err(status) if lines.is_split => Some((Err(status), None)),
+                Err(status) => Some((Ok(json::line("error", &json::status(&status))), None)),
             }
         });
-        let lines = tokio_stream::once(first).chain(rest).fuse();
-        Body::new(StreamBody::new(lines.map(|line| Ok::<_, Status>(Frame::data(line)))))
+        let lines = tokio_stream::once(Ok(first)).chain(rest).fuse();
+        Body::new(StreamBody::new(lines.map(|line| line.map(Frame::data))))
     }
 }
