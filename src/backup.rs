@@ -61,7 +61,7 @@ pub enum Error {
     #[error("{uri} is not a usable manifest: {reason}")]
     Manifest { uri: String, reason: String },
     #[error(
-        "add key {key_id} to the Secret in encryptionSecretRef, as an entry such as key.old: \
+        "add key {key_id} to the Secret in encryptionSecretRef, as an entry such as key.old with 32 bytes, raw or in base64: \
          {uri} is encrypted with that key, {found}"
     )]
     Sealed { uri: String, key_id: String, found: String },

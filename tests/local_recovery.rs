@@ -304,6 +304,41 @@ async fn an_existing_cluster_rejects_a_bootstrap_after_a_restart_and_can_be_dele
     eventually("the status is deleted", is_gone).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn final_backup_has_every_write_that_was_acknowledged_during_the_deletion() {
+    let cluster = LocalCluster::start(&manifest("deletionPolicy: SnapshotThenDelete"));
+    let mut acknowledged = cluster.put("first").await;
+    cluster.wait_for(&["status"], "policy").await;
+    let mut client = cluster.client().await.unwrap();
+    let is_deleted = tokio_util::sync::CancellationToken::new();
+    let writing = is_deleted.clone();
+    let writer = tokio::spawn(async move {
+        while let Some(response) = writing.run_until_cancelled(client.put("key", "", None)).await {
+            acknowledged = response.map_or(acknowledged, |response| response.header().unwrap().revision());
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        acknowledged
+    });
+
+    assert!(cluster.quorate(&["local", "delete", "db", "--dir"]).0);
+    let is_gone = async || (!cluster.cluster().join("status.yaml").exists()).then_some(());
+    eventually("the status is deleted", is_gone).await;
+    is_deleted.cancel();
+    let acknowledged = writer.await.unwrap();
+
+    let files = std::fs::read_dir(cluster.directory.path().join("backups/db")).unwrap();
+    let manifests = files.filter_map(|file| {
+        let text = std::fs::read(file.unwrap().path()).ok()?;
+        serde_json::from_slice::<quorate::backup::Manifest>(&text).ok()
+    });
+    let stored = manifests.map(|manifest| manifest.revision).max();
+    assert!(
+        stored >= Some(acknowledged),
+        "{stored:?} < {acknowledged}\n{}",
+        cluster.log()
+    );
+}
+
 #[tokio::test]
 async fn only_member_falls_back_from_a_flag_that_the_server_rejects() {
     let cluster = LocalCluster::start(&manifest(""));

@@ -268,3 +268,51 @@ fn garbage_collector_keeps_three_levels_of_owners() {
         }
     });
 }
+
+#[test]
+fn a_named_source_is_read_at_its_latest_revision() {
+    let mut cluster = LocalCluster::new(QUORATE);
+    cluster.write_manifest(
+        "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {name: db}\n\
+         spec: {replicas: 1, tls: {insecure: true}, extraArgs: {backend-batch-interval: 1h}}\n",
+    );
+    cluster.start_operator();
+    let endpoints = wait_for("the cluster has endpoints", || {
+        let env = std::fs::read_to_string(cluster.cluster().join("client.env")).ok()?;
+        Some(env.lines().next()?.split_once('=')?.1.to_owned())
+    });
+    let command = |line: &str| {
+        let mut command = Command::new(QUORATE);
+        command.env_clear().current_dir(cluster.cluster()).args(line.split(' '));
+        command
+    };
+    let etcdctl = |line: &str| {
+        let line = format!("etcdctl --endpoints {endpoints} {line}");
+        wait_for(&line, || try_run(&mut command(&line), ""))
+    };
+    etcdctl("put /app/a good");
+    etcdctl("snapshot save good.db");
+    etcdctl("put /app/a bad");
+
+    let run = |line: &str, succeeds, text: &str| {
+        let line = format!("{line} --source good.db --endpoints {endpoints}");
+        expect(&mut command(&line), succeeds, &[text]);
+    };
+    run("get /app/a", true, "good\n");
+    run("get /app/a --cluster-id 1", false, "remove --cluster-id");
+    run("diff --prefix /app/ --from latest", true, "+bad");
+
+    // The member's own file has the last write only in the log beside it.
+    let mut members = std::fs::read_dir(cluster.cluster().join("members")).unwrap();
+    let file = members.next().unwrap().unwrap().path().join("data/member/snap/db");
+    expect(command("get /app/a --source").arg(&file), true, &["bad\n"]);
+    expect(command("download -O copy.db --source").arg(&file), true, &[]);
+    expect(&mut command("get /app/a --source copy.db"), true, &["bad\n"]);
+
+    run(
+        "undelete --prefix /app/ --at latest --overwrite --yes --settle 0s",
+        true,
+        "restored 1 keys",
+    );
+    assert!(etcdctl("get /app/a").contains("good"));
+}

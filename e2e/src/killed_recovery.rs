@@ -140,7 +140,7 @@ async fn finish(programs: &Programs, member: &Identity, volume: &Path) -> anyhow
         .success()?;
     let result: serde_json::Value = serde_json::from_str(&result)?;
     ensure!(result["revision"] == KEYS + 1, "{result}");
-    for name in ["data.before", "data.after", "snapshot.db"] {
+    for name in ["data.before", "data.after", "snapshot.db", "data/recovery"] {
         ensure!(!volume.join(name).exists(), "{name} is left");
     }
 

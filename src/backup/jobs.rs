@@ -2,6 +2,7 @@
 
 pub(super) mod idle;
 pub mod mounts;
+mod output_file;
 pub mod pod;
 pub(super) mod recheck;
 pub mod run;

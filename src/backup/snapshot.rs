@@ -1,5 +1,7 @@
 //! Takes a snapshot, and verifies its content.
 
+mod claim;
+pub mod member_file;
 pub(super) mod source;
 pub(super) mod structure;
 pub mod take;

@@ -2,6 +2,9 @@
 //!
 //! Invariant: as a kubectl plugin, a command uses a local directory only if `--dir` names it.
 
+#[cfg(test)]
+mod combinations;
+
 use super::commands::{self, SharedOptions};
 use super::{Cli, Command, DATA_DIRECTORY, help};
 use clap::{Args, CommandFactory, FromArgMatches, Subcommand};

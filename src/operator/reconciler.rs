@@ -368,7 +368,10 @@ impl Memory {
             Ok(()) => {
                 (self.failed, self.blocked) = (None, None);
                 Event {
-                    normal: !matches!(why, Reason::ProcessDied { .. } | Reason::Replace { .. }),
+                    normal: !matches!(
+                        why,
+                        Reason::ProcessDied { .. } | Reason::Replace { .. } | Reason::DeletingUnsaved { .. }
+                    ),
                     ..Event::normal(EventReason::Step(step.kind()), format!("{step}: {why}"))
                 }
             }

@@ -34,12 +34,14 @@ fn stored_fields() -> Fields {
 /// Covers lenient fields, tagged enums and flattened structs, which hide their content from a probe.
 fn hint(path: &str) -> Option<Hint> {
     Some(match path {
+        "journal.fence" => Hint::Type(probe::<journal::Fence>),
         "journal.replacements" => Hint::Type(probe::<planner::replacement::Replacements>),
         "journal.resolver.bootstrap" => Hint::Type(probe::<journal::BootstrapRestore>),
         "journal.resolver.doubtfulTail" => Hint::Type(probe::<journal::DoubtfulTail>),
         "journal.resolver.links" => Hint::Type(probe::<Vec<planner::resolver::Link>>),
         "journal.resolver.recordedIn" => Hint::Type(probe::<Vec<String>>),
         "journal.resolver.replacement" => Hint::Type(probe::<planner::step::RestoreData>),
+        "journal.resolver.setAside" => Hint::Type(probe::<quorate::api::journal::resolver::SetAsideRecord>),
         "journal.resolver.storeCheck" => Hint::Type(probe::<journal::StoreCheck>),
         "journal.resolver.surveys" => Hint::Type(probe::<Vec<planner::survey::Survey>>),
         "journal.resolver.survivorIndex" => Hint::Type(probe::<u64>),

@@ -211,6 +211,16 @@ async fn embedded_s3_server() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn cut_download_from_s3_continues() {
+    let backend = Backend::embedded().await;
+    let (proxy, bytes) = (backend.proxy(), content(100_000));
+    let store = open(backend.destination(&proxy, BUCKET)).store;
+    put(&store, "cut", &bytes).await.unwrap();
+    proxy.set(Quirk::CutFirstResponse);
+    assert!(read(&store, "cut").await.unwrap().unwrap() == bytes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn imitations_of_google_and_azure() {
     for protocol in [Protocol::Google, Protocol::Azure] {
         contract(&Backend::imitation(protocol).await).await;

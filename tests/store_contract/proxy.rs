@@ -48,6 +48,8 @@ pub enum Quirk {
     Unavailable,
     /// The connection closes in the middle of a response.
     CutResponse,
+    /// The same, but not for a request with a range.
+    CutFirstResponse,
     /// The connection stays open in the middle of a response.
     StalledResponse,
     /// A request is neither read nor answered.
@@ -124,6 +126,11 @@ async fn respond(upstream: Upstream, quirk: Quirk, request: Request<Incoming>) -
         pending::<()>().await;
     }
     let (mut head, mut incoming) = request.into_parts();
+    let quirk = match quirk {
+        Quirk::CutFirstResponse if head.headers.contains_key(header::RANGE) => Quirk::None,
+        Quirk::CutFirstResponse => Quirk::CutResponse,
+        other => other,
+    };
     let mut body = Vec::new();
     while let Some(frame) = incoming.frame().await {
         let data = frame?.into_data().unwrap_or_default();
@@ -223,9 +230,14 @@ fn deliver(quirk: Quirk, mut content: Bytes) -> Body {
         pace(quirk, piece.len()).await;
         Ok(Frame::data(piece))
     });
+    // The pause lets the server send what comes before the error.
+    let cut = async {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        Err(io::Error::other("cut"))
+    };
     let end = match quirk {
         Quirk::StalledResponse => stream::pending().boxed(),
-        Quirk::CutResponse => stream::once(async { Err(io::Error::other("cut")) }).boxed(),
+        Quirk::CutResponse => stream::once(cut).boxed(),
         _ => stream::empty().boxed(),
     };
     StreamBody::new(pieces.chain(end)).boxed_unsync()

@@ -17,7 +17,7 @@ spec:
     - namespaceSelector: {}
       podSelector:
         matchLabels: {app.kubernetes.io/managed-by: quorate}
-    ports: [{port: 2379}, {port: 2380}, {port: 2381}, {port: 8080}, {port: 15008}]
+    ports: [{port: 2379}, {port: 2380}, {port: 2381}, {port: 2382}, {port: 8080}, {port: 15008}]
   # The DNS pods of OpenShift listen on 5353.
   - ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 5353, protocol: UDP}, {port: 5353}]
   {{- with .Values.networkPolicy.apiServer }}{{ toYaml . | nindent 2 }}{{ else }}

@@ -122,6 +122,14 @@ pub struct JournalRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub revocation: Option<planner::revocation::Revocation>,
+    /// How far a deleted cluster is closed to its clients.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        serialize_with = "resolver::as_json",
+        deserialize_with = "resolver::or_default"
+    )]
+    #[schemars(skip)]
+    pub fence: Option<planner::journal::Fence>,
     /// The tokens of earlier requests.
     #[serde(skip_serializing_if = "planner::requests::Requests::is_empty")]
     #[schemars(skip)]
@@ -478,6 +486,7 @@ impl From<&Journal> for JournalRecord {
             revocation: j.revocation.clone(),
             requests: j.requests.clone(),
             client_ca_change: j.client_ca_change,
+            fence: j.fence,
             failed_with_good_settings: Vec::new(),
             headway: j
                 .learner_progress
@@ -593,6 +602,8 @@ impl From<&JournalRecord> for Journal {
             revocation: t.revocation.clone(),
             requests: t.requests.clone(),
             client_ca_change: t.client_ca_change,
+            fence: t.fence,
+            set_aside: None,
             learner_progress: t
                 .headway
                 .iter()
@@ -812,6 +823,15 @@ mod tests {
                 name: "a".into(),
                 candidates: vec!["a".into()],
             })),
+            set_aside: Some(decision(RecoverySource::Survivor {
+                stores: StoreCheck::Done,
+                name: "b".into(),
+                candidates: vec!["b".into()],
+            })),
+            fence: Some(planner::journal::Fence::Restarting {
+                since: at,
+                closed: Some(at),
+            }),
             compacted: Some((5, at)),
             compact_next: Some((7, at)),
             verification: Verification {

@@ -110,7 +110,7 @@ keys! {
     DATA_FINALIZER = "quorate.dev/data", Published Finalizer on "EtcdCluster";
     /// Keeps a backup with `deletionPolicy: Delete` until its stored object is deleted.
     STORED_OBJECT_FINALIZER = "quorate.dev/stored-object", Published Finalizer on "EtcdBackup";
-    /// Keeps a policy until the last backup of its cluster is taken.
+    /// Keeps a policy until it has the last writes of its cluster.
     LAST_BACKUP_FINALIZER = "quorate.dev/last-backup", Published Finalizer on "EtcdBackup";
 
     /// The UID of the cluster that the volume belongs to.
@@ -129,6 +129,10 @@ keys! {
     SHAPE = "quorate.dev/shape", Internal Annotation on "Pod";
     /// When a member was last resized, in milliseconds since the Unix epoch.
     RESIZED = "quorate.dev/resized", Internal Annotation on "Pod";
+    /// The member listens on a port that clients do not use, because its cluster is being deleted.
+    FENCED = "quorate.dev/fenced", Internal Annotation on "Pod";
+    /// The member's container is stopped for a recovery.
+    SUSPENDED = "quorate.dev/suspended", Internal Annotation on "Pod";
     /// The value of `--initial-cluster`.
     INITIAL_CLUSTER = "quorate.dev/initial-cluster", Internal Annotation on "Pod";
     /// The value of `--initial-cluster-state`.

@@ -143,6 +143,10 @@ fn run(call: &Invocation) -> Result<(), Exit> {
             let result = snapshot::replay_log(&path(call, 0), original.as_deref())?;
             write_out(serde_json::to_string(&result)? + "\n");
         }
+        ["revision"] => {
+            let revision = salvage::revision_after_log(&path(call, 0), call.bool("uncommitted"))?;
+            write_out(serde_json::to_string(&revision)? + "\n");
+        }
         ["salvage"] => salvage(call)?,
         ["snapshot", "status"] => {
             if call.arguments.len() != 1 {

@@ -20,6 +20,7 @@ mod records;
 mod replay;
 mod report;
 mod requests;
+mod revision;
 mod roots;
 mod survey;
 
@@ -37,6 +38,7 @@ use progress::Progress;
 use records::Verifier;
 use replay::Exact;
 pub use report::Report;
+pub use revision::revision_after_log;
 use roots::{Root, Source};
 use survey::Survey;
 

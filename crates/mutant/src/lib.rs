@@ -157,6 +157,9 @@ bugs! {
         TrustScheduler
         MoveToFlappingZone
         EvictLastCopy
+        DeleteSurvivorPod
+        AbandonChangedSurvivor
+        DeleteWhileClientsWrite
         StartLostPodsWithCandidate
         KeepFailedCandidate
         UndoFinishedEdit

@@ -69,7 +69,7 @@ use core::fmt;
 use core::time::Duration;
 use data::{recovery, restorable};
 use input::view;
-use members::{bootstrap, retention};
+use members::{bootstrap, deletion, retention};
 
 /// Milliseconds since the Unix epoch, by the runtime's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
@@ -188,7 +188,7 @@ pub enum BackgroundTask {
 
 /// Plans the next action.
 pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
-    let corrected_state = recovery::discard_partial_recoveries(state);
+    let corrected_state = recovery::changed_survivors::correct(spec, state, now);
     let state = corrected_state.as_ref().unwrap_or(state);
     // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
     let requests = requests::Requests::of(&state.journal);
@@ -229,10 +229,10 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     journal.note_next(&next, now);
     // Delay a step that keeps failing, and report what a requested rollback waits for (`offer`). A rejected spec is
     // reported only when nothing else is left to do.
-    let next = match (
-        recovery::in_place::offer(&view, &journal, back_off(next, &journal, now)),
-        &spec.rejected,
-    ) {
+    let next = back_off(next, &journal, now);
+    // The offer replaces only the reported reason. A repair may wait for one of these tasks.
+    let background = background(&view, &selection, &journal, &next);
+    let next = match (recovery::in_place::offer(&view, &journal, next), &spec.rejected) {
         (Next::Settled, Some(why)) => Next::Blocked {
             reason: Reason::SpecRefused { why: why.clone() },
         },
@@ -259,7 +259,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
             moves: replacement::move_status(&view),
             ..view.update.rollout_status.clone()
         },
-        background: background(&view, &selection, &journal, &next),
+        background,
         status: status::status(&view, &mut journal, &next),
         next,
         settings,
@@ -318,7 +318,7 @@ fn background(
     journal: &Journal,
     next: &Next,
 ) -> Vec<BackgroundTask> {
-    let backups = backup::last_backup(view.spec, view.state, view.now)
+    let backups = deletion::backups(view, journal)
         .into_iter()
         .chain(selection.backup(view, journal))
         .chain(recovery::in_place::backup(view, journal))

@@ -87,6 +87,8 @@ struct SimMember {
     template: Option<String>,
     health: (HealthStatus, Timestamp),
     inspected: bool,
+    is_fenced: bool,
+    is_suspended: bool,
     /// The entries at the end of its log that it has appended as the leader of an earlier term.
     uncommitted: u64,
     /// The pod has been waiting for a node or an image since then.

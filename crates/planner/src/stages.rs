@@ -4,7 +4,9 @@ use crate::changes::program::SelectedProgram;
 use crate::changes::{revocation, rollout};
 use crate::data::{commits, maintenance, recovery};
 use crate::input::view::ClusterView;
-use crate::members::{bootstrap, denied, external, hibernation, membership, migration, processes, replacement};
+use crate::members::{
+    bootstrap, deletion, denied, external, hibernation, membership, migration, processes, replacement,
+};
 use crate::{Journal, Next};
 
 pub(crate) fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal: &mut Journal) -> Next {
@@ -24,7 +26,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal:
 /// States in which the later stages would work against the user, or without evidence.
 fn suspend_management(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     processes::paused(view)
-        .or_else(|| processes::delete(view, journal))
+        .or_else(|| deletion::decide(view, journal))
         .or_else(|| denied::decide(view, journal))
         .or_else(|| migration::decide(view, journal))
         .or_else(|| hibernation::decide(view))

@@ -1,9 +1,12 @@
 //! Generates the script of a seed: a cluster with little room meets several accidents and edits, in any order and at any pace. Then
 //! the outside causes end, and the cluster must become ready without a person. With ample room, it must also spread.
+//! Every fourth seed has the [`episodes`] that endanger the last copy or the last write instead.
 //!
 //! Invariants:
 //! 1. No acknowledged write has to be lost: at most one copy of the data is destroyed, and never the only one.
 //! 2. Room stays as tight as it was, unless an accident has made a further member or node necessary.
+
+mod episodes;
 
 use crate::kubernetes::flaws;
 use crate::random::Random;
@@ -41,7 +44,20 @@ struct Generator {
 }
 
 pub fn script(seed: u64) -> Script {
-    let mut random = Random::new(seed);
+    let random = Random::new(seed);
+    Script {
+        name: NAME.to_owned(),
+        seed,
+        fault: "none".to_owned(),
+        lines: if seed % 4 == 3 {
+            episodes::lines(random)
+        } else {
+            lines(random)
+        },
+    }
+}
+
+fn lines(mut random: Random) -> Vec<String> {
     let replicas = [1, 3, 3, 3, 3, 5][random.index(6)];
     let room = [Room::Ample, Room::Ample, Room::Nodes, Room::Pods, Room::Volumes][random.index(5)];
     let mut generator = Generator {
@@ -63,12 +79,7 @@ pub fn script(seed: u64) -> Script {
         generator.push(format!("wait {pause}"));
     }
     generator.end_causes(expires);
-    Script {
-        name: NAME.to_owned(),
-        seed,
-        fault: "none".to_owned(),
-        lines: generator.lines,
-    }
+    generator.lines
 }
 
 fn tls(rotation: &Value) -> Value {

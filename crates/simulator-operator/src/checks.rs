@@ -2,6 +2,7 @@
 //!
 //! `Converges` and `IdleWithoutWrites` are checked by [`crate::run`], and the operator's log by [`crate::logs`].
 
+mod last_copy;
 pub mod placement;
 pub mod repair;
 pub mod updates;
@@ -47,6 +48,8 @@ pub enum Invariant {
     LeaseHeld,
     /// Acknowledged writes survive, unless their loss is proven or accepted.
     AcknowledgedWritesSurvive,
+    /// The last copy of an acknowledged write is deleted only if the deletion policy or an approved plan says so.
+    LastWriteKept,
     /// No server starts on data of a later version.
     DataReadable,
     /// A restore never overwrites data.
@@ -77,7 +80,7 @@ pub enum Invariant {
     FallbackIsHarmless,
     /// No more members are added than the script allows.
     MovesBounded,
-    /// The only working member is not evicted from the node of its volume.
+    /// The only working member is not evicted from the node of its volume, and its pod holds a drain during a recovery.
     LastCopyKept,
     /// Nothing is written while nothing changes, except for routine surveys of stores.
     IdleWithoutWrites,
@@ -203,6 +206,7 @@ impl Checks {
                 expected.is_none_or(|expected| object.is_some_and(|object| actual(object) == expected))
             };
             if is_met(options.uid, uid) && is_met(options.resource_version, resource_version) {
+                last_copy::check_delete(state, &key);
                 check_claim_delete(state, &key);
                 check_pod_delete(state, &key);
             }

@@ -22,9 +22,14 @@ use data::{DataDir, EntryKind, Member};
 use quorate::system::clock::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The only port that applications know.
+pub const CLIENT_PORT: u16 = 2379;
+
 #[derive(Debug, Clone, Default)]
 pub struct Volume {
     pub data: Option<DataDir>,
+    /// Its data while the disk is missing.
+    pub unmounted: Option<DataDir>,
     /// The recovery that produced the data.
     pub recovery: String,
     /// What the job that has restored or recovered the data has reported.
@@ -49,6 +54,7 @@ pub struct Process {
     pub volume: String,
     pub node: String,
     pub address: String,
+    pub client_port: u16,
     pub peer_url: String,
     pub tls: Option<CertificateSet>,
     pub started: Instant,
@@ -192,6 +198,13 @@ impl Etcd {
         self.leader(cluster).is_some()
     }
 
+    /// Whether a member that is connected to the leader listens on the port for applications.
+    pub fn is_open(&self, cluster: u64) -> bool {
+        let healthy = self.healthy_members(cluster);
+        self.processes_of(cluster)
+            .any(|(_, process, data)| process.client_port == CLIENT_PORT && healthy.contains(&data.member_id))
+    }
+
     /// A client writes once to every cluster that can serve it.
     pub fn write_to_all_clusters(&mut self) {
         let clusters: Vec<u64> = self.leaders.keys().copied().collect();
@@ -207,7 +220,7 @@ impl Etcd {
             let owner = volume.owner.clone();
             self.writes += 1;
             let id = self.writes;
-            if !has_alarm && self.append(cluster, EntryKind::Write(id)) {
+            if !has_alarm && self.is_open(cluster) && self.append(cluster, EntryKind::Write(id)) {
                 self.acknowledged.entry(owner).or_default().push(id);
             }
         }
@@ -226,6 +239,33 @@ impl Etcd {
             .flatten()
             .filter(|write| !kept.contains(write))
             .count()
+    }
+
+    /// The number of writes that any cluster has acknowledged, and that the data of this EtcdCluster lacks.
+    pub fn lost_writes_of_all(&self, owner: &str) -> usize {
+        let kept: BTreeSet<u64> = self
+            .data_of_owner(owner)
+            .into_iter()
+            .flat_map(DataDir::writes)
+            .collect();
+        let acknowledged = self.acknowledged.values().flatten();
+        acknowledged.filter(|write| !kept.contains(write)).count()
+    }
+
+    /// The acknowledged writes that a volume has, and no other volume of its EtcdCluster, no backup and no archive.
+    pub fn last_copies(&self, id: &str) -> usize {
+        let Some(volume) = self.volumes.get(id) else { return 0 };
+        let mut writes: BTreeSet<u64> = volume.data.iter().flat_map(DataDir::writes).collect();
+        let others = self.volumes.iter().filter(|(other, _)| *other != id);
+        let copies = others
+            .filter_map(|(_, other)| other.data.as_ref().filter(|_| other.owner == volume.owner))
+            .chain(self.backups.values().map(|backup| &backup.data))
+            .chain(self.archives.values().map(|archive| &archive.data));
+        for write in copies.flat_map(DataDir::writes) {
+            writes.remove(&write);
+        }
+        let acknowledged = self.acknowledged.get(&volume.owner).into_iter().flatten();
+        acknowledged.filter(|write| writes.contains(write)).count()
     }
 
     /// Changes the membership; errors are etcd's.

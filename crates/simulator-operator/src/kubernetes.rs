@@ -43,7 +43,7 @@ pub struct Kubernetes {
     orphaned_pods: BTreeMap<String, Instant>,
     last_client_write: Option<Instant>,
     /// The nodes that are being drained, with the time of the next evictions.
-    draining: BTreeMap<String, Instant>,
+    pub draining: BTreeMap<String, Instant>,
     /// The store's revision when the controllers last ran.
     controllers_revision: u64,
     /// The store's revision when the scheduler last ran.
@@ -60,6 +60,8 @@ pub struct Kubernetes {
     pub jobs_hang: bool,
     /// A firewall refuses the connections to recorders.
     pub recorders_blocked: bool,
+    /// The addresses of the recorders that were told to use the port of fenced members.
+    fenced_recorders: BTreeSet<String>,
     /// The store accepts only pods with this ServiceAccount.
     pub store_account: Option<String>,
     /// The claim size and the memory limit without which a recovery or a restore fails.

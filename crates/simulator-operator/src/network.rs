@@ -38,6 +38,11 @@ fn host(endpoint: &str) -> &str {
     authority.rsplit_once(':').map_or(authority, |(host, _)| host)
 }
 
+pub(crate) fn port(url: &str) -> u16 {
+    let port = url.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+    port.unwrap_or(crate::etcd::CLIENT_PORT)
+}
+
 impl Dialer for SimNetwork {
     fn dial<'a>(
         &'a self,
@@ -51,6 +56,7 @@ impl Dialer for SimNetwork {
             let connection = Arc::new(SimConnection {
                 network: self.clone(),
                 address: host(endpoint).to_owned(),
+                port: port(endpoint),
                 access: access.filter(|_| endpoint.starts_with("https://")).cloned(),
             });
             let service = tower::service_fn(move |request| Arc::clone(&connection).call(request));
@@ -68,7 +74,7 @@ impl Dialer for SimNetwork {
                     if state.kubernetes.recorders_blocked {
                         return Err(refused());
                     }
-                    return crate::kubernetes::recorder::connect(&state, address).ok_or_else(refused);
+                    return crate::kubernetes::recorder::connect(&state, &self.world, address).ok_or_else(refused);
                 }
                 // Simulated members have no metrics port.
                 if port == 2381 {
@@ -91,6 +97,7 @@ impl Dialer for SimNetwork {
 struct SimConnection {
     network: SimNetwork,
     address: String,
+    port: u16,
     access: Option<Access>,
 }
 
@@ -162,6 +169,9 @@ impl SimConnection {
         };
         if state.etcd.is_silent(&process) {
             return None;
+        }
+        if process.client_port != self.port {
+            return Some(transport_error("connection refused"));
         }
         let accepted = match &process.tls {
             Some(tls) => tls.accepts_client(self.access.as_ref(), state.store.now()),

@@ -19,6 +19,8 @@
 //! spoil BACKUP damaged|sealed|foreign|missing                store down|up        the store of backups
 //! annotate NAME KEY VALUE...   an EtcdCluster                check BACKUP         requests a check of the stored backup
 //! spoil-archive [unnoticed]    damages the newest segment    no-loss NAME         it has every write that was acknowledged
+//! inherits NAME [or-warns]     it has the writes of all earlier clusters, or else its status says so, as it may after a fault
+//! unmount N ...                their disks are missing, and their processes exit     remount   all disks are back
 //! external N                      an etcd of N members without pods, for the next EtcdCluster with spec.external or bootstrap.adopt
 //! external fill MIB            its databases exceed the quota
 //! external kill N|leader       one of its members exits    external restart     its owner starts it
@@ -395,6 +397,23 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 return Err(format!("{lost} acknowledged writes are lost"));
             }
         }
+        ["inherits", name, alternative @ ..] => {
+            let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;
+            let lost = state.etcd.lost_writes_of_all(uid(&cluster));
+            let warning = text(&cluster, "/status/restored/warning");
+            let may_warn = *alternative == ["or-warns"] || state.faults.triggered;
+            if (lost > 0 && warning.is_empty()) || (!may_warn && !warning.is_empty()) {
+                return Err(format!(
+                    "{lost} acknowledged writes are lost, and the warning is {warning:?}"
+                ));
+            }
+        }
+        ["unmount", members @ ..] => for_each_member(state, members, unmount),
+        ["remount"] => {
+            for volume in state.etcd.volumes.values_mut() {
+                volume.data = volume.data.take().or(volume.unmounted.take());
+            }
+        }
         ["store", how] => state.etcd.store_down = *how == "down",
         ["spoil", name, "missing"] => drop(state.etcd.backups.remove(*name).ok_or("backup not found")?),
         ["spoil", name, defect] => {
@@ -606,6 +625,17 @@ fn kill(state: &mut State, key: &Key, pod: &Value) {
 fn wipe(state: &mut State, key: &Key, pod: &Value) {
     if let Some(process) = state.etcd.processes.remove(uid(pod)) {
         wipe_volume(&mut state.etcd, &process);
+        kubernetes::container_exited(state, key, uid(pod), "data directory not found");
+    }
+}
+
+fn unmount(state: &mut State, key: &Key, pod: &Value) {
+    let claim = Key::new("persistentvolumeclaims", NAMESPACE, &key.name);
+    let claim = state.store.get(&claim).unwrap_or_default();
+    if let Some(volume) = state.etcd.volumes.get_mut(uid(&claim)) {
+        volume.unmounted = volume.data.take().or(volume.unmounted.take());
+    }
+    if state.etcd.processes.remove(uid(pod)).is_some() {
         kubernetes::container_exited(state, key, uid(pod), "data directory not found");
     }
 }

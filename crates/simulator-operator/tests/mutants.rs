@@ -40,6 +40,9 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::CountRoutineWorkAsProgress, "no-progress", ""),
     (Bug::ReportReadyWithDeletedVolumes, "volumes-deleted", ""),
     (Bug::TakeDryRunErrorAsPermission, "edit-refused", ""),
+    (Bug::DeleteWhileClientsWrite, "delete-and-apply", ""),
+    (Bug::DeleteSurvivorPod, "drain-during-recovery", ""),
+    (Bug::AbandonChangedSurvivor, "survivor-after-backup-fails", ""),
 ];
 
 fn env_number<T: std::str::FromStr>(name: &str) -> Option<T> {

@@ -69,10 +69,17 @@ impl Key {
         others.filter_map(|(_, value)| Key::parse(value)).collect()
     }
 
+    /// The names of the entries that look like keys, but are none.
+    pub fn unreadable(entries: &BTreeMap<String, Vec<u8>>) -> impl Iterator<Item = &String> {
+        let is_unreadable =
+            |(name, value): &(&String, &Vec<u8>)| name.starts_with(ENTRY) && Key::parse(value).is_none();
+        entries.iter().filter(is_unreadable).map(|(name, _)| name)
+    }
+
     fn parse(value: &[u8]) -> Option<Key> {
         let decoded = || {
             STANDARD
-                .decode(std::str::from_utf8(value).ok()?.trim())
+                .decode(user_text::decode(value).ok()?.trim())
                 .ok()?
                 .try_into()
                 .ok()
@@ -265,6 +272,15 @@ mod tests {
         }
         content.extend(opener.finish()?);
         Ok(content)
+    }
+
+    #[test]
+    fn previous_keys_may_come_from_any_editor() {
+        let text = format!("\u{feff}{}\r\n", STANDARD.encode([7; 32]));
+        let entries = [("key.2026", text.into_bytes()), ("key.short", b"abc".to_vec())];
+        let entries = BTreeMap::from(entries.map(|(name, value)| (name.to_owned(), value)));
+        assert_eq!(Key::previous(&entries), [Key::new([7; 32])]);
+        assert!(Key::unreadable(&entries).eq(["key.short"]));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::replay::Replay;
 use crate::backup::Error;
 use crate::backup::artifact::worker::blocking;
 use crate::backup::recovery::{fetch, survey};
+use crate::backup::snapshot::member_file;
 use crate::backup::storage::location::StoreLocation;
 use crate::planner::ClusterId;
 use crate::planner::continuous::Target;
@@ -77,11 +78,22 @@ pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Pa
 }
 
 /// Reads the one snapshot that a user has named. It has no times, but it has the revisions since its compaction.
-pub async fn read_file(location: &StoreLocation, key: &str, target: Target, mut writer: Writer) -> Result<(), Error> {
+/// It must be known to belong to `cluster_id`, if that is set.
+pub async fn read_file(
+    location: &StoreLocation,
+    key: &str,
+    cluster_id: Option<ClusterId>,
+    target: Target,
+    mut writer: Writer,
+) -> Result<(), Error> {
     let (spool, uri) = (std::env::temp_dir(), location.store.uri(key));
     let directory = tempfile::tempdir_in(&spool).map_err(Error::unwritable(&spool))?;
     let path = directory.path().join("snapshot.db");
-    fetch::fetch(location, key, None, &path).await?;
+    let manifest = fetch::fetch(location, key, None, &path).await?;
+    fetch::must_be_of(cluster_id, manifest.as_ref().map(|manifest| manifest.cluster_id), &uri)?;
+    if manifest.is_none() {
+        member_file::catch_up(&path, location.store.path(key).as_deref()).await;
+    }
     let snapshot = Snapshot::open(&path).map_err(failure(uri.clone()))?;
     let (first, end) = (snapshot.compacted.max(1), snapshot.end.revision);
     let last = match target {

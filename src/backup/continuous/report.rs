@@ -49,6 +49,9 @@ pub struct Known {
     /// The operator's clock.
     #[serde(default)]
     pub time: Option<Timestamp>,
+    /// The names of the members, once they are closed to clients and the recorder's endpoints lead nowhere.
+    #[serde(default)]
+    pub fenced: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -7,6 +7,7 @@
 //! 3. The termination message always fits, and is written unless the process is killed.
 
 use super::idle;
+use super::output_file::OutputFile;
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, SourceCluster};
 use crate::api::EtcdBackup;
@@ -14,8 +15,9 @@ use crate::api::parts::Store as StoreSpec;
 use crate::backup::Etcdutl;
 use crate::backup::continuous::query::{self, Query};
 use crate::backup::continuous::recorder::{self, Recording};
-use crate::backup::recovery::restore;
-use crate::backup::snapshot::trial_restore;
+use crate::backup::continuous::report::Known;
+use crate::backup::recovery::{fetch, restore};
+use crate::backup::snapshot::{member_file, trial_restore};
 use crate::backup::storage::location::{Entries, Secrets, StoreContext, StoreLocation};
 use crate::backup::storage::s3::profile::Profile;
 use crate::backup::storage::store;
@@ -79,6 +81,9 @@ pub struct BackupArgs {
     /// Client URLs of the members
     #[arg(long, value_delimiter = ',')]
     pub endpoints: Vec<String>,
+    /// URL of a member that is closed to clients, with * in place of its name
+    #[arg(long, requires = "record")]
+    pub fenced_endpoint: Option<String>,
     /// Expected cluster id in hexadecimal
     #[arg(long)]
     pub cluster_id: Option<String>,
@@ -136,7 +141,8 @@ pub struct DownloadArgs {
     /// revision; with --artifact, that snapshot]
     #[arg(long, value_name = "WHEN", value_parser = crate::backup::recovery::target::parse_when)]
     pub at: Option<Target>,
-    /// Snapshot file to write. An existing file is replaced once the snapshot is complete
+    /// Snapshot file to write. An existing file is replaced once the snapshot is complete. A pipe or a character device
+    /// is written to
     #[arg(long = "output-file", short = 'O', alias = "into", value_name = "FILE")]
     pub into: PathBuf,
     /// Directory with the Secrets that the JSON names,
@@ -265,10 +271,18 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial_restore:
 async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> {
     let path = format!("/report/{}", policy.metadata.uid.as_deref().unwrap_or_default());
     let (members, mounts, destination) = (options.clone(), options.mounts.clone(), policy.spec.destination.clone());
+    let fenced = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let reported = Arc::clone(&fenced);
     let recording = Arc::new(Recording::new(recorder::Job {
         policy,
         cluster: options.cluster.clone(),
-        source: Box::new(move || source(&members)),
+        source: Box::new(move || {
+            let endpoints = recorder_endpoints(&members, &fenced.lock());
+            Ok(SourceCluster {
+                endpoints,
+                ..source(&members)?
+            })
+        }),
         open: Box::new(move || open(&destination, &mounts)),
         spool: options.mounts.spool.join("recorder"),
     }));
@@ -278,17 +292,19 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
     let reporter = Arc::clone(&recording);
     tokio::spawn(http_server::serve(listener, "report", move |request| {
         let (reporter, is_report_path) = (Arc::clone(&reporter), request.uri().path() == path);
+        let reported = Arc::clone(&reported);
         async move {
             let body = Limited::new(request.into_body(), 1 << 20).collect();
             let body = tokio::time::timeout(std::time::Duration::from_secs(5), body)
                 .await
                 .ok()
                 .and_then(Result::ok);
-            match body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()) {
-                Some(known) if is_report_path => http_server::text(
-                    StatusCode::OK,
-                    serde_json::to_vec(&reporter.report(known)).unwrap_or_default(),
-                ),
+            match body.and_then(|body| serde_json::from_slice::<Known>(&body.to_bytes()).ok()) {
+                Some(known) if is_report_path => {
+                    reported.lock().clone_from(&known.fenced);
+                    let report = serde_json::to_vec(&reporter.report(known)).unwrap_or_default();
+                    http_server::text(StatusCode::OK, report)
+                }
                 _ => http_server::text(StatusCode::NOT_FOUND, "not found\n"),
             }
         }
@@ -298,6 +314,18 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
     Ok(recording
         .run(async { terminate.recv().await.unwrap_or_default() })
         .await?)
+}
+
+/// The endpoints of the `fenced` members, or else the usual ones. The names come from the network, so they may select
+/// only a host in the cluster's own domain.
+fn recorder_endpoints(options: &BackupArgs, fenced: &[String]) -> Vec<String> {
+    let is_label = |name: &String| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    match &options.fenced_endpoint {
+        Some(pattern) if !fenced.is_empty() && fenced.iter().all(is_label) => {
+            fenced.iter().map(|name| pattern.replace('*', name)).collect()
+        }
+        _ => options.endpoints.clone(),
+    }
 }
 
 /// Writes the response to a query to stdout as one line of JSON, and then the excerpt. The plugin runs it with `exec`,
@@ -326,9 +354,9 @@ pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Resul
     // As in the AWS CLI, the profile's endpoint applies unless a variable names one.
     // Errors of the profile are reported later.
     let of_profile = |name: &str| (name == "AWS_ENDPOINT_URL").then(|| Profile::load().ok()?.get("endpoint_url"))?;
-    let store =
-        crate::backup::storage::address::parse(source, |name| std::env::var(name).ok().or_else(|| of_profile(name)))
-            .map_err(|why| anyhow!("{source:?} is not a backup location: {why}"))?;
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let store = crate::backup::storage::address::parse(source, |name| variable(name).or_else(|| of_profile(name)))
+        .map_err(|why| anyhow!("{source:?} is not a backup location: {why}"))?;
     // A mistyped path or a missing mount must not look like an empty store.
     if let Some(directory) = &store.directory {
         std::fs::metadata(&directory.path).with_context(|| format!("cannot read {}", directory.path))?;
@@ -391,6 +419,11 @@ pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
     let secrets = options.secrets.as_deref().or(mounted).unwrap_or(Path::new("."));
     let location = open_source(&options.source, secrets, &options.volume)?;
 
+    if let (Some(artifact), Some(named)) = (&options.key, &location.key)
+        && artifact != named
+    {
+        bail!("--source names the file {named}, and --artifact another one: remove one of them");
+    }
     let request = match options.key.clone().or(location.key.clone()) {
         Some(key) => Request::Backup {
             backup: BackupRef::Key(key),
@@ -405,18 +438,21 @@ pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Resu
         ..Question::default()
     };
 
-    // A file that exists is replaced only by a complete snapshot.
-    let partial = options.into.with_added_extension("partial");
-    let found = restore::download(&location, question, &partial).await?;
+    let (output, requested_id) = (OutputFile::new(&options.into)?, question.subject.anchor());
+    let found = restore::download(&location, question, output.partial()).await?;
+    if let Some(key) = &location.key {
+        let id = found.provenance.cluster_id.as_deref().and_then(ClusterId::parse);
+        fetch::must_be_of(requested_id, id, &location.store.uri(key))?;
+    }
     let revision = match found.verified_revision {
         Some(revision) => revision,
         None => {
-            let status = etcdutl.status(&partial).await;
-            status.inspect_err(|_| drop(std::fs::remove_file(&partial)))?.revision
+            member_file::catch_up(output.partial(), found.original.as_deref()).await;
+            etcdutl.status(output.partial()).await?.revision
         }
     };
 
-    std::fs::rename(&partial, &options.into).with_context(|| format!("cannot write {}", options.into.display()))?;
+    output.finish()?;
     tracing::info!(revision, "wrote snapshot {} from {found}", options.into.display());
     Ok(())
 }
@@ -434,6 +470,21 @@ mod tests {
         assert!(read.error().is_some());
         assert!(read.retryable && read.status.message.unwrap().contains(" ... "));
         assert_eq!(Outcome::parse("Killed"), None);
+    }
+
+    #[test]
+    fn recorder_follows_fenced_members_only_within_their_domain() {
+        use clap::FromArgMatches;
+        let line =
+            "backup --object={} --cluster=db --record --endpoints=http://db:1 --fenced-endpoint=http://*.peers:2";
+        let matches = BackupArgs::augment_args(clap::Command::new("backup")).get_matches_from(line.split(' '));
+        let options = BackupArgs::from_arg_matches(&matches).unwrap();
+        assert_eq!(recorder_endpoints(&options, &[]), ["http://db:1"]);
+        assert_eq!(recorder_endpoints(&options, &["db-a".into()]), ["http://db-a.peers:2"]);
+        assert_eq!(
+            recorder_endpoints(&options, &["other.example/".into()]),
+            ["http://db:1"]
+        );
     }
 
     #[test]

@@ -22,6 +22,7 @@ use crate::backup::storage::directory::create_private;
 use crate::backup::storage::location::StoreLocation;
 use crate::backup::storage::store;
 use crate::backup::{Error, Manifest, Store};
+use crate::planner::ClusterId;
 use crate::planner::backup::Fingerprint;
 
 /// A download is synced this often, so that the disk works while the CPU does.
@@ -203,6 +204,18 @@ pub(crate) fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(
         key_id: id.to_owned(),
         found,
     })
+}
+
+/// Refuses a file that a user has named together with a cluster id, unless its manifest has that id.
+pub(crate) fn must_be_of(requested: Option<ClusterId>, found: Option<ClusterId>, uri: &str) -> Result<(), Error> {
+    let what = match (requested, found) {
+        (Some(_), None) => "has no manifest, so its cluster is unknown".to_owned(),
+        (Some(requested), Some(found)) if requested != found => format!("is a backup of cluster {found}"),
+        _ => return Ok(()),
+    };
+    Err(Error::Search(format!(
+        "{uri} {what}: remove --cluster-id, or name the prefix of the backups"
+    )))
 }
 
 pub(crate) async fn open(store: &Store, key: &str) -> Result<store::Reader, Error> {

@@ -6,9 +6,9 @@
 //!    is checked by `etcdutl snapshot restore` with the hash at its end.
 
 use super::{fetch, survey};
+use crate::backup::Error;
 use crate::backup::continuous::replay::Replay;
 use crate::backup::storage::location::StoreLocation;
-use crate::backup::{Error, Store};
 use crate::planner::backup::Provenance;
 use crate::planner::cause::abridge;
 use crate::planner::resolver::{self, Choice, Defect, Inventory, KnownStore, Question, Reading, RestorePlan, Source};
@@ -118,11 +118,7 @@ pub async fn execute(
         highest_revision: Some(plan.highest_revision),
         is_empty: false,
         verified_revision,
-        // In a directory, the file may be a member's database, with that member's log beside it.
-        original: match &location.store {
-            Store::Directory(root) => Some(root.join(&route.snapshot.key)),
-            Store::S3(_) | Store::Cloud(_) => None,
-        },
+        original: location.store.path(&route.snapshot.key),
     }))
 }
 
@@ -162,8 +158,20 @@ fn resolve(store: &KnownStore, inventory: &Inventory, question: &Question) -> Re
         reading: Reading::Read(inventory),
     }];
     let refused = |why: &dyn std::fmt::Display| Error::Search(format!("{}: {why}", store.name));
-    let resolution =
-        resolver::resolve(&question.subject, &sources, None, &question.request).map_err(|why| refused(&why))?;
+    let resolution = match resolver::resolve(&question.subject, &sources, None, &question.request) {
+        // Whoever has deleted the backups of a cluster does not mean those while another cluster has some.
+        Err(why)
+            if matches!(why.cause, resolver::RefusalCause::SeveralClusters { .. })
+                && inventory.branches.iter().any(|branch| branch.is_deleted) =>
+        {
+            let mut visible = inventory.clone();
+            visible.branches.retain(|branch| !branch.is_deleted);
+            let plan = resolve(store, &visible, question).map_err(|_| refused(&why))?;
+            tracing::warn!("the deleted backups of other clusters are ignored; `quorate backups` lists them");
+            return Ok(plan);
+        }
+        resolution => resolution.map_err(|why| refused(&why))?,
+    };
     match (resolution.choice, resolution.unread.first()) {
         (_, Some(unread)) => Err(Error::Search(format!(
             "{unread}, so its latest state is unknown: try again, or set a target"

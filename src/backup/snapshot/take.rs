@@ -17,10 +17,12 @@ use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use jiff::Timestamp;
 use tokio::fs;
 use tokio::time::{Instant, timeout_at};
 
+use super::claim::Claim;
 use super::witnesses::{self, HashVotes, Voter};
 use super::{structure, trial_restore};
 use crate::backup::artifact::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
@@ -72,11 +74,14 @@ impl BackupJob {
         let late = || Error::Timeout(timeout);
 
         // `self.keys` are the object keys that the artifact may get, in order of preference.
-        let mut free = Vec::new();
+        let (mut free, claim) = (Vec::new(), Claim::of(store, &self.keys));
         for key in &self.keys {
             match timeout_at(end, read_manifest(store, key)).await.map_err(|_| late())? {
                 // An earlier attempt succeeded, and its result was lost.
-                Ok(manifest) if manifest.backup_uid.as_ref() == Some(&self.uid) => return Ok(manifest),
+                Ok(manifest) if manifest.backup_uid.as_ref() == Some(&self.uid) => {
+                    OptionFuture::from(claim.as_ref().map(Claim::release)).await;
+                    return Ok(manifest);
+                }
                 // The key is in use: it has the manifest of another backup, or one that cannot be parsed.
                 Ok(_) | Err(Error::Manifest { .. }) => {}
                 Err(Error::Missing { .. }) => free.push(key),
@@ -108,9 +113,21 @@ impl BackupJob {
         let (mut manifest, files, support) = timeout_at(end, self.prepare(member, others, &spool))
             .await
             .map_err(|_| late())??;
+        if let Some(claim) = &claim {
+            let scratch = spool.path("claim");
+            let renewed = timeout_at(end, claim.renew(&free, &scratch, timeout));
+            renewed.await.map_err(|_| late())??;
+        }
         manifest.artifact = match self.store(&files.artifact.0, preferred, last, end).await {
-            Err(store::Error::Late { .. }) => return Err(late()),
-            stored => stored?,
+            Ok(key) => key,
+            Err(error) => {
+                OptionFuture::from(claim.as_ref().map(Claim::release)).await;
+                return Err(if matches!(error, store::Error::Late { .. }) {
+                    late()
+                } else {
+                    error.into()
+                });
+            }
         };
         let snapshot = &files.snapshot.0;
         // The spool may hold only two copies of the database, and a trial restore creates another one.
@@ -128,6 +145,8 @@ impl BackupJob {
             && let Err(error) = self.clean_up(&manifest).await
         {
             tracing::warn!(%error, "could not delete the artifact of a failed backup");
+        } else if let Some(claim) = &claim {
+            claim.release().await;
         }
         published.map(|()| manifest)
     }

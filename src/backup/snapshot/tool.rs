@@ -52,6 +52,17 @@ impl Etcdutl {
         .await
     }
 
+    /// Adds the log beside `original` to a copy of that database file. Returns sentences on what may still be missing.
+    pub(super) async fn replay(&self, copy: &Path, original: Option<&Path>) -> Result<Vec<String>, Error> {
+        #[derive(Deserialize)]
+        struct Replayed {
+            uncertain: Vec<String>,
+        }
+        let mut args = vec!["replay".into(), copy.into()];
+        args.extend(original.into_iter().flat_map(|path| ["--original".into(), path.into()]));
+        Ok(self.json::<Replayed>(&args).await?.uncertain)
+    }
+
     /// Restores a snapshot into a new data directory.
     pub async fn restore_to(&self, file: &Path, data_dir: &Path) -> Result<(), Error> {
         let data_dir = data_dir.as_os_str().to_owned();

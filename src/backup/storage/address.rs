@@ -54,7 +54,7 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
     let endpoint = match field {
         "s3" => ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
             .into_iter()
-            .find_map(variable),
+            .find_map(|name| variable(name).filter(|endpoint| !endpoint.is_empty())),
         "azure" => super::cloud::user::connection_setting(&variable, first, "BlobEndpoint"),
         _ => None,
     };
@@ -95,6 +95,22 @@ fn check_url(url: &str, name: &str) -> Result<(), InvalidLocation> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_variable_hides_no_endpoint() {
+        let variable = |name: &str| {
+            Some(
+                if name == "AWS_ENDPOINT_URL" {
+                    "https://s3.example"
+                } else {
+                    ""
+                }
+                .to_owned(),
+            )
+        };
+        let store = parse("s3://bucket/prefix", variable).unwrap();
+        assert_eq!(store.s3.unwrap().endpoint.as_deref(), Some("https://s3.example"));
+    }
 
     #[test]
     fn a_url_is_the_same_as_its_json() {

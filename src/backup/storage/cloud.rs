@@ -3,7 +3,7 @@
 //! ```text
 //! location   the client for a destination, with its credentials     http     the adapter for the transport
 //! metadata   the identity of a pod on Google's Kubernetes        errors   causes and remedies
-//! user       credentials on a user's machine
+//! user       credentials on a user's machine                        exclusive   conditional uploads in parts
 //! ```
 //! Invariants:
 //! - Only one part of an upload is in memory at a time.
@@ -11,6 +11,7 @@
 //! - Credentials never appear in errors, logs or `Debug` output.
 
 mod errors;
+mod exclusive;
 mod http;
 pub mod location;
 mod metadata;
@@ -21,7 +22,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, PutPayload};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
@@ -42,6 +43,8 @@ pub struct Container {
     uri: String,
     /// The field, variable or file that the credentials come from, for errors.
     credentials_origin: &'static str,
+    /// Set for Azure.
+    exclusive: Option<exclusive::Exclusive>,
 }
 
 impl Service {
@@ -74,21 +77,26 @@ impl Container {
     /// Uploads an object, in parts unless it is small. On failure nothing becomes visible.
     pub async fn put(&self, key: &str, mut from: impl AsyncRead + Unpin, limit: Duration) -> Result<(), Error> {
         let path = path(key)?;
-        let failed = |error| self.error("writing", key, &error);
+        let failed = |error| match error {
+            object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. } => {
+                Error::Exists { uri: self.uri(key) }
+            }
+            other => self.error("writing", key, &other),
+        };
         let mut part = read_part(self.uri(key), &mut from).await?;
         if part.len() < PART {
             let put = async {
                 let put = self.store.put_opts(&path, part.into(), PutMode::Create.into()).await;
-                put.map(drop).map_err(|error| match error {
-                    object_store::Error::AlreadyExists { .. } => Error::Exists { uri: self.uri(key) },
-                    other => failed(other),
-                })
+                put.map(drop).map_err(failed)
             };
             return in_time(limit, self.uri(key), put).await;
         }
 
-        // The library has no conditional multipart upload.
-        let mut upload = self.store.put_multipart(&path).await.map_err(failed)?;
+        let mut options = PutMultipartOptions::default();
+        if let Some(exclusive) = &self.exclusive {
+            options.extensions.insert(exclusive.clone());
+        }
+        let mut upload = self.store.put_multipart_opts(&path, options).await.map_err(failed)?;
         let sent = async {
             while !part.is_empty() {
                 upload.put_part(PutPayload::from(part)).await.map_err(failed)?;

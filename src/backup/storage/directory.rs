@@ -43,6 +43,13 @@ pub(crate) fn failed(what: &'static str, path: &Path, source: io::Error) -> Erro
     }
 }
 
+/// Whether a file is one that [`write`] has not finished for this key.
+pub(crate) fn is_partial_of(file: &str, key: &str) -> bool {
+    let (file, key) = (Path::new(file), Path::new(key));
+    file.extension().is_some_and(|extension| extension == "partial")
+        && file.with_extension("").with_extension("") == key.with_extension("")
+}
+
 pub async fn write(root: &Path, key: &str, from: fs::File, limit: Duration) -> Result<(), Error> {
     let path = locate(root, key)?;
     let parent = path.parent().unwrap_or(root).to_owned();

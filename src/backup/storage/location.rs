@@ -171,6 +171,9 @@ fn encryption_keys(name: &str, secrets: &dyn Secrets) -> Result<Vec<seal::Key>, 
         ))
     })?;
     let current = seal::Key::from_secret(&entries).map_err(|error| incomplete(format!("Secret {name:?} {error}")))?;
+    for entry in seal::Key::unreadable(&entries) {
+        tracing::warn!("entry {entry} of Secret {name:?} is ignored: it is not 32 bytes, nor 32 bytes in base64");
+    }
     Ok([vec![current], seal::Key::previous(&entries)].concat())
 }
 

@@ -34,6 +34,7 @@ use super::transport::sdk::NoRetryAfterStall;
 use crate::system::address;
 use crate::system::proxy::Proxies;
 
+mod download;
 mod errors;
 pub(in crate::backup) mod hidden;
 pub(crate) mod location;
@@ -327,8 +328,9 @@ impl Bucket {
         if self.known_versions.contains_key(key) {
             return Box::pin(self.get_hidden(key)).await;
         }
-        match self.client.get_object().bucket(&self.name).key(key).send().await {
-            Ok(object) => Ok(Some(Box::pin(object.body.into_async_read()))),
+        let request = self.client.get_object().bucket(&self.name).key(key);
+        match request.clone().send().await {
+            Ok(object) => Ok(Some(download::reader(request, object))),
             Err(error) if error.as_service_error().is_some_and(|error| error.is_no_such_key()) => {
                 Box::pin(self.get_hidden(key)).await
             }

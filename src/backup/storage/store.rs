@@ -312,6 +312,14 @@ impl Store {
         }
     }
 
+    /// The file of an object in a directory. It may be a member's database, with that member's log beside it.
+    pub(crate) fn path(&self, key: &str) -> Option<std::path::PathBuf> {
+        match self {
+            Store::Directory(root) => Some(root.join(key)),
+            Store::S3(_) | Store::Cloud(_) => None,
+        }
+    }
+
     /// Reads a small object, at most 1 MiB.
     pub async fn get_small(&self, key: &str) -> Result<Option<Vec<u8>>, Error> {
         let Some(reader) = self.get(key).await? else {

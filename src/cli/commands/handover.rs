@@ -43,16 +43,16 @@ pub struct Options {
     #[arg(long)]
     pub cancel: bool,
     /// Show the commands for a new member with this name
-    #[arg(long, value_name = "NAME", requires = "peer_url")]
+    #[arg(long, value_name = "NAME", requires = "peer_url", conflicts_with_all = ["join", "leave", "cancel"])]
     pub member: Option<String>,
     /// Its peer URL, such as https://10.0.0.9:2380
-    #[arg(long, value_name = "URL", requires = "member")]
+    #[arg(long, value_name = "URL", requires = "member", conflicts_with_all = ["join", "leave", "cancel"])]
     pub peer_url: Option<String>,
     /// Its client URL [default: port 2379 of the same host]
-    #[arg(long, value_name = "URL", requires = "member")]
+    #[arg(long, value_name = "URL", requires = "member", conflicts_with_all = ["join", "leave", "cancel"])]
     pub client_url: Option<String>,
     /// Issue the certificates of the new member into this directory
-    #[arg(long, value_name = "DIRECTORY", requires = "member")]
+    #[arg(long, value_name = "DIRECTORY", requires = "member", conflicts_with_all = ["join", "leave", "cancel"])]
     pub certificates: Option<PathBuf>,
 }
 

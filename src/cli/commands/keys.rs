@@ -99,7 +99,7 @@ pub struct DiffOptions {
     /// A revision, a time (RFC 3339) or a time ago (10m)
     #[arg(long, value_name = "WHEN", value_parser = parse_when)]
     from: Target,
-    /// The later revision, time or time ago
+    /// The later revision, time or time ago. `latest` is the present state of the cluster, if one is selected
     #[arg(long, value_name = "WHEN", value_parser = parse_when, default_value = "latest")]
     to: Target,
     /// List the changed keys without the differences of their values
@@ -368,7 +368,16 @@ struct Differences {
 
 pub(super) async fn diff(selection: &Selection, options: &DiffOptions, output: Format) -> anyhow::Result<()> {
     let mut sources = options.range.open(selection).await?;
-    let states = async { anyhow::Ok((sources.state(options.from).await?, sources.state(options.to).await?)) }.await;
+    let states = async {
+        let from = sources.state(options.from).await?;
+        // A backup is compared with the members, if a cluster is selected too.
+        let to = match options.to {
+            Target::Latest => sources.present().await?,
+            target => sources.state(target).await?,
+        };
+        anyhow::Ok((from, to))
+    };
+    let states = states.await;
     sources.close().await;
     let (from, to) = states?;
     eprintln!("from: {}\nto: {}", from.source, to.source);

@@ -101,10 +101,13 @@ impl Selection {
         Kubernetes::from_outside(config, self.namespace.clone())
     }
 
-    /// `None` without `--endpoints`.
-    pub fn endpoints(&self) -> anyhow::Result<Option<Endpoints>> {
+    /// `None` without `--endpoints`. `cluster` is the name on the command line.
+    pub fn endpoints(&self, cluster: Option<&str>) -> anyhow::Result<Option<Endpoints>> {
         if self.endpoints.is_empty() {
             return Ok(None);
+        }
+        if let Some(name) = cluster {
+            bail!("both the cluster {name:?} and --endpoints select the members: remove one of them");
         }
         let urls = self.endpoints.iter().map(|url| url.trim_end_matches('/').to_owned());
         Ok(Some(Endpoints {
@@ -116,7 +119,7 @@ impl Selection {
 
     /// Connects to the endpoints, or to the members of the cluster with this name or of the only one.
     pub async fn connect(&self, cluster: Option<&str>) -> anyhow::Result<MemberConnections> {
-        if let Some(endpoints) = self.endpoints()? {
+        if let Some(endpoints) = self.endpoints(cluster)? {
             return Ok(endpoints.connect().await);
         }
         let backend = self.backend().await?;
@@ -127,7 +130,11 @@ impl Selection {
 fn access(selection: &Selection) -> anyhow::Result<Option<Access>> {
     let read = |flag: &str, path: &Option<PathBuf>| -> anyhow::Result<String> {
         let Some(path) = path else { return Ok(String::new()) };
-        std::fs::read_to_string(path).with_context(|| format!("{flag} {}", path.display()))
+        let text = std::fs::read_to_string(path).with_context(|| format!("{flag} {}", path.display()))?;
+        if !text.contains("-----BEGIN ") {
+            bail!("{flag} {} has no PEM block: name a file in PEM format", path.display());
+        }
+        Ok(text)
     };
     if selection.cacert.is_none() {
         if selection.endpoints.iter().any(|url| url.starts_with("https://")) {

@@ -126,8 +126,12 @@ pub(super) async fn select_member(members: &MemberConnections, name: Option<&str
     let mut responded: Vec<(bool, String, Member)> = Vec::new();
     let (mut errors, mut is_denied) = (Vec::new(), false);
     for endpoint in &members.endpoints {
-        let Ok(member) = members.member(endpoint).await else {
-            continue;
+        let member = match members.member(endpoint).await {
+            Ok(member) => member,
+            Err(error) => {
+                errors.push(format!("{error:#}"));
+                continue;
+            }
         };
         match member.status().await {
             // A learner may still be catching up, and etcd rejects most requests to it.

@@ -3,10 +3,11 @@
 //!
 //! ```text
 //! ROOT/data            the member's data directory
-//!      data.after      the new data directory while it is being made; data.after.mark names its recovery once it is
-//!                      complete
-//!      data.before     the previous data directory while it is being replaced
+//!      data.after      the data directory of a restore while it is being made
 //!      snapshot.db     the file that becomes the database in data.after
+//!      data/recovery   the files of a recovery: `after`, `before` and `snapshot.db`. `data` may be a mount point or a
+//!                      link, so a recovery replaces only `data/member`
+//!      revision-HASH.json   the survivor's revision at the loss of the quorum
 //!      recovered-HASH.json  the revisions of a recovery, once the database has the whole log
 //!      recovered       the recovery that made `data`
 //!      restored.json   what `data` was restored from
@@ -35,7 +36,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 pub use copies::Copies;
-pub use recovery::{PrivatePorts, Recovered};
+pub use recovery::{PrivatePorts, Recovered, is_being_replaced};
 
 const PROVENANCE: &str = "restored.json";
 const NEW_DATA: &str = "data.after";
@@ -195,7 +196,7 @@ impl DataDir {
             Some(revision) => revision,
             None => self.verify(snapshot).await?,
         };
-        self.create_data(snapshot, member, floor.bump_from(revision), skip_hash_check)
+        self.create_data(snapshot, &after, member, floor.bump_from(revision), skip_hash_check)
             .await?;
 
         let provenance = (!fetched.is_empty).then(|| Provenance {
@@ -253,10 +254,11 @@ impl DataDir {
             .revision)
     }
 
-    /// Turns a verified database into the new data directory, for a cluster with one member.
+    /// Turns a verified database into a new data directory, for a cluster with one member.
     async fn create_data(
         &self,
         database: &Path,
+        into: &Path,
         member: &NewMember,
         bump: i64,
         skip_hash_check: bool,
@@ -265,7 +267,7 @@ impl DataDir {
             "snapshot".to_owned(),
             "restore".to_owned(),
             text(database),
-            format!("--data-dir={}", self.file(NEW_DATA).display()),
+            format!("--data-dir={}", into.display()),
             format!("--name={}", member.name),
             format!("--initial-cluster={}={}", member.name, member.peer_url),
             format!("--initial-advertise-peer-urls={}", member.peer_url),

@@ -81,7 +81,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
             restarts.push(member.name.clone());
         }
         let loss = match (step, reason) {
-            (Step::Release { delete_data: true }, _) => {
+            (Step::Release { delete_data: true, .. }, _) => {
                 "all data of this cluster, including retired volumes".to_owned()
             }
             (_, Reason::Recovering { loss_bound, .. }) => loss_bound.clone(),

@@ -204,6 +204,11 @@ pub trait MemberRuntime: Runtime {
     /// Stops a member's process and returns when it is gone.
     fn stop_member(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
+    /// As [`MemberRuntime::stop_member`], but keeps whatever makes a drain of its node wait.
+    fn suspend_member(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send {
+        self.stop_member(member)
+    }
+
     /// Gives a running member its new resources. False: it must be restarted, and may be. Fails unless there is
     /// evidence that the member could start again.
     fn resize_in_place(&mut self, member: &str) -> impl Future<Output = Result<bool, Error>> + Send;

@@ -15,7 +15,7 @@ use crate::etcd_client::{self, Listed, Member, ServerError, Status};
 use crate::planner::backup::Provenance;
 use crate::planner::resources::template;
 use crate::planner::spec::MinorVersion;
-use crate::planner::state::AlarmKind;
+use crate::planner::state::{AlarmKind, LastWrite};
 use crate::planner::step::StartMode;
 use crate::planner::{ClusterId, MemberId, MemberRef, Step};
 use crate::system::clock;
@@ -39,6 +39,24 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
         }
         Step::StartMember { member, start } => start_member(runtime, member, start).await,
         Step::StopMember { member } => stop_member(runtime, member).await,
+        Step::SuspendMember { member } => {
+            volume(runtime, member)?;
+            runtime.suspend_member(&member.name).await
+        }
+        Step::FenceMember { member } => {
+            volume(runtime, member)?;
+            runtime.check_volume(&member.name).await?;
+            runtime.check_program().await?;
+            runtime.check_restart(&member.name).await?;
+            runtime.stop_member(&member.name).await?;
+            start_member(runtime, member, &StartMode::Fenced).await
+        }
+        Step::Release { retained, .. } => {
+            for (member, last_write) in retained {
+                record_last_write(runtime, member, *last_write).await;
+            }
+            execute_on_any_cluster(runtime, step).await
+        }
         Step::RestartMember {
             member,
             template: planned,
@@ -169,7 +187,7 @@ async fn execute_on_any_cluster<R: Runtime>(runtime: &mut R, step: &Step) -> Res
                 _ => Ok(()),
             }
         }
-        Step::Release { delete_data } => {
+        Step::Release { delete_data, .. } => {
             let is_external = runtime.observer().desired().is_external();
             runtime.release(*delete_data && !is_external).await
         }
@@ -238,14 +256,16 @@ async fn start_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, sta
     let MemberVolume { mut state, .. } = volume(runtime, member)?;
     runtime.check_volume(&member.name).await?;
     match start {
-        StartMode::Resume if !state.wrote => return Err(Error::refused("the member has no data to resume from")),
+        StartMode::Resume | StartMode::Fenced if !state.wrote => {
+            return Err(Error::refused("the member has no data to resume from"));
+        }
         StartMode::New { .. } if !matches!(state.origin, OriginRecord::Initial { .. }) => {
             return Err(Error::refused("the member is not one of the initial members"));
         }
         StartMode::New { .. } | StartMode::Join { .. } if state.wrote => {
             return Err(Error::refused("its data directory is not empty"));
         }
-        StartMode::Resume | StartMode::New { .. } | StartMode::Join { .. } => {}
+        StartMode::Resume | StartMode::Fenced | StartMode::New { .. } | StartMode::Join { .. } => {}
     }
     state.started = true;
     state.invalidate_content();
@@ -263,6 +283,17 @@ async fn stop_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef) -> R
         }
     }
     runtime.stop_member(&member.name).await
+}
+
+/// A failure must not delay the deletion. A later restore then reports that it may lack writes.
+async fn record_last_write<R: MemberRuntime>(runtime: &mut R, member: &str, last_write: LastWrite) {
+    let Some(MemberVolume { mut state, .. }) = runtime.observer().volume(member) else {
+        return;
+    };
+    state.last_write = Some(last_write);
+    if let Err(error) = runtime.save_volume(member, state).await {
+        tracing::warn!(member, %error, "cannot record the last revision with the volume");
+    }
 }
 
 async fn add_learner<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, peer_url: &str) -> Result<(), Error> {

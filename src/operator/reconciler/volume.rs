@@ -3,14 +3,14 @@
 //!
 //! Invariants:
 //! 1. `started` is stored before the first process can write to the volume.
-//! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`, `stopped`) are cleared before the content
-//!    can change.
+//! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`, `stopped`, `last_write`) are cleared
+//!    before the content can change.
 //! 3. The JSON form is released: fields are added with a default and never renamed.
 
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::state::Salvage;
-use crate::planner::state::{Data, LogEnd, Origin, Topology, Volume};
+use crate::planner::state::{Data, LastWrite, LogEnd, Origin, Topology, Volume};
 use crate::planner::step::CreateMode;
 use crate::planner::{ClusterId, MemberId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,9 @@ pub struct VolumeState {
     /// When its member was stopped together with all others. The last one has the newest data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Timestamp>,
+    /// Recorded when its cluster is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_write: Option<LastWrite>,
     /// Set if its data was restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
@@ -90,6 +93,7 @@ impl VolumeState {
             salvage: None,
             retired: None,
             stopped: None,
+            last_write: None,
             provenance: None,
         }
     }
@@ -105,7 +109,7 @@ impl VolumeState {
     /// Clears the facts about content that is about to change.
     pub fn invalidate_content(&mut self) {
         (self.copied, self.log, self.refused, self.lost) = (None, None, None, false);
-        (self.salvage, self.stopped) = (None, None);
+        (self.salvage, self.stopped, self.last_write) = (None, None, None);
     }
 
     /// Stores the identity of the member that answered on this volume, unless it is known.

@@ -476,7 +476,9 @@ impl MemberRuntime for KubernetesRuntime {
 
     async fn is_running(&mut self, member: &str) -> Result<bool, Error> {
         let pod = self.writer.api::<Pod>().get_opt(member).await;
-        Ok(pod.map_err(Failure::from)?.is_some())
+        Ok(pod
+            .map_err(Failure::from)?
+            .is_some_and(|pod| !objects::pods::is_suspended(&pod)))
     }
 
     async fn create_member(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {
@@ -489,6 +491,10 @@ impl MemberRuntime for KubernetesRuntime {
 
     async fn stop_member(&mut self, member: &str) -> Result<(), Error> {
         Ok(self.members().stop(member).await?)
+    }
+
+    async fn suspend_member(&mut self, member: &str) -> Result<(), Error> {
+        Ok(self.members().suspend(member).await?)
     }
 
     async fn resize_in_place(&mut self, member: &str) -> Result<bool, Error> {

@@ -8,7 +8,7 @@
 //! clients   credentials of clients in the spec   external   external members
 //! upstream  etcd's programs on PATH              observer   everything that only reads
 //! surveys        reads the stores                passwords  the root password and the token key
-//! arguments, ports, journal, lock, unreadable
+//! arguments, ports, journal, lock, namespaces, unreadable
 //! ```
 //! Invariants:
 //! 1. Members outlive the operator. An operator that was killed at any moment resumes from what it observes: nothing
@@ -24,6 +24,7 @@ pub mod journal;
 pub mod lock;
 pub mod manifests;
 mod members;
+mod namespaces;
 mod observe;
 mod observer;
 pub mod passwords;
@@ -483,11 +484,16 @@ impl LocalRuntime {
     }
 
     fn client_endpoints(&self) -> Vec<String> {
+        let is_fenced = |name| {
+            self.observer
+                .process_record(name)
+                .is_ok_and(|record| record.fence_port.is_some())
+        };
         let serving = self
             .observer
             .endpoints
             .iter()
-            .filter(|(name, _)| !self.learners.contains(*name));
+            .filter(|(name, _)| !self.learners.contains(*name) && !is_fenced(name));
         serving.map(|(_, url)| url.clone()).collect()
     }
 

@@ -3,7 +3,8 @@
 //! Invariant: a part that cannot be decoded is dropped. The stores are then read again, and the restore is planned
 //! again.
 
-use planner::journal::{BootstrapRestore, DoubtfulTail, Journal, RecoverySource, StoreCheck};
+use super::RecoveryRecord;
+use planner::journal::{BootstrapRestore, DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
 use planner::resolver::Link;
 use planner::step::RestoreData;
 use planner::survey::Survey;
@@ -31,6 +32,44 @@ pub struct ResolverRecord {
     doubtful_tail: Option<DoubtfulTail>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     survivor_index: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    set_aside: Option<SetAsideRecord>,
+}
+
+/// A recovery from a survivor that waits while another source is tried.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SetAsideRecord {
+    recovery: RecoveryRecord,
+    store_check: StoreCheck,
+    doubtful_tail: Option<DoubtfulTail>,
+    survivor_index: Option<u64>,
+}
+
+impl SetAsideRecord {
+    fn of(decision: &RecoveryDecision) -> Option<SetAsideRecord> {
+        let RecoverySource::Survivor { stores, .. } = &decision.from else {
+            return None;
+        };
+        Some(SetAsideRecord {
+            recovery: decision.into(),
+            store_check: stores.clone(),
+            doubtful_tail: decision.doubtful_tail,
+            survivor_index: decision.survivor_index,
+        })
+    }
+
+    fn decision(&self) -> RecoveryDecision {
+        let mut decision = RecoveryDecision {
+            doubtful_tail: self.doubtful_tail,
+            survivor_index: self.survivor_index,
+            ..RecoveryDecision::from(&self.recovery)
+        };
+        if let RecoverySource::Survivor { stores, .. } = &mut decision.from {
+            stores.clone_from(&self.store_check);
+        }
+        decision
+    }
 }
 
 /// Writes enums as maps. YAML would give them tags, which [`or_default`] cannot read.
@@ -62,6 +101,7 @@ impl ResolverRecord {
             surveys: journal.surveys.clone(),
             bootstrap: journal.bootstrap.as_ref().and_then(|decision| decision.restore.clone()),
             replacement,
+            set_aside: journal.set_aside.as_ref().and_then(SetAsideRecord::of),
             store_check,
             doubtful_tail: journal.recovery.as_ref().and_then(|decision| decision.doubtful_tail),
             survivor_index: journal.recovery.as_ref().and_then(|decision| decision.survivor_index),
@@ -73,6 +113,7 @@ impl ResolverRecord {
         journal.links.clone_from(&self.links);
         journal.recorded_in.clone_from(&self.recorded_in);
         journal.surveys.clone_from(&self.surveys);
+        journal.set_aside = self.set_aside.as_ref().map(SetAsideRecord::decision);
         if let Some(decision) = &mut journal.bootstrap {
             decision.restore.clone_from(&self.bootstrap);
         }

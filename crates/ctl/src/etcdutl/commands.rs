@@ -110,6 +110,19 @@ The items in the lists are hash, revision, total keys, total size.
             },
             // etcd does not have this command.
             Command {
+                flags: &[Flag::bool(
+                    "uncommitted",
+                    "include the entries that are not known to be committed",
+                )],
+                arguments: Arguments::Exactly(1),
+                hidden: true,
+                ..Command::new(
+                    "revision <database>",
+                    "Prints the revision that the log of a stopped member leads to",
+                )
+            },
+            // etcd does not have this command.
+            Command {
                 flags: &[Flag::bool("identity", "print the member and cluster ids instead")],
                 arguments: Arguments::Exactly(1),
                 hidden: true,

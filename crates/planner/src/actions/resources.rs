@@ -9,10 +9,10 @@ use crate::changes::revocation::Revocation;
 use crate::input::access::{Client, Passwords};
 use crate::input::journal::Journal;
 use crate::input::settings::MemberSettings;
-use crate::input::spec::{AutoCompaction, ClientService, ClusterSpec, DeletionPolicy, Engine, Tls};
+use crate::input::spec::{AutoCompaction, ClientService, ClusterSpec, Engine, Tls};
 use crate::input::state::{ClusterState, Data};
 use crate::input::view::ClusterView;
-use crate::members::{evictions, membership};
+use crate::members::{deletion, evictions, membership};
 
 /// A resource to keep in place. A runtime ignores what it does not support, such as Services on the local runtime.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,13 +89,13 @@ impl Ensure {
 }
 
 /// The resources of a cluster. None if it is external, and while it is being deleted, unless its members are needed for
-/// a final backup.
+/// a final backup or an archive.
 pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     let (spec, state) = (view.spec, view.state);
     if spec.is_external() {
         return Vec::new();
     }
-    if spec.deleting.is_some() && spec.deletion_policy != DeletionPolicy::SnapshotThenDelete {
+    if spec.deleting.is_some() && !deletion::needs_members(view) {
         return Vec::new();
     }
 

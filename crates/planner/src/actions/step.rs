@@ -9,7 +9,7 @@ use core::fmt;
 use crate::data::backup::Fingerprint;
 use crate::data::resolver::RestorePlan;
 use crate::input::spec::MinorVersion;
-use crate::input::state::{AlarmKind, Node, Origin};
+use crate::input::state::{AlarmKind, LastWrite, Node, Origin};
 use crate::{ClusterId, MemberId};
 
 /// Identifies one member: a step is refused if the volume or the member id has changed.
@@ -137,6 +137,8 @@ pub enum StartMode {
     },
     /// Starts on existing data (`Present`).
     Resume,
+    /// As `Resume`, but it listens on a port that clients do not know.
+    Fenced,
 }
 
 /// Which node a new member runs on, besides avoiding those of the other members.
@@ -177,6 +179,15 @@ pub enum Step {
     },
     /// Stops a member's process and keeps its data. Done when the process has exited.
     StopMember {
+        member: MemberRef,
+    },
+    /// Stops a member's process, and keeps its pod, so that a drain of its node keeps waiting. [`Step::StartMember`]
+    /// starts the process again, and [`Step::StopMember`] deletes the pod.
+    SuspendMember {
+        member: MemberRef,
+    },
+    /// Restarts a member with [`StartMode::Fenced`]; refused unless there is evidence that it can start again.
+    FenceMember {
         member: MemberRef,
     },
     /// Restarts a member with the [settings](crate::Plan::settings) of the plan.
@@ -281,6 +292,8 @@ pub enum Step {
     Release {
         /// Delete all volumes, including retired ones. Otherwise they are kept.
         delete_data: bool,
+        /// The members whose volumes are kept, with what to record there.
+        retained: Vec<(String, LastWrite)>,
     },
 }
 
@@ -292,6 +305,8 @@ impl Step {
             Step::CreateMember { name, .. } => format!("CreateMember {name}"),
             Step::StartMember { member, .. } => format!("StartMember {member}"),
             Step::StopMember { member } => format!("StopMember {member}"),
+            Step::SuspendMember { member } => format!("SuspendMember {member}"),
+            Step::FenceMember { member } => format!("FenceMember {member}"),
             Step::RestartMember { member, .. } => format!("RestartMember {member}"),
             Step::AddLearner { member, .. } => format!("AddLearner {member}"),
             Step::Promote { member } => format!("Promote {member}"),
@@ -320,6 +335,8 @@ impl Step {
             Step::CreateMember { .. } => StepKind::CreateMember,
             Step::StartMember { .. } => StepKind::StartMember,
             Step::StopMember { .. } => StepKind::StopMember,
+            Step::SuspendMember { .. } => StepKind::SuspendMember,
+            Step::FenceMember { .. } => StepKind::FenceMember,
             Step::RestartMember { .. } => StepKind::RestartMember,
             Step::AddLearner { .. } => StepKind::AddLearner,
             Step::Promote { .. } => StepKind::Promote,
@@ -372,7 +389,13 @@ impl fmt::Display for Step {
                 member,
                 start: StartMode::Resume,
             } => write!(f, "start {member} with its existing data"),
+            Step::StartMember {
+                member,
+                start: StartMode::Fenced,
+            } => write!(f, "start {member} closed to clients"),
             Step::StopMember { member } => write!(f, "stop {member}"),
+            Step::SuspendMember { member } => write!(f, "stop {member} and keep its pod"),
+            Step::FenceMember { member } => write!(f, "restart {member} closed to clients"),
             Step::RestartMember {
                 member, in_place: true, ..
             } => write!(f, "resize {member}, without a restart if possible"),
@@ -404,8 +427,10 @@ impl fmt::Display for Step {
             } => write!(f, "point Service {name} to the new members"),
             Step::PointService { name, .. } => write!(f, "point Service {name} back to the old members"),
             Step::ExpandVolume { member, bytes } => write!(f, "expand the volume of {member} to {bytes} bytes"),
-            Step::Release { delete_data: true } => f.write_str("delete the volumes and remove the finalizer"),
-            Step::Release { delete_data: false } => f.write_str("remove the finalizer without deleting the volumes"),
+            Step::Release { delete_data: true, .. } => f.write_str("delete the volumes and remove the finalizer"),
+            Step::Release { delete_data: false, .. } => {
+                f.write_str("remove the finalizer without deleting the volumes")
+            }
         }
     }
 }

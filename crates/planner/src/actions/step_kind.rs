@@ -13,6 +13,10 @@ pub enum StepKind {
     StartMember,
     /// A member is stopped, and keeps its data.
     StopMember,
+    /// A survivor is stopped for a recovery, and keeps its pod.
+    SuspendMember,
+    /// A member of a deleted cluster is restarted so that clients cannot reach it.
+    FenceMember,
     /// A member is restarted or resized for new settings.
     RestartMember,
     /// A new member is added to the cluster as a learner.

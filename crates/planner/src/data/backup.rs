@@ -315,12 +315,17 @@ pub enum ScheduleState {
 
 /// The final backup before a deletion, taken by the first policy that verifies its backups. The data is deleted
 /// afterwards, so an unverified backup is not enough.
-pub(crate) fn last_backup(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Option<Request> {
+pub(crate) fn last_backup(
+    spec: &ClusterSpec,
+    state: &ClusterState,
+    since: Timestamp,
+    now: Timestamp,
+) -> Option<Request> {
     if spec.deletion_policy != DeletionPolicy::SnapshotThenDelete {
         return None;
     }
     let policy = spec.backups.iter().find(|policy| policy.verifies)?;
-    one_since(policy, state, spec.deleting?, now)
+    one_since(policy, state, since, now)
 }
 
 /// A backup that is newer than `since`, unless there is one or one is in progress. Retried a minute after a failure.
@@ -330,21 +335,23 @@ pub(crate) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp,
         .iter()
         .filter(|run| run.scheduled >= since && (run.verified || run.is_disputed() || run.phase != Phase::Completed))
         .max_by_key(|run| run.scheduled);
-    // Names have minute resolution: skip a minute whose name is in use.
-    let taken = |at| state.backups.iter().any(|run| run.name == child_name(&policy.name, at));
-    let scheduled = match newest {
-        None if taken(since) => since.plus(Duration::from_secs(60)),
-        None => since,
+    match newest {
+        None => Some(request_since(policy, state, since)),
         Some(run) if run.is_disputed() || matches!(run.phase, Phase::Failed | Phase::Unusable) => {
             let retry = run.scheduled.plus(Duration::from_secs(60));
-            if now < retry {
-                return None;
-            }
-            retry
+            (now >= retry).then(|| Request::new(policy, retry))
         }
-        Some(_) => return None,
-    };
-    Some(Request::new(policy, scheduled))
+        Some(_) => None,
+    }
+}
+
+/// Requests a backup that is not older than `since`. Names have minute resolution, so minutes in use are skipped.
+pub(crate) fn request_since(policy: &Policy, state: &ClusterState, since: Timestamp) -> Request {
+    let mut request = Request::new(policy, since);
+    while state.backups.iter().any(|run| run.name == request.name) {
+        request = Request::new(policy, request.scheduled.plus(Duration::from_secs(60)));
+    }
+    request
 }
 
 /// What is due for one policy, given all backups of the cluster and when it was created.
@@ -653,35 +660,41 @@ mod tests {
     fn deletion_takes_a_final_backup_and_retries_failures() {
         let mut spec = ClusterSpec::new("db", "u", 3);
         spec.backups = vec![policy(&[HOUR])];
-        spec.deleting = Some(at(2 * HOUR));
         let mut state = ClusterState::default();
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR)), None, "Retain takes none");
+        assert_eq!(
+            last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)),
+            None,
+            "Retain takes none"
+        );
         spec.deletion_policy = DeletionPolicy::SnapshotThenDelete;
         let create = |scheduled| Request {
             policy: "nightly".into(),
             name: child_name("nightly", at(scheduled)),
             scheduled: at(scheduled),
         };
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR)), Some(create(2 * HOUR)));
+        assert_eq!(
+            last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)),
+            Some(create(2 * HOUR))
+        );
         // A backup from earlier in the same minute has the name.
         state.backups = vec![Run {
             scheduled: at(2 * HOUR - 1),
             ..run(2 * HOUR, Phase::Completed, true)
         }];
         assert_eq!(
-            last_backup(&spec, &state, at(2 * HOUR)),
+            last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)),
             Some(create(2 * HOUR + MINUTE))
         );
         // An unverified backup does not allow the deletion of data.
         spec.backups[0].verifies = false;
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR)), None);
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)), None);
         spec.backups[0].verifies = true;
         state.backups = vec![run(2 * HOUR, Phase::Running, false)];
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR + 9)), None);
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR + 9)), None);
         state.backups = vec![run(2 * HOUR, Phase::Failed, false)];
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR + 9)), None);
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR + 9)), None);
         let retry = 2 * HOUR + MINUTE;
-        assert_eq!(last_backup(&spec, &state, at(retry)), Some(create(retry)));
+        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(retry)), Some(create(retry)));
     }
 
     #[test]

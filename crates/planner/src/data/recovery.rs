@@ -18,12 +18,12 @@
 //! - An unreachable member is never counted as lost: silence proves nothing.
 //! - A decision is read back before it is carried out, and dropped if enough members return before a survivor was
 //!   changed.
-//! - If a recovery is abandoned after it changed a survivor, that survivor belongs to no cluster: it is replaced, never
-//!   started.
+//! - A changed survivor stays usable until another source serves ([`changed_survivors`]).
 //! - Survivors are compared by the term, then the index of their last log entry, as Raft compares candidates.
 //! - Only one survivor is changed, and only after the logs and databases of all survivors were read.
 
 mod archived;
+pub(crate) mod changed_survivors;
 mod execution;
 pub(crate) mod in_place;
 mod proposal;
@@ -41,7 +41,7 @@ use mutant::Bug;
 
 use crate::Next;
 use crate::input::journal::Journal;
-use crate::input::state::{ClusterState, Data, ListedMember, Member, MemberReport, Process};
+use crate::input::state::{Data, ListedMember, Member, MemberReport, Process};
 use crate::input::view::ClusterView;
 use crate::members::bootstrap;
 use crate::report::cause;
@@ -56,39 +56,6 @@ const GRACE_STARTED: Duration = Duration::from_secs(30);
 /// A leader keeps about this many entries for its followers, even if all are as large as a request may be.
 const KEPT_ENTRIES_MIN: u64 = 64;
 const REQUEUE: Duration = Duration::from_secs(1);
-
-/// Marks the data of a survivor as lost if an abandoned recovery changed it. `None` if there is no such survivor.
-pub(crate) fn discard_partial_recoveries(state: &ClusterState) -> Option<ClusterState> {
-    let open = state.journal.recovery.as_ref().map(|decision| &decision.hash);
-    let spoilt =
-        |m: &Member| m.report.is_none() && m.volume.recovering.is_some() && m.volume.recovering.as_ref() != open;
-    if !state.members.iter().any(spoilt) {
-        return None;
-    }
-    let mut state = state.clone();
-    for member in &mut state.members {
-        if spoilt(member) {
-            member.data = Data::Lost;
-        }
-    }
-    Some(state)
-}
-
-/// Describes how to use the data of a survivor whose recovery was abandoned. No member starts on it, but it has all its
-/// keys.
-fn abandoned_survivor(view: &ClusterView<'_>) -> Option<String> {
-    let journal = &view.state.journal;
-    let open = journal.recovery.as_ref().map(|decision| &decision.hash);
-    let survivor = view.state.members.iter().find(|member| {
-        let is_abandoned = member.volume.recovering.is_some() && member.volume.recovering.as_ref() != open;
-        is_abandoned && !member.volume.deleted && journal.members.iter().any(|known| known.name == member.name)
-    })?;
-    Some(format!(
-        "restore data/member/snap/db from the volume of {} into a new cluster with bootstrap.restore and \
-         skipHashCheck, which may lose the last writes before the quorum was lost",
-        survivor.name
-    ))
-}
 
 /// Identifies the settings that the decision with this hash rests on.
 fn input_hash(view: &ClusterView<'_>, hash: &str) -> String {

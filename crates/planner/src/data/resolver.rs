@@ -115,6 +115,16 @@ pub fn resolve(
     resolved.map_err(|cause| resolver.refuse(cause))
 }
 
+impl Subject {
+    /// The cluster id that a user has chosen.
+    pub fn anchor(&self) -> Option<crate::ClusterId> {
+        match self {
+            Subject::New { anchor } => *anchor,
+            Subject::Known(_) => None,
+        }
+    }
+}
+
 /// A route, with the index of its source and its branch.
 #[derive(Clone, Copy)]
 struct Offer<'r> {

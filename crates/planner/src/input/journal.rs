@@ -6,6 +6,7 @@
 //! - Once set, `cluster_id` changes only through a recovery that the journal records.
 
 use super::spec::{MinorVersion, Program};
+use super::state::LastWrite;
 use crate::actions::step::StepKind;
 use crate::actions::step::{RestoreData, Step};
 use crate::changes::revocation::{Revocation, Stage};
@@ -37,6 +38,11 @@ pub struct Journal {
     pub revision_seen: Option<Timestamp>,
     /// The recovery in progress.
     pub recovery: Option<RecoveryDecision>,
+    /// A recovery that has changed a survivor, and has given way to another source or misses that survivor's volume.
+    /// Only this decision can use the survivor, so it is kept until a cluster serves.
+    pub set_aside: Option<RecoveryDecision>,
+    /// Set once the cluster is being deleted, if its last writes have to be saved.
+    pub fence: Option<Fence>,
     /// Objects that could not be restored.
     pub rejected: Vec<Rejection>,
     /// The last `quorate.dev/restore` request that was fulfilled.
@@ -86,6 +92,25 @@ pub struct Journal {
     pub progress: Option<Progress>,
     /// Conditions with the time of their last change: type, status, since.
     pub conditions: Vec<(String, String, Timestamp)>,
+}
+
+/// How far a deleted cluster is closed to its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Fence {
+    Restarting {
+        since: Timestamp,
+        /// The last observation, if it has found a quorum of fenced members and no other reachable one.
+        closed: Option<Timestamp>,
+    },
+    Complete {
+        at: Timestamp,
+        /// The backups with this scheduled time or a later one were created behind the fence.
+        backups_since: Timestamp,
+        last_write: LastWrite,
+    },
+    /// Clients can write until the members stop.
+    Abandoned,
 }
 
 /// What has worked against the current attempt of an adoption.
@@ -417,6 +442,8 @@ impl Journal {
             Step::Record { .. }
             | Step::CreateMember { .. }
             | Step::StopMember { .. }
+            | Step::SuspendMember { .. }
+            | Step::FenceMember { .. }
             | Step::RestartMember { .. }
             | Step::AddLearner { .. }
             | Step::Promote { .. }

@@ -89,6 +89,48 @@ pub struct LeftVolumes {
     pub names: Vec<String>,
     /// No other volume can have newer data than the first.
     pub is_first_newest: bool,
+    /// What each of them has recorded.
+    pub contents: Vec<LeftContent>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct LeftContent {
+    pub volume: String,
+    pub cluster_id: Option<ClusterId>,
+    /// `None` if an earlier release has deleted its cluster, or nobody has.
+    pub last_write: Option<LastWrite>,
+}
+
+/// The last revision that was observed of a deleted cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LastWrite {
+    pub revision: i64,
+    /// No client could write after it.
+    pub is_final: bool,
+}
+
+impl LeftVolumes {
+    /// Describes the writes that these volumes may have beyond a revision of a cluster.
+    pub(crate) fn later_writes(&self, cluster_id: ClusterId, revision: i64) -> Option<String> {
+        let known = |content: &LeftContent| Some(content.last_write?.revision).filter(|last| *last > revision);
+        let may_be_later = |content: &&LeftContent| {
+            let is_final = content.last_write.is_some_and(|last| last.is_final);
+            known(content).is_some() || (content.cluster_id == Some(cluster_id) && !is_final)
+        };
+        let later = || self.contents.iter().filter(may_be_later);
+        let names: Vec<&str> = later().map(|content| content.volume.as_str()).collect();
+        let writes = match later().filter_map(known).max() {
+            Some(last) => format!("lacks the writes after revision {revision}, up to at least revision {last}"),
+            None => format!("may lack writes after revision {revision}"),
+        };
+        (!names.is_empty()).then(|| {
+            format!(
+                "the restored data {writes}: the volumes {} of the deleted cluster have them",
+                names.join(", ")
+            )
+        })
+    }
 }
 
 /// What is left of an earlier cluster with the same name. This cluster uses nothing of it.
@@ -112,6 +154,10 @@ pub struct Member {
     pub node: Node,
     /// Clients are routed to it.
     pub in_service: bool,
+    /// Its process was started with [`StartMode::Fenced`](crate::step::StartMode::Fenced).
+    pub is_fenced: bool,
+    /// It has no process, but [`Step::SuspendMember`](crate::Step::SuspendMember) has kept its pod.
+    pub is_suspended: bool,
     pub data: Data,
     /// Its disk has no free space: it writes nothing, or exits.
     pub disk_full: bool,
@@ -541,6 +587,8 @@ impl Member {
             process: Process::Absent,
             node: Node::default(),
             in_service: false,
+            is_fenced: false,
+            is_suspended: false,
             data: Data::Fresh,
             disk_full: false,
             access_denied: None,

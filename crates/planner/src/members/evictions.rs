@@ -5,6 +5,7 @@
 //! - An eviction may destroy a node-local volume, so it requires a quorum of other ready members, whether the evicted
 //!   one is ready or not. Every budget ensures that by itself, so it also holds while the operator is down.
 //! - A drain evicts at once, so members on such volumes are held in advance, until they are replaced or cannot be.
+//! - A drain ends when the pods that it has found are gone, so a recovery keeps the pods of survivors on such volumes.
 //! - `repair.onCordon: Keep` states that nodes keep their disks. Only the first rule applies then.
 
 use crate::prelude::*;
@@ -44,8 +45,10 @@ pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
     let guards_data = members.iter().any(|member| may_lose_data(view, member)) && !mutant::planted(Bug::EvictLastCopy);
     // A deleted volume exists only while its pod does, so an eviction would destroy it before its member is replaced.
     let is_losing_volume = members.iter().any(|m| m.volume.deleted && m.may_run());
-    let needed = if is_losing_volume || (guards_data && view.verification.difference.is_some()) {
-        // Allow no eviction. While the members differ, one could destroy the only correct copy.
+    let may_have_last_copy = view.verification.difference.is_some() || journal.quorum_lost_since.is_some();
+    let needed = if is_losing_volume || (guards_data && may_have_last_copy) {
+        // Allow no eviction. While the members differ, one could destroy the only correct copy. Without a quorum, the
+        // pods on lost nodes may still count as ready.
         voters.max(journal.members.len())
     } else if replaces_before_eviction(view) {
         // Hold every member that is ready or about to be, so that the operator can replace it before a drain evicts it.
@@ -59,7 +62,10 @@ pub(crate) fn budget(view: &ClusterView<'_>, journal: &Journal) -> Budget {
 
     // External members have no pods that this budget covers.
     let external = members.iter().filter(|m| m.external_url.is_some()).count();
-    let min_available = needed.saturating_sub(external);
+    // The pods that a recovery has left on lost nodes count as ready until they are deleted.
+    let is_stale = |m: &&Member| m.in_service && !m.may_run() && view.listed_for(m).is_none();
+    let stale = members.iter().filter(|m| guards_data && is_stale(m)).count();
+    let min_available = (needed + stale).saturating_sub(external);
     Budget {
         min_available,
         // The eviction of an unready member may destroy its volume too.
@@ -72,6 +78,14 @@ fn may_lose_data(view: &ClusterView<'_>, member: &Member) -> bool {
     view.spec.repair.leaves_cordoned_nodes
         && matches!(member.volume.topology, Topology::Node | Topology::Unknown)
         && matches!(member.data, Data::Present | Data::Corrupt { .. })
+}
+
+/// Whether only the member's present pod keeps a drain from destroying its data.
+pub(crate) fn needs_its_pod(view: &ClusterView<'_>, member: &Member) -> bool {
+    // Kubernetes evicts a pending pod regardless of its budget.
+    let has_started = matches!(member.process, Process::Running { .. } | Process::Exited { .. });
+    let is_guarded = view.spec.disruption_budget && may_lose_data(view, member) && member.volume.is_bound_to_node();
+    has_started && is_guarded && !member.volume.deleted && !mutant::planted(Bug::DeleteSurvivorPod)
 }
 
 /// The number of members that are ready, or may be at any moment. The others need not delay a drain.
@@ -97,7 +111,9 @@ fn replaces_before_eviction(view: &ClusterView<'_>) -> bool {
 pub(crate) fn waiting_drain(view: &ClusterView<'_>, journal: &Journal) -> Option<(ConditionReason, String)> {
     let voters = || view.voter_members();
     // Kubernetes evicts a pending pod regardless of its budget.
-    let has_started = |member: &Member| member.may_run() && !matches!(member.process, Process::Pending { .. });
+    let has_started = |member: &Member| {
+        member.is_suspended || (member.may_run() && !matches!(member.process, Process::Pending { .. }))
+    };
     let member = voters().find(|member| replacement::must_leave_node(view, member) && has_started(member))?;
     let others = || voters().filter(|other| other.name != member.name);
     let budget = budget(view, journal);

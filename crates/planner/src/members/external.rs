@@ -20,7 +20,10 @@ const REQUEUE: Duration = Duration::from_secs(5);
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     if view.spec.deleting.is_some() {
         return Next::Take {
-            step: Step::Release { delete_data: false },
+            step: Step::Release {
+                delete_data: false,
+                retained: Vec::new(),
+            },
             reason: Reason::Deleting,
         };
     }

@@ -1,4 +1,4 @@
-//! Decides which processes should run: paused and deleted clusters, and members that have stopped.
+//! Decides which processes should run: paused clusters, and members that have stopped.
 //!
 //! Invariants:
 //! - A process that exits with its data intact is restarted; its membership never changes because of that.
@@ -7,10 +7,8 @@
 use crate::prelude::*;
 use core::time::Duration;
 
-use super::migration;
 use crate::actions::step::{StartMode, Step};
 use crate::input::journal::{Journal, Shortage};
-use crate::input::spec::DeletionPolicy;
 use crate::input::state::{Data, Member, NodeState, Process};
 use crate::input::view::ClusterView;
 use crate::report::reason::{Reason, ReplacementCause};
@@ -21,44 +19,6 @@ pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
     (view.spec.paused && view.spec.deleting.is_none()).then_some(Next::Blocked { reason: Reason::Paused })
 }
 
-/// Deletes the cluster according to its deletion policy: final backup, stop, release.
-pub(crate) fn delete(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    let since = view.spec.deleting?;
-    // The external members keep running, so later deciders first undo what the migration has changed in their cluster.
-    if migration::must_leave_first(view) {
-        return None;
-    }
-
-    let has_data = view.cluster_id().is_some();
-    if view.spec.deletion_policy == DeletionPolicy::SnapshotThenDelete && has_data {
-        let newest = view.newest_backup().and_then(|run| run.completed);
-        if newest.is_none_or(|completed| completed < since) {
-            // The backup is taken from a running member, and the cluster may be hibernating.
-            if let Some(next) = start(view, journal) {
-                return Some(next);
-            }
-            // Only a verified backup counts as the final one, so the wait would never end without a policy that
-            // verifies.
-            let no_destination = !view.spec.backups.iter().any(|policy| policy.verifies);
-            let reason = Reason::FinalBackup { no_destination };
-            return Some(if no_destination {
-                Next::Blocked { reason }
-            } else {
-                Next::Wait {
-                    reason,
-                    requeue_after: Duration::from_secs(5),
-                }
-            });
-        }
-    }
-    Some(stop_next(view, Reason::Deleting).unwrap_or_else(|| Next::Take {
-        step: Step::Release {
-            delete_data: view.spec.deletion_policy != DeletionPolicy::Retain,
-        },
-        reason: Reason::Deleting,
-    }))
-}
-
 /// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member
 /// with the newest data does. A successor is offered the volume of the last one.
 pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
@@ -66,7 +26,7 @@ pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> 
     // A process on an unreachable node cannot be confirmed stopped: it must not delay the others.
     let unreachable = |m: &Member| matches!(m.process, Process::Unknown { .. });
     let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
-    let running = own().filter(|m| m.may_run() && !unreachable(m));
+    let running = own().filter(|m| (m.may_run() && !unreachable(m)) || m.is_suspended);
     let member = running.min_by_key(|m| (leads(m), m.report.as_ref().map(|report| report.revision)))?;
     Some(Next::Take {
         step: Step::StopMember {
@@ -99,6 +59,10 @@ pub(crate) fn reason_not_in_service(view: &ClusterView<'_>) -> Option<Reason> {
 
 /// Starts stopped members on their existing data. First stops a member that has lost its data and is in the way.
 pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    start_as(view, journal, &StartMode::Resume)
+}
+
+pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMode) -> Option<Next> {
     // Recovery decides which members run: a survivor that is started too early would change after its log was read.
     if journal.recovery.is_some() {
         return None;
@@ -128,7 +92,7 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     }
 
     let (due, in_backoff): (Vec<_>, Vec<_>) =
-        startable(view).partition(|(step, _)| failure_backoff(step, journal, view.now).is_none());
+        startable(view, mode).partition(|(step, _)| failure_backoff(step, journal, view.now).is_none());
     // With quorum, a member that cannot start (for example because its port is in use) does not delay other work.
     // Without quorum, its step is returned even during its backoff, so that the plan waits and reports the error.
     let (step, member) = if view.quorate {
@@ -142,13 +106,14 @@ pub(crate) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
 
 /// Retries a failed start when there is nothing else to do, so that the error is reported.
 pub(crate) fn retry_start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    let (step, member) = startable(view).find(|(step, _)| failure_backoff(step, journal, view.now).is_some())?;
+    let (step, member) =
+        startable(view, &StartMode::Resume).find(|(step, _)| failure_backoff(step, journal, view.now).is_some())?;
     let reason = down_reason(member);
     Some(Next::Take { step, reason })
 }
 
 /// Stopped members that should run, with the step that starts each.
-fn startable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = (Step, &'a Member)> {
+fn startable<'a>(view: &'a ClusterView<'_>, mode: &StartMode) -> impl Iterator<Item = (Step, &'a Member)> {
     let members = view.state.members.iter().filter(|m| {
         m.data == Data::Present
             && !m.volume.deleted
@@ -157,7 +122,7 @@ fn startable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = (Step, &'a M
     });
     members.map(|m| {
         let member = view.member_ref(m);
-        let start = StartMode::Resume;
+        let start = mode.clone();
         (Step::StartMember { member, start }, m)
     })
 }

@@ -148,7 +148,7 @@ impl<'a> Facts<'a> {
                 | Step::Defragment { .. }
                 | Step::DisarmAlarm { .. }
                 | Step::MoveLeader { .. }
-                | Step::Release { delete_data: false }
+                | Step::Release { delete_data: false, .. }
         );
         must(!external || api_only, "the members are external");
         let is_adopting = self.spec.adopts() && !self.state.journal.adopted;
@@ -214,10 +214,21 @@ impl<'a> Facts<'a> {
                         must(m.data == Data::Fresh, "its data is not fresh");
                         must(self.listed(m).is_some(), "it is not in the confirmed list");
                     }
-                    StartMode::Resume => must(m.data == Data::Present, "it has no data of its own"),
+                    StartMode::Resume | StartMode::Fenced => must(m.data == Data::Present, "it has no data of its own"),
                 }
             }
-            Step::StopMember { member } | Step::RestartMember { member, .. } => {
+            Step::FenceMember { member } => {
+                must(self.spec.deleting.is_some(), "the cluster is not being deleted");
+                must(
+                    !self.spec.has_external_members(&self.state.journal),
+                    "external members keep their clients",
+                );
+                must(
+                    self.member(member).is_some_and(|m| !m.volume.deleted),
+                    "its volume would be gone",
+                );
+            }
+            Step::StopMember { member } | Step::SuspendMember { member } | Step::RestartMember { member, .. } => {
                 let Some(m) = self.member(member) else {
                     return must(false, "there is no such member");
                 };

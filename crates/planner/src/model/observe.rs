@@ -94,6 +94,8 @@ impl World {
             peer_url: m.peer_url.clone(),
             volume: m.volume.clone(),
             in_service: matches!(process, Process::Running { .. }),
+            is_fenced: m.is_fenced && process != Process::Absent,
+            is_suspended: m.is_suspended,
             process,
             node: m.node.clone(),
             data,

@@ -41,8 +41,13 @@ impl World {
             Step::CreateMember { .. } if self.has_no_room => return Err("the quota is exceeded".into()),
             Step::CreateMember { name, create } => self.create(name, create),
             Step::StartMember { member, start } => self.start(member, start)?,
-            Step::StopMember { member } => {
+            Step::FenceMember { member } => {
+                self.find(member)?.running = None;
+                self.start(member, &StartMode::Fenced)?;
+            }
+            Step::StopMember { member } | Step::SuspendMember { member } => {
                 let stopped = self.find(member)?;
+                stopped.is_suspended = matches!(step, Step::SuspendMember { .. });
                 (stopped.running, stopped.exited, stopped.pending) = (None, None, None);
             }
             Step::RestartMember { member, template, .. } => {
@@ -141,6 +146,8 @@ impl World {
             template: None,
             health: (HealthStatus::Unknown, self.now),
             inspected: false,
+            is_fenced: false,
+            is_suspended: false,
             uncommitted: 0,
             pending: None,
             partitioned: false,
@@ -203,7 +210,9 @@ impl World {
         if member.running.is_some() || member.pending.is_some() {
             return Err("already running".into());
         }
+        (member.is_fenced, member.is_suspended) = (*start == StartMode::Fenced, false);
         if unschedulable {
+            member.running = None;
             member.volume.started = true;
             member.template = Some(template);
             member.pending = Some(now);
@@ -213,7 +222,7 @@ impl World {
         let (wrote, name) = (member.wrote, member.name.clone());
         let placement = match start {
             StartMode::Join { placement, .. } => placement.clone(),
-            StartMode::New { .. } | StartMode::Resume => Placement::default(),
+            StartMode::New { .. } | StartMode::Resume | StartMode::Fenced => Placement::default(),
         };
         let disk = match start {
             StartMode::New { .. } | StartMode::Join { .. } if wrote => return Err("the data is not fresh".into()),
@@ -222,8 +231,8 @@ impl World {
                 return Err("the version of the cluster is incompatible".into());
             }
             StartMode::Join { .. } => Some(self.learner_disk(reference)?),
-            StartMode::Resume if member.disk.is_none() => return Err("no data".into()),
-            StartMode::Resume => None,
+            StartMode::Resume | StartMode::Fenced if member.disk.is_none() => return Err("no data".into()),
+            StartMode::Resume | StartMode::Fenced => None,
         };
         self.schedule(&name, &placement);
         let inherited = self.leader(false).map_or(0, |leader| self.members[leader].damage);

@@ -653,12 +653,20 @@ fn spread(view: &ClusterView<'_>) -> Option<Draft> {
 /// Only if volumes of an earlier cluster with the same name exist.
 fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
     let volumes = &view.state.predecessor.volumes;
-    let message = || {
-        format!(
+    let restored = view.state.journal.provenance.as_ref().and_then(|restored| {
+        let id = crate::ClusterId::parse(restored.cluster_id.as_deref()?)?;
+        volumes.later_writes(id, restored.revision)
+    });
+    let message = || match &restored {
+        Some(later) => format!(
+            "{later}. Keep them until you have those writes, or delete this EtcdCluster and create it again. {}",
+            UseVolumes(volumes)
+        ),
+        None => format!(
             "an earlier cluster of this name left volumes that this one does not use: delete them, or this \
              EtcdCluster and create it again. {}",
             UseVolumes(volumes)
-        )
+        ),
     };
     (!volumes.names.is_empty()).then(|| {
         Draft::new(

@@ -30,10 +30,14 @@ pub(crate) fn duration(step: &Step, state: &ClusterState) -> Duration {
     let copied = if copies { largest_database(state) / COPY_RATE } else { 0 };
 
     let fixed = match step {
-        Step::StartMember { .. } | Step::RestartMember { .. } => 12,
+        Step::StartMember { .. } | Step::RestartMember { .. } | Step::FenceMember { .. } => 12,
         // etcd refuses a new member until all voters have been connected for five seconds.
         Step::AddLearner { .. } | Step::EnableDowngrade { .. } => 5,
-        Step::CreateMember { .. } | Step::StopMember { .. } | Step::RecoverQuorum { .. } | Step::Release { .. } => 2,
+        Step::CreateMember { .. }
+        | Step::StopMember { .. }
+        | Step::SuspendMember { .. }
+        | Step::RecoverQuorum { .. }
+        | Step::Release { .. } => 2,
         Step::Record { .. }
         | Step::Promote { .. }
         | Step::MoveLeader { .. }
@@ -77,7 +81,11 @@ pub fn effects<'a>(steps: impl Iterator<Item = &'a ExpectedStep>) -> Vec<String>
                 disconnects = true
             }
             // Then there is no service, which the steps themselves say.
-            Step::StopMember { .. } | Step::RecoverQuorum { .. } | Step::Release { .. } => return Vec::new(),
+            Step::StopMember { .. }
+            | Step::SuspendMember { .. }
+            | Step::FenceMember { .. }
+            | Step::RecoverQuorum { .. }
+            | Step::Release { .. } => return Vec::new(),
             _ => {}
         }
     }

@@ -224,7 +224,12 @@ impl Expected<'_> {
             | Step::Compact { .. } => {}
             Step::CreateMember { name, create } => self.create(name, create),
             Step::StartMember { member, start } => self.start(member, start),
-            Step::StopMember { member } => self.change(member, |stopped| {
+            Step::FenceMember { member } => self.change(member, |fenced| {
+                run(fenced, now);
+                fenced.is_fenced = true;
+            }),
+            Step::StopMember { member } | Step::SuspendMember { member } => self.change(member, |stopped| {
+                (stopped.is_fenced, stopped.is_suspended) = (false, matches!(step, Step::SuspendMember { .. }));
                 stopped.process = Process::Absent;
                 stopped.report = None;
                 stopped.health = Health::unhealthy("stopped".into(), now);
@@ -429,6 +434,7 @@ impl Expected<'_> {
         let (now, cluster, template) = (self.now, self.cluster, self.template.clone());
         self.change(member, |started| {
             run(started, now);
+            (started.is_fenced, started.is_suspended) = (*start == StartMode::Fenced, false);
             started.data = Data::Present;
             started.volume.started = true;
             started.volume.member_id = started.volume.member_id.or(id);

@@ -30,6 +30,8 @@ pub(crate) fn is_progress(step: &Step) -> bool {
         Step::Record { .. }
         | Step::StartMember { .. }
         | Step::StopMember { .. }
+        | Step::SuspendMember { .. }
+        | Step::FenceMember { .. }
         | Step::AddLearner { .. }
         | Step::MoveLeader { .. }
         | Step::RetireMember { .. }

@@ -54,6 +54,20 @@ pub enum Reason {
         voters: usize,
     },
     Deleting,
+    /// The backups of a deleted cluster may lack its last writes.
+    DeletingUnsaved {
+        why: String,
+    },
+    /// The members of a deleted cluster are being closed to clients.
+    Fencing {
+        until: crate::Timestamp,
+    },
+    /// A deletion waits until these continuous policies have stored the last revision.
+    LastWrites {
+        policies: String,
+        revision: i64,
+        until: crate::Timestamp,
+    },
     /// `SnapshotThenDelete` waits for a verified backup.
     FinalBackup {
         /// No policy of the cluster takes verified backups.
@@ -607,7 +621,9 @@ impl Reason {
             Reason::Hibernating => ConditionReason::Hibernating,
             Reason::VolumeDeleted { .. } => ConditionReason::VolumeDeleted,
             Reason::HibernatedDataLost { .. } => ConditionReason::HibernatedDataLost,
-            Reason::Deleting => ConditionReason::Deleting,
+            Reason::Deleting | Reason::DeletingUnsaved { .. } | Reason::Fencing { .. } | Reason::LastWrites { .. } => {
+                ConditionReason::Deleting
+            }
             Reason::FinalBackup { .. } => ConditionReason::FinalBackup,
             Reason::Bootstrap => ConditionReason::Bootstrap,
             Reason::Restore { .. } => ConditionReason::Restore,
@@ -709,6 +725,24 @@ impl fmt::Display for Reason {
                 losses.join("; ")
             ),
             Reason::Deleting => f.write_str("the cluster is being deleted"),
+            Reason::DeletingUnsaved { why } => write!(
+                f,
+                "the cluster is being deleted, and its backups may lack the last writes, because {why}"
+            ),
+            Reason::Fencing { until } => write!(
+                f,
+                "the cluster is being deleted: its members are closed to clients first, so that its backups get every \
+                 write (given up at {until})"
+            ),
+            Reason::LastWrites {
+                policies,
+                revision,
+                until,
+            } => write!(
+                f,
+                "the cluster is being deleted: waiting until {policies} has stored the last revision, {revision} \
+                 (given up at {until})"
+            ),
             Reason::FinalBackup { no_destination: false } => f.write_str(
                 "deletionPolicy SnapshotThenDelete: waiting for a final verified backup; to skip it, set \
                  deletionPolicy to Retain or Delete",

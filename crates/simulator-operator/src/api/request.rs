@@ -115,6 +115,16 @@ impl ApiRequest {
                 });
                 store.get(&key).ok_or_else(|| ApiError::not_found(&key))?
             }
+            (&Method::PATCH, Some(_)) if kind.plural == "pods" && body["spec"]["containers"].is_array() => {
+                let pod = store.get(&key).ok_or_else(|| ApiError::not_found(&key))?;
+                let (mut patch, changed) = (body.clone(), &body["spec"]["containers"][0]);
+                patch["spec"]["containers"] = pod["spec"]["containers"].clone();
+                let containers = patch["spec"]["containers"].as_array_mut().into_iter().flatten();
+                for container in containers.filter(|container| container["name"] == changed["name"]) {
+                    container["image"] = changed["image"].clone();
+                }
+                store.patch(kind, &key, &patch, manager, subresource)?
+            }
             (&Method::PATCH, Some(_)) => store.patch(kind, &key, body, manager, subresource)?,
             _ => {
                 let message = "the server does not allow this method";

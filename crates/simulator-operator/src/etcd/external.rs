@@ -28,6 +28,7 @@ impl Etcd {
                 volume: key(number),
                 node: format!("host-{number}"),
                 address: format!("10.9.0.{number}"),
+                client_port: super::CLIENT_PORT,
                 peer_url: url(number),
                 tls: None,
                 signs_tokens: false,

@@ -125,7 +125,7 @@ pub(super) fn take(state: &mut State, key: &Key, pod: &Value) -> Result<String, 
         let hosts = [format!("//{}.", process.name), format!("//{}:", process.address)];
         endpoints
             .split(',')
-            .any(|url| hosts.iter().any(|host| url.contains(host)))
+            .any(|url| hosts.iter().any(|host| url.contains(host)) && crate::network::port(url) == process.client_port)
             && !etcd.is_silent(process)
             && etcd.data(process).is_some()
     });

@@ -1,14 +1,16 @@
 //! Kubelets: they run the pods of their node and report their status.
 //!
 //! An image with the tag `missing` cannot be pulled. With the tag `crashes-after-SECONDS`, a member exits that long after each start.
+//! A container is stopped when its image changes to one with an invalid digest.
 
 use super::flaws::{self, Flaw};
 use super::{argument, claim_of, container, jobs};
 use crate::api::admission::{SIDECAR, own_container};
 use crate::api::object::{Key, field, is_deleting, resource_version, secret_data, text, timestamp, uid};
 use crate::checks::{Invariant, updates};
-use crate::etcd::Process;
 use crate::etcd::startup::InitialCluster;
+use crate::etcd::{CLIENT_PORT, Process};
+use crate::network::port;
 use crate::tls::CertificateSet;
 use crate::world::State;
 use quorate::system::clock::{self, Instant};
@@ -89,6 +91,8 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
         let waiting = json!({"waiting": {"reason": "ImagePullBackOff", "message": "Back-off pulling image"}});
         let status = json!({"name": container(pod)["name"], "state": waiting});
         state.store.edit(key, |pod| set_container_status(pod, status));
+    } else if has_invalid_image(pod) {
+        stop_container(state, key, id);
     } else if super::recorder::is_recorder(pod) {
         super::recorder::run(state, key, pod, &record.address);
     } else if pod["metadata"]["labels"]["quorate.dev/role"] != "member" {
@@ -114,6 +118,22 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
             Some(Flaw::NeverReady | Flaw::CrashesLater | Flaw::Slow) | None => start_member(state, key, pod, &record),
         }
     }
+}
+
+fn has_invalid_image(pod: &Value) -> bool {
+    let digest = text(container(pod), "/image").split_once('@');
+    digest.is_some_and(|(_, digest)| !digest.starts_with("sha256:") || digest.contains('@'))
+}
+
+fn stop_container(state: &mut State, key: &Key, id: &str) {
+    state.etcd.processes.remove(id);
+    state.store.edit(key, |pod| {
+        let mut status = container_status(pod).clone();
+        (status["name"], status["ready"]) = (json!("etcd"), json!(false));
+        status["state"] = json!({"waiting": {"reason": "InvalidImageName"}});
+        pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
+        set_container_status(pod, status);
+    });
 }
 
 /// Checks on a running member.
@@ -220,6 +240,7 @@ fn start_member(state: &mut State, key: &Key, pod: &Value, record: &PodRecord) {
         volume: uid(&claim).to_owned(),
         node: text(pod, "/spec/nodeName").to_owned(),
         address: record.address.clone(),
+        client_port: argument(pod, "--listen-client-urls").map_or(CLIENT_PORT, port),
         peer_url: argument(pod, "--initial-advertise-peer-urls")
             .unwrap_or_default()
             .to_owned(),

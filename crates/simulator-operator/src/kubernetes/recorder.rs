@@ -6,22 +6,23 @@ use crate::api::object::Key;
 use crate::api::object::{text, timestamp};
 use crate::etcd::Etcd;
 use crate::etcd::data::{DataDir, EntryKind};
-use crate::world::State;
+use crate::world::{State, World};
 use archive::{Segment, TimelineId};
 use quorate::api::schedule::parse_rfc3339;
+use quorate::backup::continuous::report::Known;
 use quorate::etcd_client::api::Stream;
 use quorate::planner::ClusterId;
 use quorate::planner::resolver::Defect;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 /// The timeline of one cluster id.
 #[derive(Debug, Clone)]
 pub struct Archive {
     /// The start of the keys of its segments.
     directory: String,
-    data: DataDir,
+    pub data: DataDir,
     since: String,
     time: String,
     /// The segment with this revision is damaged.
@@ -77,7 +78,7 @@ pub(super) fn is_recorder(pod: &Value) -> bool {
     pod["spec"]["restartPolicy"] == "Always" && argument(pod, "--object").is_some()
 }
 
-/// Reports the pod as running, and archives the writes of every cluster.
+/// Reports the pod as running, and archives the writes of every cluster that listens on the port that it knows.
 pub(super) fn run(state: &mut State, key: &Key, pod: &Value, address: &str) {
     if text(pod, "/status/phase") != "Running" {
         let container = json!({"name": "backup", "restartCount": 0, "ready": true, "image": "", "imageID": "", "state": {"running": {}}});
@@ -85,10 +86,12 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value, address: &str) {
             pod["status"] = json!({"phase": "Running", "podIP": address, "containerStatuses": [container]})
         });
     }
+    let follows_fence = state.kubernetes.fenced_recorders.contains(address);
     let (etcd, time) = (&mut state.etcd, timestamp(state.store.now()));
     let leaders = etcd
         .leaders
         .keys()
+        .filter(|cluster| etcd.is_open(**cluster) != follows_fence)
         .filter_map(|cluster| etcd.pod_data(etcd.leader(*cluster)?).cloned());
     for data in leaders.filter(|_| !etcd.store_down).collect::<Vec<_>>() {
         let known = etcd.archives.get(&data.cluster_id);
@@ -152,7 +155,7 @@ fn report(etcd: &Etcd) -> Value {
 }
 
 /// A connection to the recorder with this address, which responds to one request.
-pub fn connect(state: &State, address: &str) -> Option<Box<dyn Stream>> {
+pub fn connect(state: &State, world: &World, address: &str) -> Option<Box<dyn Stream>> {
     let is_reachable = |pod: &Value| {
         text(pod, "/status/podIP") == address && !state.etcd.partitioned_nodes.contains(text(pod, "/spec/nodeName"))
     };
@@ -163,13 +166,34 @@ pub fn connect(state: &State, address: &str) -> Option<Box<dyn Stream>> {
         .find(|(_, pod)| is_recorder(pod) && is_reachable(pod))?;
     let body = report(&state.etcd).to_string();
     let (client, mut server) = tokio::io::duplex(1 << 16);
+    let (world, address) = (world.clone(), address.to_owned());
     tokio::spawn(async move {
+        let Some(known) = read_request(&mut server).await else {
+            return;
+        };
+        if known.fenced.is_empty() {
+            world.lock().kubernetes.fenced_recorders.remove(&address);
+        } else {
+            world.lock().kubernetes.fenced_recorders.insert(address);
+        }
         let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
-        if server.read_u8().await.is_ok() && server.write_all(response.as_bytes()).await.is_ok() {
+        if server.write_all(response.as_bytes()).await.is_ok() {
             let _ = server.read_to_end(&mut Vec::new()).await;
         }
     });
     Some(Box::new(client))
+}
+
+/// Reads until the body is complete JSON.
+async fn read_request(stream: &mut DuplexStream) -> Option<Known> {
+    let mut request = Vec::new();
+    while stream.read_buf(&mut request).await.ok()? > 0 {
+        let text = String::from_utf8_lossy(&request);
+        if let Some(Ok(known)) = text.split_once("\r\n\r\n").map(|(_, body)| serde_json::from_str(body)) {
+            return Some(known);
+        }
+    }
+    None
 }
 
 /// The data of a snapshot with the archive replayed on top.

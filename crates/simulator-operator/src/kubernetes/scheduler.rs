@@ -12,13 +12,13 @@ use std::sync::Arc;
 pub const ZONE: &str = "topology.kubernetes.io/zone";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// The number of pods on each node that is ready and schedulable.
+/// The number of pods on each node that is ready.
 type Load = BTreeMap<String, usize>;
 
 /// Assigns one pod of each namespace to a node.
 pub fn schedule(state: &mut State) {
     let nodes = state.store.list("nodes", None).into_iter();
-    let ready = nodes.filter(|(_, node)| is_schedulable(node));
+    let ready = nodes.filter(|(_, node)| is_ready(node));
     let mut load: Load = ready.map(|(key, _)| (key.name, 0)).collect();
     let pods = state.store.list("pods", None);
     for (_, pod) in &pods {
@@ -53,8 +53,12 @@ pub fn schedule(state: &mut State) {
     }
 }
 
+fn is_ready(node: &Value) -> bool {
+    text(node, "/status/conditions/0/status") == "True"
+}
+
 pub fn is_schedulable(node: &Value) -> bool {
-    text(node, "/status/conditions/0/status") == "True" && node["spec"]["unschedulable"] != json!(true)
+    is_ready(node) && node["spec"]["unschedulable"] != json!(true)
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -129,7 +133,10 @@ fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Re
     let anti_affinity = &pod["spec"]["affinity"]["podAntiAffinity"];
     let avoided = &anti_affinity["preferredDuringSchedulingIgnoredDuringExecution"][0]["podAffinityTerm"];
     let constraints = || items(&pod["spec"]["topologySpreadConstraints"]);
+    let tolerates_cordon =
+        items(&pod["spec"]["tolerations"]).any(|one| one["key"] == "node.kubernetes.io/unschedulable");
     let nodes = load.keys().map(|name| (name, node_of(name)));
+    let nodes = nodes.filter(|(_, node)| tolerates_cordon || is_schedulable(node));
     let possible = nodes.filter(|(name, node)| {
         meets_affinity(&volume["spec"]["nodeAffinity"]["required"], node) && has_room(state, name, pod)
     });

@@ -22,7 +22,9 @@ impl HttpConnector for Transport {
 
 #[async_trait]
 impl HttpService for Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let conditioned = super::exclusive::add_condition(&mut request).await;
+        conditioned.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let is_listing = parameters.any(|parameter| matches!(parameter, "list-type=2" | "comp=list"));
         let response = self.send(request.map(|body| body.map_err(Into::into).boxed())).await;

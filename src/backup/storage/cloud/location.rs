@@ -12,6 +12,7 @@ use object_store::client::HttpConnector;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 
+use super::exclusive::Exclusive;
 use super::metadata::MetadataIdentity;
 use super::user::{self, Configured};
 use super::{Container, Service, errors};
@@ -138,7 +139,15 @@ impl CloudContext<'_> {
             None => self.azure_without_secret(&builder, &written.account)?,
         };
         let name = format!("{}/{}", written.account, written.container);
-        container((builder.build(), origin), Service::Azure, &name)
+        let store = builder.build();
+        let exclusive = store.as_ref().ok().map(|store| Exclusive {
+            account: written.account.clone(),
+            credentials: Arc::clone(store.credentials()),
+        });
+        Ok(Container {
+            exclusive,
+            ..container((store, origin), Service::Azure, &name)?
+        })
     }
 
     /// Adds credentials to `builder` if the destination names no Secret. Also returns their origin, for error messages.
@@ -220,5 +229,6 @@ fn container(
         service,
         uri: format!("{}://{name}/", service.scheme()),
         credentials_origin,
+        exclusive: None,
     })
 }

@@ -3,12 +3,13 @@
 //! Invariant: a server or credentials that cannot list versions have no hidden objects. An outage is an error, and
 //! so is a listing that cannot be continued.
 
+use aws_sdk_s3::error::ProvideErrorMetadata;
 use aws_sdk_s3::operation::list_object_versions::ListObjectVersionsOutput;
 use aws_sdk_s3::primitives::DateTime;
 use aws_sdk_s3::types::ObjectVersion;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Bucket;
+use super::{Bucket, download};
 use crate::backup::storage::store::{Error, ErrorCause, Reader};
 
 const LISTING_VERSIONS: &str = "listing the versions of";
@@ -88,6 +89,22 @@ impl VersionPage {
     }
 }
 
+/// Whether a response shows that versions can never be listed. The statuses 400 and 403 also report timeouts, expired
+/// tokens and skewed clocks, so they need a known code.
+fn is_unsupported(status: u16, code: &str) -> bool {
+    match status {
+        // Some servers ignore the parameter, and return another document.
+        200 => code.is_empty(),
+        400 => matches!(
+            code,
+            "NotImplemented" | "NotSupported" | "UnsupportedOperation" | "InvalidArgument" | "InvalidRequest"
+        ),
+        403 => matches!(code, "" | "AccessDenied" | "Forbidden"),
+        404 | 405 | 501 => true,
+        _ => false,
+    }
+}
+
 impl Bucket {
     /// `None` if versions cannot be listed.
     async fn page_of_versions(
@@ -102,11 +119,16 @@ impl Bucket {
             .set_version_id_marker(position.version.clone());
         match Box::pin(request.set_max_keys(entries_max).send()).await {
             Ok(page) => Ok(Some(page)),
-            Err(error) => match error.raw_response().map(|response| response.status().as_u16()) {
-                // Some servers ignore the parameter, and return another document.
-                Some(200 | 400 | 403..=405 | 501) if position.key.is_none() => Ok(None),
-                _ => Err(self.error(LISTING_VERSIONS, prefix, error)),
-            },
+            Err(error) => {
+                // Any other error, such as a response that was cut, says nothing about the server's abilities.
+                let response = error.as_service_error().and(error.raw_response());
+                let status = response.map(|response| response.status().as_u16());
+                let code = error.code().unwrap_or_default();
+                if position.key.is_none() && status.is_some_and(|status| is_unsupported(status, code)) {
+                    return Ok(None);
+                }
+                Err(self.error(LISTING_VERSIONS, prefix, error))
+            }
         }
     }
 
@@ -154,8 +176,9 @@ impl Bucket {
 
     async fn get_version(&self, key: &str, version: Option<String>) -> Result<Option<Reader>, Error> {
         let request = self.client.get_object().bucket(&self.name).key(key);
-        match request.set_version_id(version).send().await {
-            Ok(object) => Ok(Some(Box::pin(object.body.into_async_read()))),
+        let request = request.set_version_id(version);
+        match request.clone().send().await {
+            Ok(object) => Ok(Some(download::reader(request, object))),
             Err(error)
                 if error
                     .raw_response()
@@ -188,5 +211,22 @@ impl Bucket {
             }
             Err(error) => Err(error),
         }
+    }
+}
+
+#[test]
+fn passing_errors_do_not_hide_versions() {
+    for (status, code) in [(403, "AccessDenied"), (501, "NotImplemented"), (400, "InvalidArgument")] {
+        assert!(is_unsupported(status, code), "{code}");
+    }
+    for (status, code) in [
+        (400, "RequestTimeout"),
+        (400, "ExpiredToken"),
+        (400, ""),
+        (403, "RequestTimeTooSkewed"),
+        (200, "InternalError"),
+        (503, "SlowDown"),
+    ] {
+        assert!(!is_unsupported(status, code), "{status} {code}");
     }
 }

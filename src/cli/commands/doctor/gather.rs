@@ -40,7 +40,7 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
         ..Facts::default()
     };
     let mut api_server_cas = Vec::new();
-    let members = match selection.endpoints()? {
+    let members = match selection.endpoints(options.cluster.as_deref())? {
         Some(endpoints) => {
             facts.name = endpoints.urls.join(",");
             endpoints.connect().await

@@ -54,6 +54,8 @@ pub(super) struct Sources {
     pub live: Result<Live, String>,
     /// A continuous backup is known, or the user has asked for the backups.
     pub has_archive: bool,
+    /// A cluster or endpoints are selected, whether they can be read or not.
+    has_members: bool,
     prefers_stored: bool,
     stored: Stored,
 }
@@ -105,10 +107,12 @@ impl Sources {
             .transpose()?;
         let chosen = pod::chosen_cluster(options.cluster_id.as_deref())?;
 
+        let requested_id = chosen.anchor();
         let mut sources = Sources {
             filter,
             live: Err("no cluster was named".to_owned()),
             has_archive: given.is_some() || options.stored,
+            has_members: false,
             prefers_stored: given.is_some() || options.stored,
             stored: given
                 .map(|location| Stored::of_location(location, chosen.clone()))
@@ -119,7 +123,8 @@ impl Sources {
             return Ok(sources);
         }
 
-        let members = match selection.endpoints()? {
+        sources.has_members = true;
+        let members = match selection.endpoints(cluster)? {
             Some(endpoints) => Ok(endpoints.connect().await),
             None => {
                 let backend = selection.backend().await?;
@@ -135,6 +140,9 @@ impl Sources {
         let live = async { Live::connect(members?, &sources.filter).await };
         // Unreachable members are not an error yet, because the stores may have the requested history.
         sources.live = live.await.map_err(describe::error);
+        // The members have only the history of their own cluster id.
+        let live_id = sources.live.as_ref().ok().map(|live| live.cluster_id);
+        sources.prefers_stored |= requested_id.is_some_and(|id| Some(id) != live_id);
         Ok(sources)
     }
 
@@ -183,11 +191,21 @@ impl Sources {
             .await
     }
 
+    /// The state at a target, from the backups if the user has asked for them.
     pub async fn state(&mut self, target: Target) -> anyhow::Result<State> {
+        self.read_state(target, self.prefers_stored).await
+    }
+
+    /// The state of the members, or else the latest stored one.
+    pub async fn present(&mut self) -> anyhow::Result<State> {
+        self.read_state(Target::Latest, !self.has_members).await
+    }
+
+    async fn read_state(&mut self, target: Target, prefers_stored: bool) -> anyhow::Result<State> {
         let file = scratch()?;
         let live = match target {
             Target::Time(_) => Err(anyhow!("the live history has no timestamps")),
-            Target::Revision(_) if self.prefers_stored => Err(anyhow!("the backups were requested")),
+            _ if prefers_stored => Err(anyhow!("the backups were requested")),
             Target::Revision(revision) => self.append_live(&file, None, Some(revision)).await,
             Target::Latest => self.append_live(&file, None, None).await,
         };
@@ -195,7 +213,7 @@ impl Sources {
             Ok(()) => file,
             Err(error) => {
                 let why = describe::error(error);
-                if target == Target::Latest && !self.prefers_stored {
+                if target == Target::Latest && !prefers_stored {
                     eprintln!("warning: {why}");
                 }
                 self.stored(Span::At(target))

@@ -133,7 +133,8 @@ impl Stored {
         };
         // The user has named one snapshot, so there is nothing to resolve.
         if let Some((location, key)) = &self.file {
-            return Ok(query::read_file(location, key, target, Writer::new(filter, out.try_clone()?)?).await?);
+            let (id, writer) = (self.subject.anchor(), Writer::new(filter, out.try_clone()?)?);
+            return Ok(query::read_file(location, key, id, target, writer).await?);
         }
         if self.stores.is_empty() {
             bail!("there is no EtcdBackup; --source can name backups");

@@ -106,9 +106,20 @@ fn must_be_restorable(known: &KnownCluster) -> anyhow::Result<()> {
         ) => {
             bail!("{name} is {phase}: only a running cluster can be restored in place")
         }
-        _ if known.status.recovery.as_ref().is_some_and(|recovery| recovery.acting) => {
-            bail!("a restore of {name} is in progress")
-        }
+        _ => must_not_be_recovering(known),
+    }
+}
+
+/// A rollback is a way out of a stalled recovery, which stays as it is until the rollback is approved.
+fn must_not_be_recovering(known: &KnownCluster) -> anyhow::Result<()> {
+    let mut conditions = known.status.conditions.iter();
+    let is_stalled = conditions.any(|known| known.kind == ConditionType::Stalled && known.is_true());
+    match known.status.recovery.as_ref().filter(|recovery| recovery.acting) {
+        Some(recovery) if recovery.request.is_some() => bail!("a restore of {} is in progress", known.name),
+        Some(_) if !is_stalled => bail!(
+            "{} is recovering from the loss of its quorum: run the command again once that has finished or stalled",
+            known.name
+        ),
         _ => Ok(()),
     }
 }
@@ -208,6 +219,8 @@ fn is_migrating(known: &KnownCluster) -> bool {
 fn refusal<'a>(known: &'a KnownCluster, hash: Option<&str>) -> Option<&'a str> {
     if let (Some(offer), Some(hash)) = (&known.status.recovery, hash)
         && offer.hash != hash
+        // A stalled recovery is reported until the operator has read the approval.
+        && !(offer.acting && offer.request.is_none())
     {
         return Some(&offer.plan);
     }

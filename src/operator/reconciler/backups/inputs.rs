@@ -1,6 +1,6 @@
 //! The cluster information that a backup job needs. Both runtimes derive it here from the published status.
 
-use crate::api::status::EtcdClusterStatus;
+use crate::api::status::{ClusterPhase, EtcdClusterStatus};
 use crate::planner::backup::Provenance;
 use crate::planner::resolver::{Identity, Link};
 use crate::planner::{ClusterId, Timestamp};
@@ -16,6 +16,10 @@ pub struct JobInputs {
     pub undecided: Vec<u64>,
     /// The names of the members that may provide a snapshot.
     pub voters: Vec<String>,
+    /// The cluster is being deleted, and waits for its last writes to be stored.
+    pub is_deleting: bool,
+    /// Those of `voters` that listen on the fence's port. Only the runtime knows them.
+    pub fenced: Vec<String>,
 }
 
 impl JobInputs {
@@ -33,6 +37,8 @@ impl JobInputs {
             restored: status.restored.clone(),
             undecided: undecided.collect(),
             voters: voters.map(|member| member.name.clone()).collect(),
+            is_deleting: status.phase == Some(ClusterPhase::Deleting.to_string()),
+            fenced: Vec::new(),
         }
     }
 

@@ -410,7 +410,7 @@ fn record_failure(
 
 /// Sets a condition. Its time stays unless its status or its reason changes. Text is accepted for the types and reasons
 /// that a job has reported, because it may run another release.
-pub(super) fn set_condition(
+pub(crate) fn set_condition(
     status: &mut EtcdBackupStatus,
     kind: impl AsRef<str>,
     value: ConditionStatus,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Prunes and creates backups, runs the recorder and the probe, and publishes the status. A policy that is being
-/// deleted runs neither the recorder nor the probe. Returns the requeue interval.
+/// deleted runs no probe, and its recorder only for a cluster that is being deleted too. Returns the requeue interval.
 pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Result<Duration, Error> {
     let now = runtime.now();
     let mut status = object.status.clone().unwrap_or_default();
@@ -39,12 +39,13 @@ pub(super) async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup)
     replace_outdated(runtime, object, &children).await?;
 
     let inputs = runtime.inputs(object).unwrap_or_default();
+    let saves_last_writes = inputs.is_deleting;
     let facts = Facts::new(object, &policy, &children, inputs, obstacle, now);
     for name in facts.expired() {
         runtime.prune(object, name).await?;
     }
 
-    let (next_report, event) = if facts.is_deleting() {
+    let (next_report, event) = if facts.is_deleting() && !saves_last_writes {
         (None, None)
     } else {
         recorder::reconcile(runtime, object, &policy, &facts.runs, &mut status).await?

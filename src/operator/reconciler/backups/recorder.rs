@@ -72,9 +72,10 @@ pub(super) async fn reconcile<R: BackupRuntime>(
         return Ok((Some(R::REPORT_INTERVAL / URGENCY), None));
     };
 
-    // The recorder is queried more often while its problem is new.
+    // The recorder is queried more often while its problem is new, or a deletion waits for it.
     let is_new = parse_rfc3339(&before.last_transition_time).is_some_and(|since| now.since(since) < URGENT_FOR);
-    let interval = R::REPORT_INTERVAL / if !before.is_true() && is_new { URGENCY } else { 1 };
+    let is_urgent = (!before.is_true() && is_new) || is_cluster_deleting(runtime, object);
+    let interval = R::REPORT_INTERVAL / if is_urgent { URGENCY } else { 1 };
     let observed = object
         .archive()
         .and_then(|archive| parse_rfc3339(archive.observed_at.as_ref()?));
@@ -137,6 +138,10 @@ pub(super) async fn reconcile<R: BackupRuntime>(
     let event = new_gap(object.archive(), archive).or(failure);
     set_condition(status, ConditionType::Archiving, value, &reason, &message, now);
     Ok((Some(interval), event))
+}
+
+fn is_cluster_deleting(runtime: &impl BackupRuntime, policy: &EtcdBackup) -> bool {
+    runtime.inputs(policy).is_some_and(|inputs| inputs.is_deleting)
 }
 
 /// Whether the condition reports a failure, as opposed to a caveat or a wait.
@@ -283,7 +288,8 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
         ),
         JobState::Running | JobState::Verifying if !job.terminating => {
             let report = runtime.report(object, known(runtime, object, runs)).await;
-            if job.attempt.input_hash == input_hash {
+            // The Secrets may be deleted together with the cluster, so that no other recorder could start.
+            if job.attempt.input_hash == input_hash || is_cluster_deleting(runtime, object) {
                 return Ok(report
                     .map(Box::new)
                     .map_or_else(|why| Response::Missing(why.to_string()), Response::Report));
@@ -352,8 +358,15 @@ fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Kno
             .filter(|child| child.metadata.name.as_ref() == Some(name));
         named.any(|child| child.spec.destination.is_same_place(&destination))
     };
-    let identity = runtime.inputs(object).and_then(|inputs| inputs.identity());
+    let inputs = runtime.inputs(object).unwrap_or_default();
+    let identity = inputs.identity();
     Known {
+        // While any member is open to clients, the Service leads to it.
+        fenced: if inputs.fenced == inputs.voters {
+            inputs.fenced
+        } else {
+            Vec::new()
+        },
         verify_interval: convert::verify_interval(object).unwrap_or_default(),
         time: Some(runtime.now()),
         identity: identity.filter(|identity| identity.uid.is_some()),

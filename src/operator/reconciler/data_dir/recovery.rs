@@ -4,11 +4,13 @@
 //! previous member that comes back. Last, a directory with a new log takes the place of the old one.
 //!
 //! Invariants:
-//! 1. The database changes only by commits, and always has a name in `data` or `data.after`. So no crash loses a key.
+//! 1. The database changes only by commits, and always has a name below `data`. So no crash loses a key.
 //! 2. The revisions are recorded before the database gets its new identity. From then on, the old log is not used.
 //! 3. However often a recovery is retried, the cluster starts at the recorded revision.
+//! 4. The survivor's revision is read before a server runs on it. Leases expire in that server, which adds revisions
+//!    that would hide later writes in a store.
 
-use super::{Copies, DataDir, Error, NEW_DATA, NewMember, RevisionFloor, SNAPSHOT};
+use super::{Copies, DataDir, Error, NewMember, RevisionFloor, SNAPSHOT, json, text};
 use crate::etcd_client::{Connections, ServerError};
 use crate::system::{files, process};
 use std::path::{Path, PathBuf};
@@ -19,6 +21,16 @@ use std::time::Duration;
 const SERVES_ALONE: Duration = Duration::from_secs(300);
 /// The time that the member gets to close its files.
 const STOP_GRACE: Duration = Duration::from_secs(30);
+
+/// The directory `member` while it is being replaced, and where it belongs. Earlier releases replaced all of `data`.
+const MOVED: [(&str, &str); 2] = [("data.before", "data"), ("data/recovery/before", "data/member")];
+
+/// Whether a recovery was interrupted after it moved the data in `root` away.
+pub fn is_being_replaced(root: &Path) -> bool {
+    MOVED
+        .iter()
+        .any(|(moved, place)| root.join(moved).is_dir() && !root.join(place).exists())
+}
 
 /// Loopback ports that no client knows.
 #[derive(Debug, Clone, Copy)]
@@ -48,40 +60,58 @@ impl DataDir {
         ports: PrivatePorts,
         copies: &Copies,
     ) -> Result<Option<Recovered>, Error> {
-        let (data, before, after) = (self.data(), self.file("data.before"), self.file(NEW_DATA));
-        let (after_mark, data_mark) = (self.file("data.after.mark"), self.file("recovered"));
-        let is_marked =
-            |file: &Path| -> Result<bool, Error> { Ok(files::read(file)?.is_some_and(|text| text == hash.as_bytes())) };
-        // It has the hash in its name, so that the result of an earlier recovery is never read.
+        let (member_dir, work, mark) = (self.data().join("member"), self.work_dir(), self.file("recovered"));
+        // These have the hash in their names, so that the results of an earlier recovery are never read.
         let result = self.file(&format!("recovered-{hash}.json"));
+        let revision_at_loss = self.file(&format!("revision-{hash}.json"));
 
-        // An earlier attempt may have crashed after it completed the new directory. That directory is then still
-        // `data.after`, or has already become `data`.
-        let has_new_data = is_marked(&data_mark)? || (is_marked(&after_mark)? && (after.exists() || data.exists()));
-        if !has_new_data {
-            // An attempt crashed between the two renames below, and left no new directory for this recovery.
-            if !data.exists() && before.exists() {
-                files::rename(&before, &data)?;
+        // Until the mark is written, every attempt starts over with the database, whichever directory has it.
+        if files::read(&mark)?.is_none_or(|text| text != hash.as_bytes()) {
+            for (moved, place) in MOVED.map(|(moved, place)| (self.file(moved), self.file(place))) {
+                if moved.is_dir() && !place.exists() {
+                    files::rename(&moved, &place)?;
+                }
             }
-            files::remove(&after_mark)?;
             self.make_room(copies).await?;
-            self.create_new_data(member, above_revision, ports, &result).await?;
-            files::write(&after_mark, hash.as_bytes())?;
+            let at_loss = self.revision_at_loss(&revision_at_loss, &result).await?;
+            self.create_new_data(member, above_revision, at_loss, ports, &result)
+                .await?;
+            files::rename(&member_dir, &work.join("before"))?;
+            files::rename(&work.join("after/member"), &member_dir)?;
+            files::write(&mark, hash.as_bytes())?;
         }
 
-        if is_marked(&after_mark)? && after.exists() {
-            // `data` is missing after a crash between these two renames.
-            if data.exists() {
-                files::remove(&before)?;
-                files::rename(&data, &before)?;
-            }
-            files::rename(&after, &data)?;
-        }
-        files::write(&data_mark, hash.as_bytes())?;
-
-        files::remove(&after_mark)?;
-        files::remove(&before)?;
+        self.remove_work_files()?;
+        files::remove(&revision_at_loss)?;
         Ok(files::read_json(&result)?)
+    }
+
+    fn work_dir(&self) -> PathBuf {
+        self.data().join("recovery")
+    }
+
+    fn remove_work_files(&self) -> Result<(), Error> {
+        // Earlier releases used the last two.
+        for path in [self.work_dir(), self.file("data.before"), self.file("data.after.mark")] {
+            files::remove(&path)?;
+        }
+        Ok(())
+    }
+
+    /// The revision that the survivor's log leads to, as the first attempt has recorded it in `file`. `None` if the
+    /// log cannot be evaluated without a server, or if `result` has the revisions already.
+    async fn revision_at_loss(&self, file: &Path, result: &Path) -> Result<Option<i64>, Error> {
+        if file.exists() || result.exists() {
+            return Ok(files::read_json(file)?.flatten());
+        }
+        let mut arguments = vec!["revision".to_owned(), text(&self.database())];
+        // Upstream etcd drops the entries that are not known to be committed.
+        if self.programs.etcdutl == self.programs.inspector {
+            arguments.push("--uncommitted".to_owned());
+        }
+        let revision: Option<i64> = json(&self.programs.inspector, &arguments).await?;
+        files::write_json(file, &revision)?;
+        Ok(revision)
     }
 
     fn database(&self) -> PathBuf {
@@ -91,6 +121,7 @@ impl DataDir {
     /// Deletes what earlier attempts have left.
     async fn make_room(&self, copies: &Copies) -> Result<(), Error> {
         self.prepare_restore()?;
+        self.remove_work_files()?;
         copies.remove_partial()?;
 
         // A copy is dispensable only if the log and the database are still intact.
@@ -106,6 +137,7 @@ impl DataDir {
         &self,
         member: &NewMember,
         above_revision: i64,
+        revision_at_loss: Option<i64>,
         ports: PrivatePorts,
         result: &Path,
     ) -> Result<(), Error> {
@@ -128,14 +160,19 @@ impl DataDir {
         let recovered = recorded.unwrap_or(Recovered {
             // The database shows too low a revision if a compaction has removed its last record. A key space without
             // any record is at revision 1.
-            revision: revision.max(reported_revision).max(1),
+            revision: revision
+                .max(reported_revision)
+                .min(revision_at_loss.unwrap_or(i64::MAX))
+                .max(1),
             start_revision: revision.saturating_add(floor.bump_from(revision)),
         });
         files::write_json(result, &recovered)?;
 
         // etcdutl deletes its input if it fails, so it gets a hard link to the database. A file system without hard
         // links needs a copy.
-        let link = self.file(SNAPSHOT);
+        let work = self.work_dir();
+        files::make_directory(&work)?;
+        let link = work.join(SNAPSHOT);
         if let Err(error) = std::fs::hard_link(&database, &link) {
             tracing::warn!(%error, "cannot link the database, so it is copied");
             tokio::fs::copy(&database, &link)
@@ -146,7 +183,8 @@ impl DataDir {
         let bump = recovered.start_revision - revision;
         // Unlike a snapshot, a member's database has no hash at its end.
         let skip_hash_check = true;
-        self.create_data(&link, member, bump, skip_hash_check).await?;
+        self.create_data(&link, &work.join("after"), member, bump, skip_hash_check)
+            .await?;
         Ok(files::remove(&link)?)
     }
 

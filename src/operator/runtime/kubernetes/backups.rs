@@ -4,7 +4,7 @@
 //! pod     the manifest of a job's pod (pure)      job      what that pod shows (pure)
 //! origin  the members that a job reads from       login    how a pod logs in to them (pure)
 //! report  queries the pod of a recorder           ingress  the NetworkPolicy of a recorder
-//! last    keeps the policy for a cluster's last backup (pure)
+//! last    keeps the policy for a cluster's last writes (pure)
 //! trial   whether the pod of a policy's next backup can start
 //! ```
 //! Invariant: a status is written with the resource version that it is based on.
@@ -248,7 +248,7 @@ impl<'a> KubernetesBackups<'a> {
         }
     }
 
-    /// Whether a policy is still needed for the last backup of its cluster.
+    /// Whether a policy is still needed for the last writes of its cluster.
     async fn must_stay(&self, policy: &EtcdBackup) -> Result<bool, Error> {
         let cluster = cluster_of(policy).and_then(|key| self.context.clusters.get(&key));
         let must_stay = last::must_stay(policy, cluster.as_deref(), self.now());
@@ -345,9 +345,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     fn inputs(&self, object: &EtcdBackup) -> Option<JobInputs> {
-        Some(origin::inputs(
-            self.context.clusters.get(&cluster_of(object)?)?.as_ref(),
-        ))
+        Some(self.inputs_of(self.context.clusters.get(&cluster_of(object)?)?.as_ref()))
     }
 
     fn volume_claimant(&self, policy: &EtcdBackup) -> Option<String> {

@@ -10,6 +10,7 @@
 
 mod chores;
 mod resize;
+mod suspension;
 mod unbound_claims;
 mod volumes;
 
@@ -42,6 +43,12 @@ pub(super) fn creation_error(error: kube::Error) -> Error {
         return Error::QuotaExceeded(Failure::Api(error).to_string());
     }
     error.into()
+}
+
+/// How long it may take until a kubelet reports that it has stopped a pod's containers.
+fn stop_timeout(pod: &Pod) -> Duration {
+    let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    Duration::from_secs(grace.map_or(30, i64::unsigned_abs)) + REPORT_DELAY
 }
 
 /// Works on the pods and volumes of one cluster's members.
@@ -106,8 +113,18 @@ impl Members<'_> {
     pub(super) async fn start(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
         let pods: Api<Pod> = self.writer.api();
         let present = pods.list(&pods::of_member(member)).await?;
-        for pod in present.items.into_iter().filter(|pod| self.observer.is_ours(pod)) {
-            let ended = containers::have_all_ended(&pod) || containers::termination(&pod, containers::JOB).is_some();
+        let mut kept = None;
+        for pod in present {
+            if !self.observer.is_ours(&pod) {
+                continue;
+            }
+            if *start == StartMode::Resume && self.keeps_pod(&pod).await {
+                kept = Some(pod);
+                continue;
+            }
+            let ended = containers::have_all_ended(&pod)
+                || containers::termination(&pod, containers::JOB).is_some()
+                || pods::is_suspended(&pod);
             // A job that still runs belongs to an abandoned recovery and can be deleted. A running member must stay.
             if !ended && !pods::is_data_job(&pod) {
                 return Err(Error::refused(format!(
@@ -121,11 +138,19 @@ impl Members<'_> {
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
         }
 
+        let is_recovered = state.recovering.is_some();
         self.save_volume(member, state).await?;
+        if let Some(pod) = kept {
+            return self.resume(&pod).await;
+        }
         // A resize that failed for the previous pod may be tried again for the new one.
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
 
         let mut pod = self.observer.render.pod(member, start);
+        if is_recovered && let Some(spec) = &mut pod.spec {
+            let tolerations = self.observer.tolerations_for_recovery(member).await?;
+            spec.tolerations.get_or_insert_default().extend(tolerations);
+        }
         // `apart_from` (the members whose nodes to avoid) is set only for a move. If the new pod tolerates the taints
         // of a drain, it could be scheduled on the very node that is being drained.
         if matches!(start, StartMode::Join { placement, .. } if !placement.apart_from.is_empty())
@@ -178,13 +203,7 @@ impl Members<'_> {
         let Some(pod) = self.delete_pod(member).await? else {
             return Ok(());
         };
-        let grace = pod
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.termination_grace_period_seconds)
-            .unwrap_or(30);
-        let grace = Duration::from_secs(u64::try_from(grace).unwrap_or(30));
-        self.wait_until_gone(&pod, grace + REPORT_DELAY).await
+        self.wait_until_gone(&pod, stop_timeout(&pod)).await
     }
 
     /// Requests the deletion of a member's pod. Returns the pod, if it existed.

@@ -8,8 +8,8 @@
 //!    the cluster's record.
 
 pub use crate::api::keys::{
-    CLUSTER, CLUSTER_UID, DATA_FINALIZER, INITIAL_CLUSTER, INITIAL_STATE, JOB_OF, MEMBER, RELEASE, REQUESTED_CLASS,
-    RESIZED, RETIRED, ROLE, SHAPE, TEMPLATE, TRIAL_IMAGE, VOLUME, WORK_GATE,
+    CLUSTER, CLUSTER_UID, DATA_FINALIZER, FENCED, INITIAL_CLUSTER, INITIAL_STATE, JOB_OF, MEMBER, RELEASE,
+    REQUESTED_CLASS, RESIZED, RETIRED, ROLE, SHAPE, SUSPENDED, TEMPLATE, TRIAL_IMAGE, VOLUME, WORK_GATE,
 };
 use crate::operator::reconciler::certificates::{PEER, Side};
 use crate::operator::reconciler::member_names::suffix;
@@ -38,6 +38,8 @@ pub const CLIENT_PORT: i32 = 2379;
 pub const PEER_PORT: i32 = 2380;
 /// Serves metrics and health, no data.
 pub const METRICS_PORT: i32 = 2381;
+/// Takes the place of the client port while a cluster is being deleted. Only the operator and its jobs use it.
+pub const FENCE_PORT: i32 = 2382;
 
 /// The key of a CA in its Secret.
 pub const TRUST: &str = "trust.json";

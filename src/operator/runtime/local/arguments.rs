@@ -13,6 +13,11 @@ pub fn client_url(desired: &ClusterSpec, ports: &Ports) -> String {
     url(desired.tls.client.is_some(), ports.client)
 }
 
+/// Where a member listens for the operator. `fence` is [`super::records::ProcessRecord::fence_port`].
+pub(super) fn listen_url(desired: &ClusterSpec, ports: &Ports, fence: Option<u16>) -> String {
+    url(desired.tls.client.is_some(), fence.unwrap_or(ports.client))
+}
+
 pub fn peer_url(desired: &ClusterSpec, ports: &Ports) -> String {
     url(desired.tls.peer.is_some(), ports.peer)
 }
@@ -31,13 +36,20 @@ pub fn member_process(layout: &Layout, name: &str) -> Option<Process> {
     process::find(&layout.of(name, "pid"), &marker(layout, name))
 }
 
-pub fn arguments(desired: &ClusterSpec, layout: &Layout, name: &str, ports: &Ports, start: &StartMode) -> Vec<String> {
+pub fn arguments(
+    desired: &ClusterSpec,
+    layout: &Layout,
+    name: &str,
+    ports: &Ports,
+    start: &StartMode,
+    fence: Option<u16>,
+) -> Vec<String> {
     let client = client_url(desired, ports);
     let peer = peer_url(desired, ports);
     let mut all = vec![
         format!("--name={name}"),
         marker(layout, name),
-        format!("--listen-client-urls={client}"),
+        format!("--listen-client-urls={}", listen_url(desired, ports, fence)),
         format!("--advertise-client-urls={client}"),
         format!("--listen-peer-urls={peer}"),
         format!("--initial-advertise-peer-urls={peer}"),
@@ -57,7 +69,7 @@ pub fn arguments(desired: &ClusterSpec, layout: &Layout, name: &str, ports: &Por
         StartMode::Join { initial_cluster, .. } => initial(initial_cluster, "existing"),
         // A member with data ignores these flags. If the data is gone, `existing` keeps it from bootstrapping a new
         // cluster (etcd server/etcdserver/bootstrap.go, bootstrapCluster).
-        StartMode::Resume => initial(&[(name.to_owned(), peer.clone())], "existing"),
+        StartMode::Resume | StartMode::Fenced => initial(&[(name.to_owned(), peer.clone())], "existing"),
     }
 
     let file = |file: &str| layout.of(name, "tls").join(file).display().to_string();
@@ -100,7 +112,7 @@ mod tests {
             metrics: 12,
         };
         let mut desired = ClusterSpec::new("demo", "u", 3);
-        let secure = arguments(&desired, &layout, "demo-a", &ports, &StartMode::Resume);
+        let secure = arguments(&desired, &layout, "demo-a", &ports, &StartMode::Resume, None);
         assert!(secure.contains(&"--data-dir=/d/demo/members/demo-a/data".to_owned()));
         assert!(secure.contains(&"--initial-cluster-state=existing".to_owned()));
         assert!(secure.contains(&"--listen-peer-urls=https://127.0.0.1:11".to_owned()));
@@ -111,7 +123,7 @@ mod tests {
             initial_cluster: members,
             token: "u".to_owned(),
         };
-        let plain = arguments(&desired, &layout, "demo-a", &ports, &start);
+        let plain = arguments(&desired, &layout, "demo-a", &ports, &start, None);
         assert!(plain.contains(&"--initial-cluster=demo-a=http://127.0.0.1:11".to_owned()));
         assert!(plain.contains(&"--initial-cluster-state=new".to_owned()));
         assert!(

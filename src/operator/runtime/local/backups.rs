@@ -9,8 +9,9 @@
 
 use super::manifests::Manifests;
 use super::{Layout, log_event, now, random_uid};
-use crate::api::etcd_backup::{EtcdBackupStatus, PRUNE};
+use crate::api::etcd_backup::{BackupPhase, EtcdBackupStatus, PRUNE};
 use crate::api::events::EventReason;
+use crate::api::status::{ConditionReason, ConditionStatus, ConditionType};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::artifact::seal::Key;
 use crate::backup::continuous::recorder::{self, Recording};
@@ -116,6 +117,30 @@ pub(super) fn create_requested(layout: &Layout, request: &Request) -> Result<(),
     Ok(())
 }
 
+/// Makes a policy that the manifest no longer has look like a suspended one. It stays, because it names a store.
+fn mark_removed(policy: &mut EtcdBackup) {
+    const REMOVED: &str = "the policy is not in the manifest, so nothing is backed up: add it again";
+    policy.spec.suspend = Some(true);
+    let status = policy.status.get_or_insert_default();
+    (status.phase, status.next_schedule_time) = (Some(BackupPhase::Suspended), None);
+    status.message = Some(REMOVED.to_owned());
+    let mut kinds = vec![ConditionType::Ready];
+    if let Some(archive) = &mut status.archive {
+        archive.lag_seconds = None;
+        kinds.push(ConditionType::Archiving);
+    }
+    for kind in kinds {
+        lifecycle::set_condition(
+            status,
+            kind,
+            ConditionStatus::False,
+            ConditionReason::Suspended,
+            REMOVED,
+            now(),
+        );
+    }
+}
+
 /// The file of an object, and whether the task is a probe, which runs beside the object's other task.
 type TaskKey = (PathBuf, bool);
 
@@ -186,6 +211,8 @@ impl LocalBackups {
                 if !is_active {
                     let policy = file(&layout, &object.name_any());
                     self.tasks.lock().retain(|(owner, _), _| *owner != policy);
+                    let marked = edit(&layout, &object.name_any(), mark_removed);
+                    errors.extend(marked.err().map(|error| error.to_string()));
                 }
                 if is_active
                     && self.home(&object).root() == layout.root()

@@ -1,7 +1,7 @@
 //! The manifest file of the local runtime.
 
 use super::records::ClusterRecord;
-use super::{Layout, journal};
+use super::{Layout, journal, namespaces};
 use crate::api::parts::Store;
 use crate::api::{self, Document, EtcdBackup, EtcdCluster, convert};
 use crate::backup::storage::location::{Secrets, StoreContext, StoreLocation};
@@ -99,6 +99,10 @@ impl Manifests {
         for (file, text) in texts {
             manifests.add(&file, &text)?;
         }
+        let crossings = namespaces::crossings(&manifests);
+        if !crossings.is_empty() {
+            return Err(Error::refused(path, crossings));
+        }
         manifests.not_empty(path)
     }
 
@@ -173,9 +177,25 @@ impl Manifests {
                 Document::Backup(mut backup) => {
                     plain(&mut backup.metadata);
                     backup.status = None;
+                    let is_same = |known: &mut EtcdBackup| known.metadata.name == backup.metadata.name;
+                    let earlier = self.backups.extract_if(.., is_same).next();
+                    let collision =
+                        |earlier: EtcdBackup| namespaces::collision("EtcdBackup", &earlier.metadata, &backup.metadata);
+                    if let Some(problem) = earlier.and_then(collision) {
+                        return Err(refused(vec![problem]));
+                    }
                     self.backups.push(*backup);
                 }
-                Document::Secret(secret) => {
+                Document::Secret(mut secret) => {
+                    if let Some(earlier) = self.secrets.get(&secret.name_any())
+                        && let Some(problem) = namespaces::collision("Secret", &earlier.metadata, &secret.metadata)
+                    {
+                        if (&earlier.data, &earlier.string_data) != (&secret.data, &secret.string_data) {
+                            return Err(refused(vec![problem]));
+                        }
+                        // Equal copies serve all their namespaces.
+                        secret.metadata.namespace = None;
+                    }
                     self.secrets.insert(secret.name_any(), *secret);
                 }
                 Document::Other(name) => tracing::debug!("{name} is not needed on this machine"),

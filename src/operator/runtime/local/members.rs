@@ -166,7 +166,7 @@ impl LocalRuntime {
         }
 
         let volume = self.observer.record.volumes[member].clone();
-        let resumes = matches!(start, StartMode::Resume);
+        let resumes = matches!(start, StartMode::Resume | StartMode::Fenced);
         match presence::of_log(&self.observer.layout, member, volume.own_disk) {
             Presence::Inaccessible(why) => return Err(Error::refused(why)),
             Presence::Absent if resumes => return Err(Error::refused("the member has no data to resume from")),
@@ -189,6 +189,10 @@ impl LocalRuntime {
             .await
             .map_err(|error| Error::refused(error.to_string()))?;
 
+        let fence_port = (*start == StartMode::Fenced)
+            .then(|| self.unused_fence_port())
+            .transpose()?;
+
         // The state guards the data, so it is stored before the process can write.
         self.save_volume(member, state).await?;
         let arguments = arguments::arguments(
@@ -197,6 +201,7 @@ impl LocalRuntime {
             member,
             &volume.ports,
             start,
+            fence_port,
         );
 
         let previous = self.observer.process_record(member)?;
@@ -210,6 +215,7 @@ impl LocalRuntime {
             },
             desired: true,
             template,
+            fence_port,
             since: now(),
             log_from: process::length(&self.observer.layout.of(member, "log")),
             ended: None,
@@ -227,9 +233,11 @@ impl LocalRuntime {
         let running = RunningProcess { process, exit };
         self.observer.processes.insert(member.to_owned(), running);
         // The connection to the previous process would wait out its back-off before it dials again.
-        self.observer
-            .connections
-            .forget(&arguments::client_url(&self.observer.desired, &volume.ports));
+        self.observer.connections.forget(&arguments::listen_url(
+            &self.observer.desired,
+            &volume.ports,
+            fence_port,
+        ));
 
         if !resumes {
             // Record the first write at once. If the data vanished before the next observation, the empty directory
@@ -237,6 +245,17 @@ impl LocalRuntime {
             self.wait_for_first_write(member).await?;
         }
         Ok(())
+    }
+
+    fn unused_fence_port(&self) -> Result<u16, Error> {
+        // A member that was just fenced may not have bound its port yet.
+        let mut taken = self.ports_in_use();
+        for name in self.observer.record.volumes.keys() {
+            taken.extend(self.observer.process_record(name)?.fence_port);
+        }
+        let ports = Ports::find(self.observer.layout.root(), &taken).map_err(Error::runtime)?;
+        // Clients may still have the client port of a former member.
+        Ok(ports.metrics)
     }
 
     /// Whether all running members were started with this template.

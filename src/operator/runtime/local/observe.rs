@@ -57,8 +57,7 @@ impl LocalObserver {
         self.endpoints.clear();
         let mut queries = Vec::new();
         for name in names {
-            let (member, running) = self.observe_member(&name, &observed.journal)?;
-            let endpoint = running.then(|| arguments::client_url(&desired, &self.record.volumes[&name].ports));
+            let (member, endpoint) = self.observe_member(&name, &observed.journal)?;
             self.endpoints.extend(endpoint.clone().map(|endpoint| (name, endpoint)));
             queries.push((member, endpoint));
         }
@@ -120,8 +119,8 @@ impl LocalObserver {
         Ok(observed)
     }
 
-    /// A member as its directory and process show it, and whether the process is running.
-    fn observe_member(&mut self, name: &str, journal: &Journal) -> Result<(Member, bool), files::Error> {
+    /// A member as its directory and process show it, and its endpoint if the process is running.
+    fn observe_member(&mut self, name: &str, journal: &Journal) -> Result<(Member, Option<String>), files::Error> {
         let at = now();
         let mut volume = self.record.volumes[name].clone();
         // Refused data that has changed since is tried again.
@@ -162,7 +161,9 @@ impl LocalObserver {
         let member = Member {
             name: name.to_owned(),
             peer_url: arguments::peer_url(&self.desired, &volume.ports),
-            in_service: matches!(seen, Seen::Running { .. }),
+            in_service: found.is_some() && record.fence_port.is_none(),
+            is_fenced: found.is_some() && record.fence_port.is_some(),
+            is_suspended: false,
             process: seen,
             node: Node::default(),
             data,
@@ -187,7 +188,8 @@ impl LocalObserver {
                 ..state.observed(&volume.uid, Timestamp(volume.created))
             },
         };
-        Ok((member, found.is_some()))
+        let endpoint = found.map(|_| arguments::listen_url(&self.desired, &volume.ports, record.fence_port));
+        Ok((member, endpoint))
     }
 
     /// Notes the identity that a member reported with its volume, and since when its health is what it is.

@@ -4,6 +4,7 @@
 //! unreadable directory prove no loss, and only a proven loss allows an automatic recovery.
 
 use super::records::Layout;
+use crate::operator::reconciler::data_dir;
 use crate::planner::resources::short_hash;
 use std::fs;
 use std::io::ErrorKind;
@@ -41,9 +42,8 @@ pub fn of_log(layout: &Layout, name: &str, own_disk: bool) -> Presence {
         Err(error) => return inaccessible(&log, &error),
     }
 
-    // A recovery was interrupted after it moved the old data away. The mark shows that the new data in `data.after` is
-    // complete, and the next attempt renames it into place.
-    if layout.of(name, "data.after.mark").exists() && layout.of(name, "data.after").is_dir() {
+    // A recovery was interrupted after it moved the old data away. Its next attempt puts that back.
+    if data_dir::is_being_replaced(&layout.member(name)) {
         return Presence::Present;
     }
 

@@ -140,6 +140,9 @@ pub struct ProcessRecord {
     pub desired: bool,
     /// The planner's template that it was started with.
     pub template: String,
+    /// It listens on this port instead of its client port, because the cluster is being deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence_port: Option<u16>,
     /// When it was started.
     pub since: Timestamp,
     /// The length of its log when it was started, in bytes: what follows, it wrote itself. A shorter log was set aside

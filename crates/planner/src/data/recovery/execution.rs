@@ -9,16 +9,18 @@
 //! - A replacement is a new member into which a backup or salvaged data is restored.
 
 use super::proposal::{self, completeness};
-use super::{QuorumLoss, REQUEUE, archived, in_place, input_hash, stall, stores, wait_for_members, withdraw};
+use super::{
+    QuorumLoss, REQUEUE, archived, changed_survivors, in_place, input_hash, stores, wait_for_members, withdraw,
+};
 use crate::Next;
 use crate::actions::step::{CreateMode, StartMode, Step};
 use crate::input::journal::Replacement;
-use crate::input::journal::{Journal, RecoveryDecision, RecoverySource, StoreCheck};
+use crate::input::journal::{Journal, RecoveryDecision, RecoverySource, Shortage, StoreCheck};
 use crate::input::spec::{Engine, RecoveryPreference};
 use crate::input::state::NodeState;
 use crate::input::state::{Data, ListedMember, Member, Process};
 use crate::input::view::ClusterView;
-use crate::members::processes;
+use crate::members::{evictions, processes};
 use crate::prelude::*;
 use crate::report::reason::Reason;
 
@@ -37,6 +39,9 @@ pub(super) fn resume(view: &ClusterView<'_>, journal: &mut Journal, decision: &R
         journal.recovery = None;
         journal.restored = decision.request.clone().or(journal.restored.take());
         return None;
+    }
+    if let Some(rollback) = in_place::decide(view, journal) {
+        return Some(rollback);
     }
     match &decision.from {
         RecoverySource::Survivor { candidates, stores, .. } => match recovered_member(view, decision) {
@@ -88,12 +93,9 @@ fn resume_with_survivor(
     let is_available = |m: &Member| !is_modified(m) && (is_back(m) || !decision.hung.contains(&m.name));
     let available = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
 
-    // An edit of the recovery settings withdraws the decision. A survivor that is already modified could then never be
-    // started again, which is accepted only if the recovery keeps failing and a user has requested a rollback.
+    // An edit of the recovery settings withdraws the decision, unless a survivor is modified and depends on it.
     let has_modified_survivor = view.state.members.iter().any(is_modified);
-    let yields_to_rollback = stall::keeps_failing(view, journal) && in_place::open_request(view, journal).is_some();
-    let is_spec_edited = decision.input_hash != input_hash(view, &decision.hash);
-    if is_spec_edited && (yields_to_rollback || !has_modified_survivor) {
+    if decision.input_hash != input_hash(view, &decision.hash) && !has_modified_survivor {
         return Some(withdraw(journal, decision, SPEC_CHANGED));
     }
     // The published loss may have relied on the data that is damaged.
@@ -101,8 +103,13 @@ fn resume_with_survivor(
     if !has_modified_survivor && view.state.members.iter().any(is_damaged) {
         return Some(withdraw(journal, decision, "the data of a survivor is damaged"));
     }
-    // The recovery has become impossible, or unnecessary because enough members have returned.
-    if survivors.is_empty() || available >= view.quorum() {
+    // The recovery is unnecessary because enough members have returned, or impossible for now. Another survivor does
+    // not take the place of the modified one, which was the most complete.
+    let is_unnecessary = available >= view.quorum();
+    if is_unnecessary || survivors.iter().all(|(_, m)| has_modified_survivor && !is_modified(m)) {
+        if !is_unnecessary {
+            changed_survivors::set_aside(view, journal);
+        }
         journal.recovery = None;
         journal.quorum_lost_since = Some(view.now);
         return Some(wait_for_members(view, &loss));
@@ -283,7 +290,7 @@ fn resume_replacement(
     start_alone(view, journal, decision, restored)
 }
 
-fn is_gone(member: &Member) -> bool {
+pub(super) fn is_gone(member: &Member) -> bool {
     let is_deleted =
         member.volume.deleted || (member.volume.is_bound_to_node() && member.node.state == NodeState::Deleted);
     is_deleted || matches!(member.data, Data::Lost | Data::Corrupt { .. } | Data::Foreign { .. })
@@ -327,12 +334,14 @@ fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecis
         .filter(|m| m.external_url.is_none())
         .filter(|m| m.name != except && m.may_run() && !matches!(m.process, Process::Unknown { .. }));
     let mut steps = running.map(|m| {
-        (
-            m,
-            Step::StopMember {
-                member: view.member_ref(m),
-            },
-        )
+        let member = view.member_ref(m);
+        // The data of a cluster that is rolled back is given up, and a hung process may never stop.
+        let is_survivor = decision.request.is_none() && !decision.hung.contains(&m.name);
+        if is_survivor && evictions::needs_its_pod(view, m) {
+            (m, Step::SuspendMember { member })
+        } else {
+            (m, Step::StopMember { member })
+        }
     });
     steps
         .find(|(m, step)| m.report.is_some() || !decision.hung.contains(&m.name) || journal.failure_count(step) == 0)
@@ -342,8 +351,20 @@ fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecis
 /// Starts the only member, or waits until it confirms reads.
 fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &RecoveryDecision, member: &Member) -> Next {
     if is_gone(member) {
+        // The survivor's volume may come back. It cannot follow a restored member, which may have used its revisions.
+        if decision.from.replacement().is_none() {
+            changed_survivors::set_aside(view, journal);
+        }
         return withdraw(journal, decision, &format!("the data of {} is lost", member.name));
     }
+    // A kept pod holds a place in a quota and in the anti-affinity rules. The member has the data now, and needs one.
+    let lacks_room = member.awaits_node_since().is_some() || journal.shortage() == Some(Shortage::PodQuota);
+    let mut others = view.state.members.iter().filter(|other| other.name != member.name);
+    if let Some(kept) = others.find(|other| lacks_room && other.is_suspended) {
+        let member = view.member_ref(kept);
+        return take(Step::StopMember { member }, decision);
+    }
+
     let reason = reason(decision);
     match processes::start_backoff(member, view) {
         Some(pause) if pause.is_zero() => Next::Take {

@@ -1,14 +1,14 @@
 //! Rolls a cluster back on request: publish the plan, wait for its approval, back up the present state, then recover.
 //!
 //! Invariants:
-//! - A request that is not approved delays no repair and no automatic recovery.
+//! - A request that is not approved changes nothing, and delays no repair and no automatic recovery.
 //! - The plan's hash covers the cluster id, which the restore changes. So an approval is used once, even if the journal
 //!   is lost.
 //! - The approval of a plan that backs up the present state does not hold without quorum, when that backup cannot be
 //!   taken.
 
 use super::proposal::{self, Proposal};
-use super::{GRACE_PROVEN, QuorumLoss, lost_for, stores};
+use super::{GRACE_PROVEN, QuorumLoss, lost_for, stall, stores};
 use crate::Next;
 use crate::actions::resources::short_hash;
 use crate::actions::step::RestoreData;
@@ -16,7 +16,7 @@ use crate::data::backup::{Phase, Policy, Request};
 use crate::data::resolver::{self, Choice, Resolution, Subject};
 use crate::data::survey::{self, Answer, Inquiry, Purpose};
 use crate::input::journal::{Journal, RecoverySource};
-use crate::input::spec::RestoreRequest;
+use crate::input::spec::{RecoveryPreference, RestoreRequest};
 use crate::input::view::ClusterView;
 use crate::prelude::*;
 use crate::report::reason::Reason;
@@ -31,7 +31,7 @@ enum Stage {
 }
 
 /// The request, unless it is fulfilled or cannot be acted on now.
-pub(super) fn open_request<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a RestoreRequest> {
+fn open_request<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a RestoreRequest> {
     let spec = view.spec;
     let request = spec
         .restore
@@ -45,10 +45,20 @@ pub(super) fn open_request<'a>(view: &ClusterView<'a>, journal: &Journal) -> Opt
     (view.quorate || (is_lost && request.expired(view.now).is_none())).then_some(request)
 }
 
+/// Whether a rollback can be offered: no recovery is decided, or one is stalled or waits for another source. That
+/// recovery stays as it is until the rollback is approved.
+fn may_start(view: &ClusterView<'_>, journal: &Journal) -> bool {
+    journal.recovery.as_ref().is_none_or(|decision| {
+        let awaits_other_source = matches!(decision.from, RecoverySource::Survivor { .. })
+            && view.spec.recovery.from != RecoveryPreference::Survivor;
+        decision.request.is_none() && (awaits_other_source || stall::is_stalled(view, journal))
+    })
+}
+
 /// The question for which the stores must be read now.
 pub fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
     let request = open_request(view, journal).filter(|request| request.expired(view.now).is_none())?;
-    if let Some(decision) = &journal.recovery {
+    if let Some(decision) = journal.recovery.as_ref().filter(|_| !may_start(view, journal)) {
         decision.request.as_ref()?;
         decision
             .from
@@ -64,10 +74,10 @@ pub fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inquiry> {
 }
 
 /// Determines how far the requested rollback has come. Returns `None` if there is no request to act on, or if a
-/// recovery is already decided.
+/// recovery is making progress.
 fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     let spec = view.spec;
-    if journal.recovery.is_some() {
+    if !may_start(view, journal) {
         return None;
     }
     let request = open_request(view, journal)?;

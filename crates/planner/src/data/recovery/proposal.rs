@@ -1,6 +1,6 @@
 //! Proposes a recovery plan with its evidence and potential data loss.
 
-use super::{QuorumLoss, archived, input_hash, lost_for, replacement, stuck};
+use super::{QuorumLoss, archived, changed_survivors, input_hash, lost_for, replacement, stuck};
 use crate::Next;
 use crate::actions::resources::short_hash;
 use crate::actions::step::{MemberRef, Step};
@@ -81,6 +81,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
             },
         },
         Some(_) | None => {
+            changed_survivors::set_aside(view, journal);
             journal.recovery = Some(decision);
             // Record the member list now, because the recovery stops the members that report it.
             journal.members = view.known_members();

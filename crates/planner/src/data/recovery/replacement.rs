@@ -7,7 +7,7 @@
 //! - Only the latest state of this very cluster is ever restored without approval.
 
 use super::proposal::{MANUAL, NoProposal, Proposal, UNCONFIRMED, all_reasons, hash};
-use super::{QuorumLoss, abandoned_survivor, stores};
+use super::{QuorumLoss, changed_survivors, stores};
 use crate::actions::step::{RestoreData, Step};
 use crate::data::backup::Fingerprint;
 use crate::data::resolver::{Choice, Refusal, RefusalCause, Request, Resolution, RestorePlan, Survivor};
@@ -118,7 +118,9 @@ fn without_data(
     refusal: Option<Refusal>,
     mut unusable: Vec<String>,
 ) -> Reason {
-    unusable.extend(abandoned_survivor(view).map(|how| format!("A recovery was abandoned: try to {how}")));
+    unusable.extend(
+        changed_survivors::describe_abandoned(view).map(|how| format!("A recovery was abandoned: try to {how}")),
+    );
     let Some(refusal) = refusal else {
         return Reason::AllMembersLost { unusable };
     };

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a stall changes only the status. The operator keeps retrying, and only the user changes the source.
 
-use super::{QuorumLoss, abandoned_survivor, archived, execution, proposal, replacement, stores};
+use super::{QuorumLoss, archived, changed_survivors, execution, proposal, replacement, stores};
 use crate::actions::step::RestoreData;
 use crate::data::resolver::{Choice, RestorePlan};
 use crate::data::survey::Answer;
@@ -40,7 +40,7 @@ fn crash_loop(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
 }
 
 /// Whether one of its steps, or the member that it has started, keeps failing.
-pub(super) fn keeps_failing(view: &ClusterView<'_>, journal: &Journal) -> bool {
+fn keeps_failing(view: &ClusterView<'_>, journal: &Journal) -> bool {
     let has_failing_step = journal.failures.iter().any(|failure| failure.count >= FAILURES_MAX);
     is_restoring(view, journal) && (has_failing_step || crash_loop(view, journal).is_some())
 }
@@ -84,15 +84,22 @@ pub(crate) fn advice(view: &ClusterView<'_>, journal: &Journal) -> Option<String
 
 fn recovery_options(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecision) -> Vec<String> {
     if decision.request.is_some() {
-        return vec![
-            "remove the annotation quorate.dev/restore to keep the current data, which loses nothing".to_owned(),
-        ];
+        let loss = journal
+            .set_aside
+            .as_ref()
+            .map(|earlier| format!("may lose {}", earlier.loss_bound));
+        return vec![format!(
+            "remove the annotation quorate.dev/restore to keep the current data, which {}",
+            loss.as_deref().unwrap_or("loses nothing")
+        )];
     }
 
     let mut options = Vec::new();
     match &decision.from {
         RecoverySource::Survivor { .. } => options.extend(recovered_survivor(view, decision)),
-        RecoverySource::Replacement(_) => options.extend(survivor(view, journal).or_else(|| abandoned_survivor(view))),
+        RecoverySource::Replacement(_) => {
+            options.extend(survivor(view, journal).or_else(|| changed_survivors::describe_abandoned(view)))
+        }
     }
     match decision.from.replacement().and_then(|new| new.data.as_ref()) {
         Some(data @ RestoreData::Backup(_)) => {
@@ -124,6 +131,12 @@ fn recovered_survivor(view: &ClusterView<'_>, decision: &RecoveryDecision) -> Op
 }
 
 fn survivor(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
+    if let (Some(member), Some(decision)) = (changed_survivors::waiting(view), &journal.set_aside) {
+        return Some(format!(
+            "set spec.recovery.from to Survivor to continue with {}, which may lose {}",
+            member.name, decision.loss_bound
+        ));
+    }
     let survivors = QuorumLoss::new(view).survivors().into_iter();
     let (listed, member) = survivors.max_by_key(|(listed, member)| proposal::completeness(journal, listed, member))?;
     let loss = proposal::loss_bound(view, journal, false, proposal::revision(journal, listed, member));

@@ -17,6 +17,7 @@ use crate::input::journal::{BootstrapRestore, Journal};
 use crate::input::spec::{BackupSource, Bootstrap, RestoreSource};
 use crate::input::view::ClusterView;
 use crate::prelude::*;
+use crate::report::cause::abridge;
 use crate::report::reason::{Occasion, Reason, rounded};
 
 /// The one object that `bootstrap.restore.source` names. Whether a path is a file is known once it was surveyed.
@@ -187,10 +188,19 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     let Choice::Backup(plan) = &resolution.choice else {
         return Err(unresolved(RefusalCause::NoUsableBackup.to_string()));
     };
-    match approval(view, journal, &resolution, plan) {
-        Some(reason) => Err(Unresolved::Blocked(Box::new(reason))),
-        None => Ok(RestoreData::Backup(plan.clone())),
+    if let Some(reason) = approval(view, journal, &resolution, plan) {
+        return Err(Unresolved::Blocked(Box::new(reason)));
     }
+
+    let mut plan = plan.clone();
+    // Whoever names a backup or a target has chosen to go without the later writes.
+    if let Some(id) = plan.cluster_id.filter(|_| inquiry.request == Request::LATEST)
+        && let Some(later) = view.state.predecessor.volumes.later_writes(id, plan.route.revision)
+    {
+        let later = abridge(&later, 500);
+        plan.warning = Some(plan.warning.map_or(later.clone(), |other| format!("{later}; {other}")));
+    }
+    Ok(RestoreData::Backup(plan))
 }
 
 /// Returns the plan that the user must approve, or `None` if the restore may start. Applying an old EtcdCluster

@@ -1,5 +1,5 @@
-//! Keeps the policy that takes the last backup of a cluster. A tool that deletes all objects of an application at once
-//! would delete it before that backup is taken. Pure.
+//! Keeps the policy that takes the last backup of a cluster, or archives its last writes. A tool that deletes all
+//! objects of an application at once would delete it too early. Pure.
 //!
 //! Invariant: a policy is held no longer than its cluster exists.
 
@@ -17,15 +17,18 @@ const TOGETHER: Duration = Duration::from_secs(30);
 
 /// Whether a policy must not disappear now. `cluster` is the one that it backs up.
 pub fn must_stay(policy: &EtcdBackup, cluster: Option<&EtcdCluster>, now: Timestamp) -> bool {
-    let Some(cluster) = cluster.filter(|cluster| cluster.spec.deletion_policy == DeletionPolicy::SnapshotThenDelete)
-    else {
+    let Some(cluster) = cluster else {
         return false;
     };
+    let takes_last_backup =
+        cluster.spec.deletion_policy == DeletionPolicy::SnapshotThenDelete && policy.spec.verify != Verify::None;
+    let archives_last_writes =
+        policy.spec.continuous.is_some() && policy.spec.suspend != Some(true) && cluster.spec.external.is_none();
     let deleted = policy.metadata.deletion_timestamp.as_ref();
     let since = deleted.and_then(|time| parse_rfc3339(&time.0.to_string()));
     let is_alone =
         since.is_some_and(|since| now.since(since) >= TOGETHER) && cluster.metadata.deletion_timestamp.is_none();
-    policy.spec.verify != Verify::None && !is_alone
+    (takes_last_backup || archives_last_writes) && !is_alone
 }
 
 /// The finalizers that a policy should have, if they are others than now.
@@ -92,6 +95,15 @@ mod tests {
         policy.metadata.deletion_timestamp = None;
         policy.spec.verify = Verify::None;
         assert!(!must_stay(&policy, Some(&cluster("SnapshotThenDelete")), NOW));
+    }
+
+    #[test]
+    fn a_continuous_policy_stays_with_every_deletion_policy() {
+        let mut policy = policy();
+        policy.spec.continuous = serde_yaml::from_str("{}").unwrap();
+        assert!(must_stay(&policy, Some(&cluster("Retain")), NOW));
+        policy.spec.suspend = Some(true);
+        assert!(!must_stay(&policy, Some(&cluster("Retain")), NOW));
     }
 
     #[test]

@@ -7,21 +7,23 @@ use crate::api::parts::NameRef;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::reconciler::backups::{JobInputs, Obstacle};
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
-use crate::operator::runtime::kubernetes::names::Names;
+use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, FENCE_PORT, Names};
+use crate::operator::runtime::kubernetes::objects::pods;
 use crate::planner::ClusterSpec;
 use crate::system::address;
 use kube::ResourceExt;
 
-pub(super) fn inputs(cluster: &EtcdCluster) -> JobInputs {
-    let status = cluster.status.clone().unwrap_or_default();
-    JobInputs::new(
-        &status,
-        &cluster.uid().unwrap_or_default(),
-        convert::lineage_start(cluster),
-    )
-}
-
 impl KubernetesBackups<'_> {
+    pub(super) fn inputs_of(&self, cluster: &EtcdCluster) -> JobInputs {
+        let status = cluster.status.clone().unwrap_or_default();
+        let uid = cluster.uid().unwrap_or_default();
+        let mut inputs = JobInputs::new(&status, &uid, convert::lineage_start(cluster));
+        let pod = |member: &str| self.context.watched.pods.get(&Key::new(self.namespace, member));
+        let is_fenced = |member: &&String| pod(member).is_some_and(|pod| pods::is_fenced(&pod));
+        inputs.fenced = inputs.voters.iter().filter(is_fenced).cloned().collect();
+        inputs
+    }
+
     /// The members to read from, or the reason why there are none. A recorder outlives members, so it uses their
     /// Service.
     pub fn origin(&self, object: &EtcdBackup) -> Result<Origin, Obstacle> {
@@ -40,6 +42,7 @@ impl KubernetesBackups<'_> {
         Ok(Origin {
             cluster: policy_of(object).unwrap_or_else(|| self.name.to_owned()),
             endpoints: endpoints.to_vec(),
+            fenced_endpoint: None,
             cluster_id: None,
             cluster_uid: None,
             undecided: Vec::new(),
@@ -69,7 +72,7 @@ impl KubernetesBackups<'_> {
         // Only fields that cannot change are used, so that a rejected spec does not stop backups.
         let mut desired = ClusterSpec::new(&name, &cluster.uid().unwrap_or_default(), 0);
         self.namespace.clone_into(&mut desired.namespace);
-        let (spec, inputs) = (&cluster.spec, inputs(&cluster));
+        let (spec, inputs) = (&cluster.spec, self.inputs_of(&cluster));
         let adopted = spec
             .bootstrap
             .as_ref()
@@ -141,14 +144,23 @@ impl KubernetesBackups<'_> {
                 .unwrap_or(&self.context.settings.cluster_domain),
         );
         let scheme = if spec.tls.insecure { "http" } else { "https" };
-        let hosts: Vec<String> = if is_recorder {
-            vec![names.client_host()]
-        } else {
-            own.iter().map(|member| names.member_host(&member.name)).collect()
+        let url = |host: String, port: i32| format!("{scheme}://{host}:{port}");
+        let member_url = |name: &String| {
+            let port = if inputs.fenced.contains(name) {
+                FENCE_PORT
+            } else {
+                CLIENT_PORT
+            };
+            url(names.member_host(name), port)
         };
-        let endpoints = hosts.iter().map(|host| format!("{scheme}://{host}:2379")).collect();
+        let endpoints = if is_recorder {
+            vec![url(names.client_host(), CLIENT_PORT)]
+        } else {
+            own.iter().map(|member| member_url(&member.name)).collect()
+        };
         Ok(Origin {
             endpoints,
+            fenced_endpoint: is_recorder.then(|| url(names.member_host("*"), FENCE_PORT)),
             // The job uses root's certificate: with authentication enabled, only root may read all keys.
             tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
             ..origin

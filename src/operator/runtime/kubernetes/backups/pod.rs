@@ -36,6 +36,8 @@ pub struct Origin {
     /// Name of the cluster in keys and manifests.
     pub cluster: String,
     pub endpoints: Vec<String>,
+    /// For a recorder: the URL of a fenced member, with `*` in place of its name.
+    pub fenced_endpoint: Option<String>,
     /// Expected cluster id.
     pub cluster_id: Option<ClusterId>,
     pub cluster_uid: Option<String>,
@@ -198,7 +200,15 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
             arguments.extend(origin.login.as_ref().and_then(LoginSource::argument));
             match purpose {
                 // A recorder gets no cluster id: a restore changes the id, and the recorder then starts a new timeline.
-                Purpose::Record => arguments.push("--record".into()),
+                Purpose::Record => {
+                    arguments.push("--record".into());
+                    arguments.extend(
+                        origin
+                            .fenced_endpoint
+                            .iter()
+                            .map(|url| format!("--fenced-endpoint={url}")),
+                    );
+                }
                 _ => {
                     arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
                     arguments.extend(origin.parent.iter().map(|parent| format!("--parent={parent}")));
@@ -229,6 +239,7 @@ mod tests {
     #[test]
     fn the_pod_is_restricted_and_has_a_deadline() {
         let origin = Origin {
+            fenced_endpoint: None,
             cluster_uid: None,
             parent: None,
             undecided: Vec::new(),

@@ -10,12 +10,13 @@ use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::{Error, Observer};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord};
+use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
 use crate::operator::runtime::kubernetes::manifests::cluster_jobs::{self, location_argument};
-use crate::operator::runtime::kubernetes::names::Names;
-use crate::operator::runtime::kubernetes::objects::pods;
+use crate::operator::runtime::kubernetes::names::{MEMBER, Names};
+use crate::operator::runtime::kubernetes::objects::{pods, quota};
 use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::backup::Provenance;
 use crate::planner::step::{CreateMode, RestoreData};
@@ -49,7 +50,7 @@ pub(crate) struct VolumeJobs<'a> {
 
 impl VolumeJobs<'_> {
     pub(crate) async fn inspect(&self, member: &str) -> Result<LogRecord, Error> {
-        let mut job = self.observer.render.volume_job(member, "inspect", Vec::new());
+        let mut job = self.survivor_job(member, "inspect", Vec::new()).await?;
         job.lifetime = Some(INSPECT_LIFETIME);
         let result = self.wait_for_job(&job, EXCLUSIVE_TIME).await?;
         let result = result.map_err(|failed| match &failed.cause {
@@ -96,7 +97,7 @@ impl VolumeJobs<'_> {
             format!("--above-revision={above_revision}"),
             format!("--mark={hash}"),
         ];
-        let job = self.observer.render.volume_job(member, "recover", arguments);
+        let job = self.survivor_job(member, "recover", arguments).await?;
         // Pods of earlier releases report the hash.
         Ok(serde_json::from_str(&self.run_job(&job, EXCLUSIVE_TIME).await?)
             .ok()
@@ -177,6 +178,43 @@ impl VolumeJobs<'_> {
         })
     }
 
+    /// A job on the volume of a survivor, which must run even if that volume's node is being drained.
+    async fn survivor_job(&self, member: &str, work: &str, arguments: Vec<String>) -> Result<JobPod, Failure> {
+        let mut job = self.observer.render.volume_job(member, work, arguments);
+        let tolerations = self.observer.tolerations_for_recovery(member).await?;
+        job.template
+            .spec
+            .get_or_insert_default()
+            .tolerations
+            .extend(tolerations);
+        Ok(job)
+    }
+
+    /// Creates the pod of a job without more room than its member had.
+    async fn create_pod(&self, pod: &Pod) -> Result<Pod, Error> {
+        let member = pod.labels().get(MEMBER).cloned().unwrap_or_default();
+        // The pod of a suspended member keeps its requests, and uses none of them.
+        let has_reservation = self.observer.find::<Pod>(&member).await?;
+        if has_reservation.is_some_and(|kept| pods::is_suspended(&kept)) {
+            match jobs::create(&self.writer.client, &cluster_jobs::without_requests(pod)).await {
+                // A LimitRange may have a minimum.
+                Err(kube::Error::Api(status)) if status.code == 403 => {}
+                created => return Ok(created?),
+            }
+        }
+
+        let created = jobs::create(&self.writer.client, pod).await;
+        if created.as_ref().is_err_and(quota::is_exceeded) {
+            for kept in &self.observer.dispensable_pods {
+                let live = self.observer.find::<Pod>(&kept.name_any()).await?;
+                if let Some(live) = live.filter(pods::is_suspended) {
+                    apply::delete(&self.writer.api::<Pod>(), &live, Some(0)).await?;
+                }
+            }
+        }
+        Ok(created?)
+    }
+
     async fn node_of(&self, member: &str) -> Result<Option<String>, Failure> {
         let pod = self.observer.find::<Pod>(member).await?;
         Ok(pod.and_then(|pod| pod.spec?.node_name))
@@ -196,7 +234,7 @@ impl VolumeJobs<'_> {
         let (pods, name): (Api<Pod>, _) = (self.writer.api(), desired.name_any());
         let live = match pods.get_opt(&name).await? {
             Some(live) => live,
-            None => jobs::create(&self.writer.client, &desired).await?,
+            None => self.create_pod(&desired).await?,
         };
         self.observer.must_be_ours(&live)?;
         // The highest revision rises while a running cluster is restored in place. The margin covers that.

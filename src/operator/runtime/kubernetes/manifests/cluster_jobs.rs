@@ -14,8 +14,9 @@ use crate::planner::resources::short_hash;
 use crate::planner::survey::{Purpose, SurveyJob};
 use crate::system::clock;
 use k8s_openapi::api::core::v1::{
-    PersistentVolumeClaimVolumeSource, PodAffinityTerm, Volume, VolumeMount, WeightedPodAffinityTerm,
+    PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, Volume, VolumeMount, WeightedPodAffinityTerm,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use kube::core::{Selector, SelectorExt};
 use serde_json::json;
@@ -194,6 +195,20 @@ pub(crate) fn run_on_node(job: &mut JobPod, node: &str) {
     let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
     job.template.spec.get_or_insert_default().affinity =
         serde_json::from_value(json!({ "nodeAffinity": required })).ok();
+}
+
+/// The same pod with requests of zero. Without any, they would default to its limits.
+pub(crate) fn without_requests(pod: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    for container in pod.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        let requests = container
+            .resources
+            .get_or_insert_default()
+            .requests
+            .get_or_insert_default();
+        requests.extend(["cpu", "memory"].map(|name| (name.to_owned(), Quantity("0".to_owned()))));
+    }
+    pod
 }
 
 fn claim_mount(name: &str, claim: &str, path: &str) -> Mount {

@@ -8,6 +8,7 @@
 
 use super::autoscaler::SAFE_TO_EVICT;
 use super::pod_security;
+use super::render::{PRE_STOP_SECONDS, pre_stop};
 use crate::api::convert;
 use crate::api::keys::JOB_SETTINGS;
 use crate::api::parts::{NameRef, PodTemplate, Store};
@@ -25,6 +26,7 @@ use serde_json::json;
 use std::time::Duration;
 
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
+const RECORDER_STOP_DELAY_SECONDS: i64 = PRE_STOP_SECONDS + 5;
 
 pub type Mount = (Volume, VolumeMount);
 
@@ -243,6 +245,10 @@ fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
 /// the history.
 fn keep_running(spec: &mut PodSpec) {
     spec.restart_policy = Some("Always".into());
+    // The deletion of a namespace ends all pods at once. The members serve for a few more seconds, which the recorder
+    // must outlast.
+    spec.containers[0].lifecycle = Some(pre_stop(RECORDER_STOP_DELAY_SECONDS));
+    *spec.termination_grace_period_seconds.get_or_insert_default() += RECORDER_STOP_DELAY_SECONDS;
     let tolerations = spec.tolerations.get_or_insert_default();
     for taint in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         if tolerations.iter().all(|own| own.key.as_deref() != Some(taint)) {

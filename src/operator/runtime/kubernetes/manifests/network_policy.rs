@@ -8,7 +8,7 @@ use super::render::Render;
 use crate::api::etcd_cluster::{ClientSelector, Egress, EgressTarget};
 use crate::api::keys::BACKUP_LABEL;
 use crate::backup::jobs::pod::REPORT_PORT;
-use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, JOB_OF, METRICS_PORT, PEER_PORT};
+use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, FENCE_PORT, JOB_OF, METRICS_PORT, PEER_PORT};
 use crate::planner::access::SecretFormat;
 use k8s_openapi::api::networking::v1::{
     IPBlock, NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort,
@@ -98,6 +98,8 @@ impl Render {
         let operator = self.settings.operator_namespace.as_deref().map(namespace);
         let mut clients = vec![pods(LabelSelector::default())];
         clients.extend(operator.clone());
+        let mut readers = vec![pods(labeled(JOB_OF, &self.desired.name))];
+        readers.extend(operator.clone());
         let mut peers = vec![pods(self.selector())];
         // The operator connects to the peer port to verify the rotation of its CA.
         peers.extend(operator);
@@ -141,9 +143,16 @@ impl Render {
             rule(vec![port(PEER_PORT)], (!external_peers).then_some(peers)),
             rule(vec![port(METRICS_PORT)], None),
         ];
+        ingress.extend(
+            self.desired
+                .deleting
+                .map(|_| rule(vec![port(FENCE_PORT)], Some(readers))),
+        );
         ingress.extend(self.spec().network_policy.istio_ambient.then_some(tunnel));
 
-        let egress = self.egress().map(|_| self.to_members(PEER_PORT, external_peers));
+        let egress = self
+            .egress()
+            .map(|_| self.to_members(vec![port(PEER_PORT)], external_peers));
         let mut policy_types = vec!["Ingress".into()];
         policy_types.extend(egress.is_some().then(|| "Egress".into()));
 
@@ -165,7 +174,9 @@ impl Render {
             ..EgressTarget::default()
         }];
         let stores = self.egress()?.stores.as_deref().unwrap_or(&default);
-        let mut egress = self.to_members(CLIENT_PORT, external_peers);
+        let mut ports = vec![port(CLIENT_PORT)];
+        ports.extend(self.desired.deleting.map(|_| port(FENCE_PORT)));
+        let mut egress = self.to_members(ports, external_peers);
         egress.extend(stores.iter().map(to_store));
         Some(NetworkPolicy {
             metadata: self.meta(&self.names.jobs_policy()),
@@ -186,8 +197,8 @@ impl Render {
             .filter(|egress| egress.enabled)
     }
 
-    /// The rules for resolving the members' names, and for connecting to one of their ports.
-    fn to_members(&self, number: i32, external_peers: bool) -> Vec<NetworkPolicyEgressRule> {
+    /// The rules for resolving the members' names, and for connecting to some of their ports.
+    fn to_members(&self, mut ports: Vec<NetworkPolicyPort>, external_peers: bool) -> Vec<NetworkPolicyEgressRule> {
         // External members can have any address and any port.
         if external_peers {
             return vec![NetworkPolicyEgressRule::default()];
@@ -201,7 +212,6 @@ impl Render {
             ports: Some([DNS_PORTS.map(udp), DNS_PORTS.map(port)].concat()),
             to: None,
         };
-        let mut ports = vec![port(number)];
         ports.extend(self.spec().network_policy.istio_ambient.then(|| port(HBONE_PORT)));
         let members = NetworkPolicyEgressRule {
             ports: Some(ports),

@@ -13,8 +13,8 @@ use crate::api::{EtcdCluster, EtcdClusterSpec};
 use crate::operator::reconciler::certificates::PEER_CLIENT;
 use crate::operator::reconciler::volume::VolumeState;
 use crate::operator::runtime::kubernetes::names::{
-    CLIENT_PORT, CLUSTER_UID, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names, PEER_PORT, REQUESTED_CLASS,
-    ROLE, SHAPE, TEMPLATE, VOLUME,
+    CLIENT_PORT, CLUSTER_UID, FENCE_PORT, FENCED, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names,
+    PEER_PORT, REQUESTED_CLASS, ROLE, SHAPE, TEMPLATE, VOLUME,
 };
 use crate::operator::runtime::kubernetes::objects::containers;
 use crate::operator::runtime::kubernetes::settings::Settings;
@@ -48,7 +48,7 @@ const TOKEN_KEY: &str = "/run/quorate/token";
 const TERMINATION_GRACE_SECONDS: i64 = 30;
 /// Nodes may send new connections to a terminating pod for this long. Until then the member keeps serving, so that a
 /// client does not reconnect to a member that is shutting down.
-const PRE_STOP_SECONDS: i64 = 3;
+pub(super) const PRE_STOP_SECONDS: i64 = 3;
 
 /// What the objects of one cluster are rendered from.
 #[derive(Debug, Clone)]
@@ -131,6 +131,11 @@ impl Render {
         url(self.desired.tls.client.is_some(), host, CLIENT_PORT)
     }
 
+    /// Where a fenced member at this host listens.
+    pub(crate) fn fence_url(&self, host: &str) -> String {
+        url(self.desired.tls.client.is_some(), host, FENCE_PORT)
+    }
+
     pub fn peer_url(&self, member: &str) -> String {
         let host = self.names.member_host(member);
         url(self.desired.tls.peer.is_some(), &host, PEER_PORT)
@@ -185,6 +190,7 @@ impl Render {
             .entry(containers::DEFAULT_CONTAINER.into())
             .or_insert_with(|| containers::MEMBER.into());
         annotations.extend(self.eviction_annotations());
+        annotations.extend((*start == StartMode::Fenced).then(|| (FENCED.into(), "true".into())));
         let mut pod = Pod {
             metadata,
             spec: Some(self.pod_spec(member, start, &own)),
@@ -218,7 +224,7 @@ impl Render {
             StartMode::Join { initial_cluster, .. } => (initial_cluster, "existing"),
             // The data has precedence. Without data, the member cannot learn the cluster from itself and exits with an
             // error, instead of bootstrapping again under its old id.
-            StartMode::Resume => (&own, "existing"),
+            StartMode::Resume | StartMode::Fenced => (&own, "existing"),
         };
         let list: Vec<String> = members.iter().map(|(name, url)| format!("{name}={url}")).collect();
         BTreeMap::from([
@@ -236,7 +242,7 @@ impl Render {
         let template = own.spec.clone().unwrap_or_default();
         let placement = match start {
             StartMode::Join { placement, .. } => placement.clone(),
-            StartMode::New { .. } | StartMode::Resume => Placement::default(),
+            StartMode::New { .. } | StartMode::Resume | StartMode::Fenced => Placement::default(),
         };
 
         let mut tolerations = template.tolerations.clone();
@@ -274,7 +280,7 @@ impl Render {
             image_pull_secrets: self.pull_secrets(),
             containers: vec![Container {
                 // The API server refuses a pre-stop sleep that is longer than the grace period.
-                lifecycle: (grace > PRE_STOP_SECONDS).then(pre_stop),
+                lifecycle: (grace > PRE_STOP_SECONDS).then(|| pre_stop(PRE_STOP_SECONDS)),
                 ..self.container(member, start)
             }],
             volumes: Some(self.volumes(member)),
@@ -325,6 +331,12 @@ impl Render {
             ..ContainerPort::default()
         };
 
+        // The client Service selects its port by name, so it does not lead to a fenced member.
+        let client_port = match start {
+            StartMode::Fenced => port("tcp-fence", FENCE_PORT),
+            _ => port("tcp-client", CLIENT_PORT),
+        };
+
         let probe = |path, period, timeout, failures| self.probe(path, period, timeout, failures);
 
         Container {
@@ -336,7 +348,7 @@ impl Render {
             args: Some(self.arguments(member, start)),
             env: Some(variables),
             ports: Some(vec![
-                port("tcp-client", CLIENT_PORT),
+                client_port,
                 port("tcp-peer", PEER_PORT),
                 port("http-metrics", METRICS_PORT),
             ]),
@@ -463,10 +475,16 @@ impl Render {
     fn arguments(&self, member: &str, start: &StartMode) -> Vec<String> {
         let (client, peer) = (self.desired.tls.client.is_some(), self.desired.tls.peer.is_some());
         let host = self.names.member_host(member);
+        // The advertised URL is stored in the data, so it stays the same behind a fence.
+        let client_port = if *start == StartMode::Fenced {
+            FENCE_PORT
+        } else {
+            CLIENT_PORT
+        };
         let mut all = vec![
             format!("--name={member}"),
             format!("--data-dir={DATA}"),
-            format!("--listen-client-urls={}", url(client, "0.0.0.0", CLIENT_PORT)),
+            format!("--listen-client-urls={}", url(client, "0.0.0.0", client_port)),
             format!("--advertise-client-urls={}", self.client_url(&host)),
             format!("--listen-peer-urls={}", url(peer, "0.0.0.0", PEER_PORT)),
             format!("--initial-advertise-peer-urls={}", self.peer_url(member)),
@@ -551,6 +569,17 @@ impl Render {
     /// The headless Service of the members.
     pub fn peer_service(&self) -> Service {
         let policy = self.spec().service.client.ip_family_policy;
+        let mut ports = vec![
+            service_port("tcp-client", CLIENT_PORT, "tcp"),
+            service_port("tcp-peer", PEER_PORT, "tcp"),
+            service_port("http-metrics", METRICS_PORT, "http"),
+        ];
+        // A service mesh routes only the ports that a Service declares.
+        ports.extend(
+            self.desired
+                .deleting
+                .map(|_| service_port("tcp-fence", FENCE_PORT, "tcp")),
+        );
         Service {
             metadata: self.meta(&self.names.peer_service()),
             spec: Some(ServiceSpec {
@@ -558,11 +587,7 @@ impl Render {
                 publish_not_ready_addresses: Some(true),
                 selector: Some(self.names.selector()),
                 ip_family_policy: Some(policy.map_or_else(|| "PreferDualStack".into(), |policy| format!("{policy:?}"))),
-                ports: Some(vec![
-                    service_port("tcp-client", CLIENT_PORT, "tcp"),
-                    service_port("tcp-peer", PEER_PORT, "tcp"),
-                    service_port("http-metrics", METRICS_PORT, "http"),
-                ]),
+                ports: Some(ports),
                 ..ServiceSpec::default()
             }),
             status: None,
@@ -669,12 +694,10 @@ fn service_port(name: &str, port: i32, protocol: &str) -> ServicePort {
 }
 
 /// The kubelet sleeps, because the image has no shell.
-fn pre_stop() -> Lifecycle {
+pub(super) fn pre_stop(seconds: i64) -> Lifecycle {
     Lifecycle {
         pre_stop: Some(LifecycleHandler {
-            sleep: Some(SleepAction {
-                seconds: PRE_STOP_SECONDS,
-            }),
+            sleep: Some(SleepAction { seconds }),
             ..LifecycleHandler::default()
         }),
         ..Lifecycle::default()

@@ -3,7 +3,7 @@
 use super::{containers, resources};
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::volume::Refusal;
-use crate::operator::runtime::kubernetes::names::{MEMBER, ROLE, WORK, WORK_GATE};
+use crate::operator::runtime::kubernetes::names::{FENCED, MEMBER, ROLE, SUSPENDED, WORK, WORK_GATE};
 use crate::planner::Timestamp;
 use crate::planner::state::{Crash, NodeState, Process};
 use k8s_openapi::api::core::v1::{
@@ -16,8 +16,10 @@ use std::time::Duration;
 
 /// A container that exits sooner than this after its start counts as one that did not come up.
 const EARLY_EXIT: Duration = Duration::from_secs(30);
+const INVALID_IMAGE: &str = "InvalidImageName";
 /// The kubelet's reasons for a container that it cannot create.
-const CANNOT_CREATE: [&str; 5] = [
+const CANNOT_CREATE: [&str; 6] = [
+    INVALID_IMAGE,
     "ErrImagePull",
     "ImagePullBackOff",
     "ErrImageNeverPull",
@@ -72,7 +74,9 @@ fn container_of(pod: &Pod) -> Option<&ContainerStatus> {
 
 /// Derives the state of a member's process from its pod and that pod's node. `at` is the time of the observation.
 pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process {
-    let Some(pod) = pod else { return Process::Absent };
+    let Some(pod) = pod.filter(|pod| !is_suspended(pod)) else {
+        return Process::Absent;
+    };
     let created = creation_time(pod);
 
     let scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
@@ -222,6 +226,7 @@ pub fn refusal(pod: &Pod) -> Option<Refusal> {
 pub fn in_service(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_deref());
     pod.metadata.deletion_timestamp.is_none()
+        && !is_fenced(pod)
         && conditions.is_some_and(|all| all.iter().any(|c| c.type_ == "Ready" && c.status == "True"))
 }
 
@@ -304,6 +309,18 @@ pub fn is_resizing(pod: &Pod) -> bool {
 pub fn is_resized(pod: &Pod, desired: &ResourceRequirements) -> bool {
     let allocated = container_of(pod).and_then(|container| container.resources.as_ref());
     !is_resizing(pod) && allocated.is_some_and(|has| resources::equal(has, desired))
+}
+
+pub(crate) fn is_fenced(pod: &Pod) -> bool {
+    pod.annotations().contains_key(FENCED)
+}
+
+/// Whether the kubelet has confirmed that a member's container is stopped and cannot start, as the operator has
+/// requested for a recovery.
+pub(crate) fn is_suspended(pod: &Pod) -> bool {
+    let obstacle =
+        container_of(pod).and_then(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    pod.annotations().contains_key(SUSPENDED) && obstacle == Some(INVALID_IMAGE)
 }
 
 pub fn is_member(pod: &Pod) -> bool {

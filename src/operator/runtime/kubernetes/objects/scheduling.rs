@@ -119,6 +119,24 @@ pub(crate) fn tolerates_drains(toleration: &Toleration) -> bool {
         && (key.is_empty() || DRAIN_TAINTS.contains(&key))
 }
 
+/// Tolerations for what keeps pods off a node that works: a cordon, a drain, or a taint that was added later.
+pub(crate) fn tolerations_to_return(node: &Node) -> Vec<Toleration> {
+    let obstacles = taints(node).filter(|taint| is_drain_taint(taint) || is_lasting(taint));
+    let mut keys: Vec<(&str, &str)> = obstacles.map(|taint| (&*taint.key, &*taint.effect)).collect();
+    // The scheduler checks the field itself, and the taint follows it with a delay.
+    let cordon = (DRAIN_TAINTS[0], "NoSchedule");
+    if node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true)) && !keys.contains(&cordon) {
+        keys.push(cordon);
+    }
+    let toleration = |(key, effect): (&str, &str)| Toleration {
+        key: Some(key.to_owned()),
+        operator: Some("Exists".to_owned()),
+        effect: Some(effect.to_owned()),
+        ..Toleration::default()
+    };
+    keys.into_iter().map(toleration).collect()
+}
+
 /// Whether a taint describes the purpose of a node, not its current state.
 pub(crate) fn is_lasting(taint: &Taint) -> bool {
     !taint.key.starts_with(CONDITION_TAINT_PREFIX) && !is_drain_taint(taint)

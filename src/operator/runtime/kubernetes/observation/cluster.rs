@@ -79,6 +79,7 @@ impl KubernetesObserver {
         problems.extend(self.observe_jobs(&pods));
         self.find_stale_pods(&pods, &claims);
         self.find_abandoned_restores(&pods, &claims);
+        let lacks_room = self.lacks_room_for_job(&pods);
         let pods = self.member_pods(pods);
 
         if !blind {
@@ -86,10 +87,12 @@ impl KubernetesObserver {
         }
         self.adopt_volumes(&claims);
         self.find_claim_chores(&claims);
-        let record = self.record.clone().unwrap_or_default();
+        let mut record = self.record.clone().unwrap_or_default();
+        record.journal.fence = self.unstored_fence.or(record.journal.fence);
         self.has_unusable_claims = has_unusable_claim(&record, &render.desired, &claims);
 
         let mut members = self.observe_members(&record, &claims, &pods, at, &mut problems).await;
+        self.find_dispensable_pods(&members, &pods, lacks_room);
         let services = self.observe_adopted_services(record.journal.adopted).await?;
         let eligible_nodes = self.eligible_nodes(&members).await;
         match self.observe_external(&members, at).await {
@@ -99,7 +102,8 @@ impl KubernetesObserver {
         problems.extend(self.diagnose(&record, &members, at));
 
         // No backup pod can start in a terminating namespace, so the deletion must not wait for one there.
-        let needs_backup = render.desired.deletion_policy == DeletionPolicy::SnapshotThenDelete;
+        let is_archived = render.desired.backups.iter().any(|policy| policy.continuous.is_some());
+        let needs_backup = is_archived || render.desired.deletion_policy == DeletionPolicy::SnapshotThenDelete;
         if render.desired.deleting.is_some() && needs_backup {
             self.chores.push(Chore::ProbeNamespace);
         }
@@ -205,7 +209,10 @@ impl KubernetesObserver {
             }
 
             let address = pod.and_then(pods::address);
-            let endpoint = address.as_ref().map(|address| self.render.client_url(address));
+            let endpoint = address.as_ref().map(|address| match member.is_fenced {
+                true => self.render.fence_url(address),
+                false => self.render.client_url(address),
+            });
             if member.may_run() {
                 self.running.insert(name.clone(), address);
             }
@@ -352,6 +359,8 @@ impl KubernetesObserver {
             process,
             node,
             in_service: pod.is_some_and(pods::in_service),
+            is_fenced: pod.is_some_and(pods::is_fenced),
+            is_suspended: pod.is_some_and(|pod| pods::is_suspended(pod) && pod.metadata.deletion_timestamp.is_none()),
             data,
             disk_full: false,
             health: Health::unhealthy(why, at),

@@ -16,7 +16,7 @@ use crate::planner::Timestamp;
 use crate::planner::state::{self, Member, NodeState, Scheduling, Topology};
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{
-    Node, NodeCondition, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim,
+    Node, NodeCondition, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Toleration,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -151,6 +151,22 @@ impl KubernetesObserver {
             topology: affinity.map_or(Topology::Anywhere, |_| Topology::Zone),
             host: None,
         }))
+    }
+
+    /// What a pod of a recovery must tolerate to reach the node of a member's volume. Nothing if drains do not wait for
+    /// such volumes, because the node is then meant to be left alone until it returns.
+    pub(crate) async fn tolerations_for_recovery(&self, member: &str) -> Result<Vec<Toleration>, Failure> {
+        let desired = &self.render.desired;
+        if !desired.disruption_budget || !desired.repair.leaves_cordoned_nodes {
+            return Ok(Vec::new());
+        }
+        let claim = self.api::<PersistentVolumeClaim>().get_opt(member).await?;
+        let volume = claim.and_then(|claim| claim.spec?.volume_name);
+        let Some(host) = volume.and_then(|name| self.nodes.bindings.get(&name)?.host.clone()) else {
+            return Ok(Vec::new());
+        };
+        let node = self.node(&host).await?;
+        Ok(node.as_ref().map(scheduling::tolerations_to_return).unwrap_or_default())
     }
 
     /// Whether no kubelet on this node would confirm the end of a pod.

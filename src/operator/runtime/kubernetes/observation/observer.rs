@@ -62,6 +62,10 @@ pub struct KubernetesObserver {
     pub(crate) surveys: Surveys,
     /// The namespace is being deleted, so nothing can be created in it.
     pub(crate) namespace_terminating: bool,
+    /// The fence of the last plan, if the record could not be written. Its time limit must still hold.
+    pub(crate) unstored_fence: Option<crate::planner::journal::Fence>,
+    /// The pods of suspended members on nodes that are not being drained. They give way to a job that lacks room.
+    pub(crate) dispensable_pods: Vec<Pod>,
     pub(crate) chores: Vec<Chore>,
     pub(crate) trial_pod: Option<Box<Pod>>,
 }
@@ -99,6 +103,8 @@ impl KubernetesObserver {
             secrets: Secrets::default(),
             surveys: Surveys::default(),
             namespace_terminating: false,
+            unstored_fence: None,
+            dispensable_pods: Vec::new(),
             chores: Vec::new(),
             trial_pod: None,
         }
@@ -108,9 +114,10 @@ impl KubernetesObserver {
     pub fn update(&mut self, object: Arc<EtcdCluster>, backups: Vec<Arc<EtcdBackup>>) -> Result<(), convert::Invalid> {
         let mut desired = convert::cluster_spec(&object, backups.iter().map(Arc::as_ref), self.now())?;
 
-        // No last backup can be taken there any more, and the deletion of the namespace waits for this cluster.
+        // No pod can start there for a fence or a last backup, and the namespace waits for this cluster.
         if self.namespace_terminating {
             desired.deletion_policy = DeletionPolicy::Retain;
+            desired.backups.clear();
         }
         self.render = Arc::new(Render::new(desired, object, Arc::clone(&self.render.settings)));
         self.backups = backups;

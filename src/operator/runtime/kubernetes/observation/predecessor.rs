@@ -9,7 +9,7 @@ use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, MEMBER};
 use crate::operator::runtime::kubernetes::objects::pods;
 use crate::operator::runtime::kubernetes::record::state_of;
-use crate::planner::state::{LeftVolumes, Predecessor};
+use crate::planner::state::{LeftContent, LeftVolumes, Predecessor};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::{Resource, ResourceExt};
 use std::cmp::Reverse;
@@ -17,6 +17,15 @@ use std::collections::BTreeMap;
 
 fn has_no_owner(object: &impl Resource) -> bool {
     object.meta().owner_references.as_ref().is_none_or(Vec::is_empty)
+}
+
+fn content(claim: &PersistentVolumeClaim) -> Option<LeftContent> {
+    let state = state_of(claim)?;
+    Some(LeftContent {
+        volume: claim.name_any(),
+        cluster_id: state.cluster_id,
+        last_write: state.last_write,
+    })
 }
 
 /// The volumes with data of another cluster, except for those that were taken out of use.
@@ -39,6 +48,7 @@ fn volumes_of_others(claims: &BTreeMap<String, PersistentVolumeClaim>, cluster_u
     };
     LeftVolumes {
         is_first_newest: of_newest_cluster().count() == 1 || of_newest_cluster().all(|claim| stopped(claim).is_some()),
+        contents: found.iter().filter_map(|claim| content(claim)).collect(),
         names: found.iter().map(|claim| claim.name_any()).collect(),
     }
 }

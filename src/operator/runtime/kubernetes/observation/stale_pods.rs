@@ -11,12 +11,14 @@
 
 use super::chores::Chore;
 use super::observer::KubernetesObserver;
+use super::progress::Progress;
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, MEMBER, Names};
 use crate::operator::runtime::kubernetes::objects::claims::{classes, is_unbound, requested_bytes};
-use crate::operator::runtime::kubernetes::objects::pods::{is_gated, is_member, timestamp};
+use crate::operator::runtime::kubernetes::objects::pods::{is_data_job, is_gated, is_member, node_name, timestamp};
 use crate::operator::runtime::kubernetes::record::state_of;
 use crate::planner::journal::Shortage;
+use crate::planner::state::{Member, Scheduling};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use std::collections::BTreeMap;
@@ -107,6 +109,25 @@ impl KubernetesObserver {
             {
                 self.chores.push(Chore::DeletePod(Box::new(pod.clone())));
             }
+        }
+    }
+
+    /// Whether a job of the cluster cannot be created or finds no node.
+    pub(crate) fn lacks_room_for_job(&self, pods: &[Pod]) -> bool {
+        let is_unplaced =
+            |pod: &Pod| node_name(pod).is_empty() && matches!(self.job_progress(pod), Progress::Blocked(_));
+        let mut jobs = pods.iter().filter(|pod| self.is_ours(*pod) && is_data_job(pod));
+        !self.surveys.rejected.is_empty() || jobs.any(is_unplaced)
+    }
+
+    /// The pod of a suspended member only guards against a drain. Unless one has started, the recovery matters more.
+    pub(crate) fn find_dispensable_pods(&mut self, members: &[Member], pods: &BTreeMap<String, Pod>, lacks_room: bool) {
+        let is_dispensable = |member: &&Member| member.is_suspended && member.node.scheduling != Scheduling::Cordoned;
+        let members = members.iter().filter(is_dispensable);
+        self.dispensable_pods = members.filter_map(|member| pods.get(&member.name).cloned()).collect();
+        if lacks_room {
+            let pods = self.dispensable_pods.iter().cloned();
+            self.chores.extend(pods.map(|pod| Chore::DeletePod(Box::new(pod))));
         }
     }
 

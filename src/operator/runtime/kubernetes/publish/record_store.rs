@@ -76,10 +76,12 @@ impl RecordStore {
         {
             // The stored record may differ from this one: read it again.
             observer.record = None;
+            observer.unstored_fence = journal.fence;
             // Nothing can be created in a namespace that is being deleted, and a deletion needs no journal.
             return if deleting { Ok(()) } else { Err(failure.into()) };
         }
 
+        observer.unstored_fence = None;
         for warning in std::mem::take(&mut record.unreadable.warnings) {
             let event = Event::warning(EventReason::StateUnreadable, warning);
             self.events.emit(&observer.reference(), &event).await;
