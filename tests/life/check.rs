@@ -32,6 +32,8 @@ pub enum Rule {
     NoSilentReturn,
     BackupReadyIsTrue,
     ObjectsAreBounded,
+    DeletionEnds,
+    RequestChangesNothing,
 }
 
 #[derive(Debug)]

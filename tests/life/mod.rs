@@ -8,6 +8,7 @@
 //! restore    the jobs that read a store    check      the rules after every step
 //! scale      the cost of a large store     clocks     a clock for each process
 //! ageing     lifecycle rules and deletion  times      examples with wrong clocks
+//! last_copy  deletions beside a writer, and disturbed recoveries
 //! ```
 //! The planner with its resolver, the catalog, the recorder and the segment format are the real ones. Members, the asynchronous loops,
 //! snapshot files and encryption are simulated. Damage is noticed at once.
@@ -18,6 +19,7 @@ mod ageing;
 mod archiver;
 mod check;
 mod clocks;
+mod last_copy;
 mod model;
 mod operator;
 mod policy;
@@ -118,7 +120,9 @@ fn leftover_segments_do_not_hide_an_advertised_point() {
 fn assert_found(bug: Bug, rule: Rule, first: u64) {
     // Wrong clocks and lifecycle rules excuse some refusals, so the other bugs are found sooner without them.
     let generate = match bug {
-        Bug::OrderByTime | Bug::IgnoreHidden => steps::generate,
+        Bug::OrderByTime | Bug::IgnoreHidden | Bug::DeletionIgnoresArchive | Bug::ForgetChangedSurvivor => {
+            steps::generate
+        }
         _ => steps::generate_plain,
     };
     let breaks_rule = |seed: &u64| run(&generate(*seed), Some(bug)).is_err_and(|found| found.rule == rule);
@@ -207,4 +211,16 @@ fn finds_snapshots_that_are_ordered_by_time() {
 #[ignore = "needs much CPU time"]
 fn finds_rebuild_that_ignores_hidden_versions() {
     assert_found(Bug::IgnoreHidden, Rule::LatestIsCurrent, 3);
+}
+
+#[test]
+#[ignore = "needs much CPU time"]
+fn finds_deletion_that_loses_the_last_writes() {
+    assert_found(Bug::DeletionIgnoresArchive, Rule::NothingIsDiscarded, 0);
+}
+
+#[test]
+#[ignore = "needs much CPU time"]
+fn finds_recovery_that_gives_up_its_survivor() {
+    assert_found(Bug::ForgetChangedSurvivor, Rule::NothingIsDiscarded, 0);
 }

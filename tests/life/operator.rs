@@ -133,8 +133,15 @@ impl World {
             stores,
             ..ClusterState::default()
         };
-        let plan = quorate::planner::plan(&self.cluster.spec(self.now), &state, Timestamp(self.now));
+        let mut spec = self.cluster.spec(self.now);
+        if spec.deleting.is_some() && self.has(Bug::DeletionIgnoresArchive) {
+            spec.backups.clear();
+        }
+        let plan = quorate::planner::plan(&spec, &state, Timestamp(self.now));
         self.cluster.journal = plan.journal.clone();
+        if self.has(Bug::ForgetChangedSurvivor) {
+            self.cluster.journal.set_aside = None;
+        }
         plan
     }
 
@@ -312,6 +319,9 @@ impl World {
                     (volume.member_id, volume.cluster_id, volume.provenance) = (None, None, Some(provenance.clone()));
                     let restored = Restored::unread(position, self.cluster.model.at(position).unwrap().data.clone());
                     in_place = Some((member.name, restored, Some(provenance), start_revision));
+                    if self.disturbs_recovery {
+                        self.disturb_recovery(&members, index)?;
+                    }
                 }
                 Step::CreateMember { name, create } => {
                     let (restored, provenance, start_revision) = self.execute(&create)?;

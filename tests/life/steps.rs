@@ -46,6 +46,10 @@ pub enum Action {
         hours: u64,
         manifests: Manifests,
     },
+    /// A recovery from a complete survivor, during which a rollback is withdrawn and the volume is missing for a moment.
+    DisturbedRecovery,
+    /// Deletes the cluster while a client writes, and applies its manifests.
+    DeleteAndApply,
     /// Starts a second cluster from the same manifests, or ends it.
     ToggleDrill,
     /// Another environment stores a backup below the prefix.
@@ -126,6 +130,8 @@ pub fn generate(seed: u64) -> Vec<Step> {
     if random.random() {
         add_ageing(&mut steps, &mut random);
     }
+    let last = [Action::DisturbedRecovery, Action::DeleteAndApply][usize::from(random.random::<bool>())];
+    steps.push(Step(last, Background::RecordersAndOperator));
     if seed % 100 == 29 {
         let year = [
             Action::Protect(Deletion::Removes),

@@ -4,7 +4,7 @@
 use super::check::{self, Promise, Violation};
 use super::clocks::{Clocks, Process};
 use super::model::{Data, Model, Position};
-use super::operator::REPAIR_AFTER;
+use super::operator::{REPAIR_AFTER, User};
 use super::policy::{CLUSTER, HOUR, Policy};
 use super::restore;
 use super::steps::{Action, Background, Step};
@@ -30,7 +30,9 @@ pub const PAUSE: u64 = 70_000;
 const HOP: u64 = 17 * HOUR;
 
 /// Each of these must happen in a sample.
-pub const EVENTS: [&str; 19] = [
+pub const EVENTS: [&str; 21] = [
+    "deletions beside a writer",
+    "disturbed recoveries",
     "clock jumps",
     "emptied buckets",
     "objects that a lifecycle rule has taken",
@@ -81,6 +83,10 @@ pub enum Bug {
     OrderByTime,
     /// A restore lists only the visible objects.
     IgnoreHidden,
+    /// A deletion stops the members without waiting for the archives.
+    DeletionIgnoresArchive,
+    /// A recovery that has changed its survivor is dropped instead of set aside.
+    ForgetChangedSurvivor,
 }
 
 /// An EtcdCluster with its data.
@@ -156,6 +162,8 @@ pub struct World {
     pub was_settled: bool,
     /// The surveys of one store fail, although it was up when the current step began.
     pub has_late_outage: bool,
+    /// A recovery from a survivor is disturbed before its member starts.
+    pub disturbs_recovery: bool,
     /// Counts the edits of all destinations that have changed nothing but their versions.
     pub store_edits: u32,
     /// Why the planner has last restored nothing.
@@ -186,6 +194,7 @@ impl World {
             is_settled: false,
             was_settled: false,
             has_late_outage: false,
+            disturbs_recovery: false,
             store_edits: 0,
             refusal: String::new(),
             counts: BTreeMap::new(),
@@ -270,6 +279,12 @@ impl World {
                 self.may_have_forked |= !self.are_stores_up();
                 self.rebuild(hours, manifests)?;
             }
+            Action::DisturbedRecovery => {
+                self.disturbs_recovery = true;
+                self.recover(Some(0), User::Waits, true)?;
+                self.disturbs_recovery = false;
+            }
+            Action::DeleteAndApply => self.delete_and_apply()?,
             Action::ToggleDrill => {
                 self.may_have_forked = true;
                 self.toggle_drill()?;
@@ -502,7 +517,12 @@ impl World {
         }
         self.plan(&self.healthy_members());
         self.is_settled = self.are_stores_up();
-        self.record(background, true);
+        self.run_policies();
+    }
+
+    /// The recorders upload all that they have, and the operator reconciles each policy.
+    pub fn run_policies(&mut self) {
+        self.record(Background::Recorders, true);
         for index in (0..self.cluster.policies.len()).rev() {
             self.reconcile(index);
         }
