@@ -7,7 +7,7 @@ use super::world::World;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use proto::mvccpb::event::EventType;
 use quorate::planner::state::{Data, HealthStatus, Member, Process};
-use quorate::planner::{BackgroundTask, Next, Step};
+use quorate::planner::{BackgroundTask, Journal, Next, Step};
 
 /// The fence and the wait for the archives, in milliseconds.
 const DELETION_TIME_MAX: u64 = 300_000;
@@ -81,14 +81,19 @@ impl World {
     }
 
     /// After a recovery has changed the survivor, a user requests a rollback and withdraws it, and the survivor's volume is
-    /// missing for a moment. The recovery must then continue as it was.
+    /// missing for a moment. The recovery must outlast both.
     pub fn disturb_recovery(&mut self, members: &[Member], survivor: usize) -> Result<(), Violation> {
-        let decision = self.cluster.journal.recovery.clone();
+        let hash = members[survivor].volume.recovered.clone();
+        // The recovery may advance meanwhile, and is set aside if a store has later writes.
+        let is_kept = |journal: &Journal| {
+            let mut decisions = journal.recovery.iter().chain(&journal.set_aside);
+            decisions.any(|decision| Some(&decision.hash) == hash.as_ref())
+        };
         self.request_rollback(Some(format!("daily {} no-backup", self.now)));
         self.plan(members);
         self.request_rollback(None);
-        Rule::RequestChangesNothing.require(self.cluster.journal.recovery == decision, || {
-            format!("{decision:?} has become {:?}", self.cluster.journal.recovery)
+        Rule::RequestChangesNothing.require(is_kept(&self.cluster.journal), || {
+            format!("recovery {hash:?} has become {:?}", self.cluster.journal.recovery)
         })?;
 
         let mut without_volume = members.to_vec();
@@ -96,7 +101,7 @@ impl World {
         self.plan(&without_volume);
         self.plan(members);
         self.count("disturbed recoveries", 1);
-        Rule::NothingIsDiscarded.require(self.cluster.journal.recovery == decision, || {
+        Rule::NothingIsDiscarded.require(is_kept(&self.cluster.journal), || {
             "the survivor is given up, although its volume is back".to_owned()
         })
     }

@@ -209,9 +209,12 @@ impl KubernetesObserver {
             }
 
             let address = pod.and_then(pods::address);
-            let endpoint = address.as_ref().map(|address| match member.is_fenced {
-                true => self.render.fence_url(address),
-                false => self.render.client_url(address),
+            let endpoint = address.as_ref().map(|address| {
+                if member.is_fenced {
+                    self.render.fence_url(address)
+                } else {
+                    self.render.client_url(address)
+                }
             });
             if member.may_run() {
                 self.running.insert(name.clone(), address);
