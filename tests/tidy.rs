@@ -360,17 +360,21 @@ const KUBERNETES_LAYERS: &[&[&str]] = &[
     &["backups", "members"],
 ];
 
-/// The lines that break the order of the layers, in a file whose path is relative to the Kubernetes runtime.
-///
-/// A path through the runtime's root must name a module next. That excludes `KubernetesRuntime`, and also the
-/// re-exports, groups and globs that would hide a layer.
 fn upward_imports<'a>(file: &Path, text: &'a str) -> Vec<&'a str> {
-    let own = file.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
-    let level = KUBERNETES_LAYERS.iter().position(|layer| layer.contains(&own));
-    let level = level.unwrap_or_else(|| panic!("add {own} to KUBERNETES_LAYERS"));
-    let lower = KUBERNETES_LAYERS[..level].concat();
+    imports_from_above(KUBERNETES_LAYERS, "kubernetes::", file, text)
+}
 
-    let roots = ["kubernetes::".to_owned(), "super::".repeat(file.iter().count())];
+/// The lines that break the order of the layers, in a file whose path is relative to their root.
+///
+/// A path through the root must name a module next. That excludes the root's own items, and also the re-exports, groups
+/// and globs that would hide a layer.
+fn imports_from_above<'a>(layers: &[&[&str]], root: &str, file: &Path, text: &'a str) -> Vec<&'a str> {
+    let own = file.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+    let level = layers.iter().position(|layer| layer.contains(&own));
+    let level = level.unwrap_or_else(|| panic!("add {own} to the layers of {root}"));
+    let lower = layers[..level].concat();
+
+    let roots = [root.to_owned(), "super::".repeat(file.iter().count())];
     let mut lines = production_lines(text);
     lines.retain(|line| {
         let paths = roots.iter().flat_map(|root| line.split(root.as_str()).skip(1));
@@ -409,6 +413,59 @@ fn kubernetes_runtime_uses_only_lower_layers() {
     for path in found {
         let text = std::fs::read_to_string(&path).unwrap();
         for line in upward_imports(path.strip_prefix(&runtime).unwrap(), &text) {
+            wrong.push(format!("{}: {}", path.display(), line.trim()));
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "each path must name one module of a lower layer (ARCHITECTURE.md):\n{}",
+        wrong.join("\n")
+    );
+}
+
+/// The modules of the server, from the lowest layer up (ARCHITECTURE.md). A module may use only those of lower layers.
+const SERVER_LAYERS: &[&[&str]] = &[
+    &[
+        "descriptors",
+        "error",
+        "failpoints",
+        "files",
+        "inbox",
+        "metadata",
+        "method",
+        "pacing",
+        "percent",
+    ],
+    &["config", "memory", "metrics"],
+    &["admission", "logging", "tls"],
+    &["listener"],
+    &["auth"],
+    &["clients"],
+    &["handle"],
+    &["peer", "run"],
+    &["member"],
+    &["grpc"],
+    &["http"],
+    &["start"],
+    &["launch"],
+    &["lib", "main"],
+];
+
+#[test]
+fn server_uses_only_lower_layers() {
+    let server = root().join("crates/server/src");
+    let mut found = Vec::new();
+    collect_sources(&server, &mut found);
+    found.retain(|path| !path.ends_with("tests.rs"));
+    assert!(!found.is_empty(), "the server has moved: update this test");
+
+    let mut wrong = Vec::new();
+    for path in found {
+        let (file, text) = (
+            path.strip_prefix(&server).unwrap(),
+            std::fs::read_to_string(&path).unwrap(),
+        );
+        for line in imports_from_above(SERVER_LAYERS, "crate::", file, &text) {
             wrong.push(format!("{}: {}", path.display(), line.trim()));
         }
     }

@@ -2,6 +2,7 @@
 
 mod receive;
 mod send;
+mod windows;
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -93,6 +94,10 @@ pub struct Connection {
     stream_send_window: i64,
     /// Streams with data that can be sent, in the order of their turns.
     scheduled: VecDeque<u32>,
+    /// A response may be waiting for a window.
+    has_shut_windows: bool,
+    /// Queued data was sent since [`Connection::check_windows`].
+    has_sent: bool,
     /// Queued bytes that were moved to the output.
     sent: Vec<(u32, usize)>,
     output: BytesMut,
@@ -161,6 +166,8 @@ impl Connection {
             send_window: i64::from(WINDOW_DEFAULT),
             stream_send_window: i64::from(WINDOW_DEFAULT),
             scheduled: VecDeque::new(),
+            has_shut_windows: false,
+            has_sent: false,
             sent: Vec::new(),
             output,
             resets: (0, 0),

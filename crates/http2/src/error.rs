@@ -5,6 +5,7 @@
 pub enum ErrorCode {
     NoError = 0,
     Protocol = 1,
+    Internal = 2,
     FlowControl = 3,
     StreamClosed = 5,
     FrameSize = 6,

@@ -18,6 +18,10 @@ pub struct Stream {
     pub receive_window: i64,
     /// Bytes that were processed, but not returned to the client's window yet.
     pub released: u32,
+    /// Released bytes stay out of the window, so the client has to wait.
+    pub is_held: bool,
+    /// The bytes of the request that have arrived.
+    pub received: u64,
     /// What is left of the announced content length.
     pub content_left: Option<u64>,
     /// The bytes that we may send now; negative after the client has reduced its window.
@@ -27,6 +31,8 @@ pub struct Stream {
     pub queue: VecDeque<Outgoing>,
     /// It has a turn in [`Connection::fill_output`](crate::Connection::fill_output).
     pub is_scheduled: bool,
+    /// The calls of [`Connection::check_windows`](crate::Connection::check_windows) since it could last send.
+    pub shut_checks: u32,
 }
 
 #[derive(Debug)]
@@ -56,7 +62,7 @@ impl Stream {
             return;
         }
         self.released += len as u32;
-        if self.released > full_window / 2 {
+        if self.released > full_window / 2 && !self.is_held {
             let released = std::mem::take(&mut self.released);
             self.receive_window += i64::from(released);
             frame::write(output, frame::WINDOW_UPDATE, 0, id, &released.to_be_bytes());

@@ -233,6 +233,11 @@ impl<S: Storage> RawNode<S> {
         fatal_only(self.raft.step(request))
     }
 
+    /// Sends followers the entries that the storage has withheld until now. See [`Storage::entries`].
+    pub fn send_entries(&mut self) -> Result<(), Error> {
+        self.raft.send_entries()
+    }
+
     /// Reports that messages to `id` were probably lost.
     pub fn report_unreachable(&mut self, id: u64) -> Result<(), Error> {
         fatal_only(self.raft.step(message_from(MessageType::MsgUnreachable, id)))

@@ -20,6 +20,9 @@ pub trait Storage {
     fn initial_state(&self) -> Result<(HardState, ConfState), StorageError>;
     /// Entries `[lo, hi)`, limited to `max_size` encoded bytes but at least one. [`StorageError::Compacted`] if `lo` is
     /// before the first index, [`StorageError::Unavailable`] if `hi` is after the last one.
+    ///
+    /// Applied entries are only read for followers. A storage that must fetch them may return fewer, or none, and call
+    /// [`RawNode::send_entries`](crate::RawNode::send_entries) once it has them.
     fn entries(&self, lo: u64, hi: u64, max_size: u64) -> Result<Vec<Entry>, StorageError>;
     /// Term of the entry at `index`, which must be in `[first_index - 1, last_index]`.
     fn term(&self, index: u64) -> Result<u64, StorageError>;
@@ -136,21 +139,6 @@ impl MemoryStorage {
         let (from, to) = (position(index), position(last));
         let entries = self.entries.range(from..to.max(from));
         entries.map(|entry| entry.data.len() as u64).sum()
-    }
-
-    /// The newest entry that is not within `bytes` of payload, counted backwards from `last`; 0 if there is none.
-    pub fn last_beyond(&self, last: u64, bytes: u64) -> u64 {
-        let mut total = 0;
-        let beyond = self
-            .entries
-            .iter()
-            .rev()
-            .skip_while(|entry| entry.index > last)
-            .find(|entry| {
-                total += entry.data.len() as u64;
-                total > bytes
-            });
-        beyond.map_or(0, |entry| entry.index)
     }
 
     fn snapshot_index(&self) -> u64 {

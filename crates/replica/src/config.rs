@@ -89,20 +89,22 @@ pub struct Config {
     pub snapshot_bytes: u64,
     /// `--snapshot-catchup-entries`: entries kept in memory for slow followers.
     pub catch_up_entries: u64,
-    /// The most memory for those entries. A follower that is further behind gets a snapshot.
-    pub catch_up_bytes: u64,
+    /// The memory that those entries may take even if the account is short. Set by tests only.
+    pub catch_up_bytes_min: u64,
     /// Size at which the log starts a new segment. Set by tests only.
     pub segment_bytes: u64,
     /// `--backend-batch-interval`: the longest time between two commits of applied entries to the database.
     pub commit_interval: Duration,
     /// Entries between two compactions of the log in memory (etcd 3.6 and later). Set by tests only.
     pub memory_interval: u64,
-    /// The log in memory is not compacted for this long after a snapshot was sent, so that the receiver can catch up
-    /// from it. Set by tests only.
+    /// The log is kept for the receiver of a snapshot until it has acknowledged nothing for this long. Set by tests
+    /// only.
     pub release_delay: Duration,
     /// Maximum size of the entries in a message to a follower, which has at least one. Set by tests only.
     pub append_bytes: u64,
-    /// Entries that may wait in memory for the disks of the log and the database, in bytes. Set by tests only.
+    /// The messages with entries that a follower may not have acknowledged yet.
+    pub appends_in_flight: usize,
+    /// Entries that may wait in memory for the disks of the log and the database, or for one follower, in bytes.
     pub backlog_bytes: u64,
     /// `--max-wals`: obsolete segments are removed beyond this number; 0 keeps all.
     pub log_segments_max: usize,
@@ -144,12 +146,13 @@ impl Default for Config {
             snapshot_count: 10_000,
             snapshot_bytes: 2 * wal::SEGMENT_BYTES,
             catch_up_entries: 5_000,
-            catch_up_bytes: u64::MAX,
+            catch_up_bytes_min: 4 << 20,
             segment_bytes: wal::SEGMENT_BYTES,
             commit_interval: Duration::from_secs(5),
             memory_interval: 100,
             release_delay: Duration::from_secs(30),
             append_bytes: 1 << 20,
+            appends_in_flight: 512,
             backlog_bytes: 64 << 20,
             log_segments_max: 5,
             snapshots_max: 5,

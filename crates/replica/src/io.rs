@@ -14,6 +14,7 @@ use state_machine::mvcc::{CompactJob, CompactResult};
 use state_machine::{Error, FileView, Response, Uptime, backend};
 
 use crate::Fatal;
+use crate::log::{BlockJob, BlockReport};
 use crate::observer::{Observer, Work};
 use crate::writer::{PersistJob, PersistReport};
 
@@ -163,6 +164,8 @@ pub(crate) enum JobKind<D: Disk> {
     },
     /// One step; returns whether it was the last.
     Defragment(Box<dyn Fn() -> Result<bool, String> + Send>),
+    /// Writes or reads old entries of the log.
+    LogBlock(BlockJob<D>),
 }
 
 impl<D: Disk> DatabaseJob<D> {
@@ -213,6 +216,7 @@ impl<D: Disk> DatabaseJob<D> {
             // A failed step is not fatal, because it leaves the file unchanged. If the file is damaged, the next tick
             // stops the member.
             JobKind::Defragment(step) => JobResult::Defragmented(step()),
+            JobKind::LogBlock(job) => JobResult::LogBlock(job()),
         };
 
         Ok(DatabaseReport {
@@ -241,6 +245,7 @@ pub(crate) enum JobResult<D: Disk> {
     Loaded(Box<LoadedDatabase<D>>),
     Compacted(Option<Box<CompactResult>>),
     Defragmented(Result<bool, String>),
+    LogBlock(BlockReport<D>),
 }
 
 impl<D: Disk> fmt::Debug for DatabaseReport<D> {

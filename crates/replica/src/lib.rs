@@ -8,6 +8,7 @@
 //! observer   measures the replica's work       versions  cluster version
 //! proposals  queued and uncommitted writes     forwarding proposals that are bound to a term
 //! lease_entries  unapplied entries for which lease renewals wait
+//! log        the entries that raft reads: in memory, and the oldest ones in temporary files
 //! transfers  snapshots that are being sent: their backoff, and the log that is kept for them
 //!
 //! replica    Replica::feed and Replica::poll
@@ -16,6 +17,7 @@
 //!   background  what a member proposes by itself                 overload   limits what waits for a disk
 //!   stalls      detects disks and quorums that hang          handover   a stalled leader yields
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
+//!   retention   which applied entries are kept for followers, and where
 //!   leadership  the evidence that a leader still leads  membership applies and confirms changes of the members
 //! ```
 
@@ -29,6 +31,7 @@ mod forwarding;
 mod ids;
 mod io;
 mod lease_entries;
+mod log;
 mod observer;
 mod proposals;
 mod reads;

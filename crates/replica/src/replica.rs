@@ -21,6 +21,7 @@ mod membership;
 mod overload;
 mod persist;
 mod propose;
+mod retention;
 mod round;
 mod snapshots;
 mod stalls;
@@ -31,7 +32,7 @@ use std::sync::Arc;
 
 use disk::Disk;
 use proto::raftpb::{ConfState, HardState, Message, MessageType};
-use raft::{MemoryStorage, RawNode, StateType, Storage};
+use raft::{RawNode, StateType, Storage};
 use state_machine::membership::Member;
 use state_machine::{Error, Response, StateMachine, Uptime};
 use wal::Snapshotter;
@@ -57,6 +58,7 @@ use crate::forwarding::{self, MSG_BOUND_PROPOSAL};
 use crate::ids::RequestIds;
 use crate::io::{Input, Output};
 use crate::lease_entries::LeaseEntries;
+use crate::log::{Files, Log};
 use crate::proposals::{Proposals, Scope};
 use crate::reads::Reads;
 use crate::transfers::Transfers;
@@ -68,7 +70,7 @@ pub struct Replica<D: Disk> {
     identity: Identity,
     incarnation: Incarnation,
     ids: Arc<RequestIds>,
-    raft: RawNode<MemoryStorage>,
+    raft: RawNode<Log<D>>,
     state: StateMachine<D>,
     snapshotter: Snapshotter<D>,
     snapshots: Snapshots,
@@ -135,7 +137,7 @@ impl<D: Disk> Replica<D> {
             incarnation,
         } = bootstrap::open(&disk, &config)?;
 
-        let mut raft_config = raft::Config {
+        let raft_config = raft::Config {
             id: identity.member_id,
             election_tick: config.election_ticks,
             heartbeat_tick: 1,
@@ -147,14 +149,12 @@ impl<D: Disk> Replica<D> {
             reader_confirms_leader: true,
             rank_pre_candidates: true,
             max_size_per_msg: config.append_bytes,
+            max_inflight_msgs: config.appends_in_flight,
+            // Unsent messages keep their entries in memory, also after the log has discarded them.
+            max_inflight_bytes: config.backlog_bytes.max(config.append_bytes),
             seed: config.seed ^ identity.member_id,
             ..raft::Config::default()
         };
-        if mutant::failpoint::IS_ENABLED {
-            // The partitions of etcd's robustness suite only drop a follower's responses, for five seconds. It falls
-            // behind only if the window fills in that time, and batched appends fill the usual one too slowly.
-            raft_config.max_inflight_msgs = 32;
-        }
 
         let snapshot_index = log.first_index() - 1;
         // Renewals wait for unapplied entries that concern their lease, including those from before the restart.
@@ -163,9 +163,14 @@ impl<D: Disk> Replica<D> {
         lease_entries.append(&entries.map_err(raft::Error::from)?);
         lease_entries.applied(state.applied().index);
 
+        let log = Log::new(
+            log,
+            Files::new(disk.clone(), snapshotter.dir()),
+            config.state.account.clone(),
+        );
         let raft = RawNode::new(raft_config, log)?;
         let writer = LogWriter::new(wal, snapshotter.clone(), &config);
-        let stored = raft.storage().hard_state();
+        let stored = raft.storage().recent.hard_state();
 
         let mut replica = Replica {
             disk,

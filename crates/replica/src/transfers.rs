@@ -1,8 +1,6 @@
 //! The snapshots that a leader sends: which entries their receivers need next, and when a failed one is retried.
 //!
-//! Invariants:
-//! - The log is kept for a receiver only up to a limit, however long its transfer takes.
-//! - Raft learns of a failure only after a backoff, because it requests the next snapshot immediately.
+//! Invariant: raft learns of a failure only after a backoff, because it requests the next snapshot immediately.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +21,6 @@ pub(crate) struct Transfers {
 struct RetainedLog {
     /// The receiver continues after this index.
     index: u64,
-    bytes: u64,
     until: Uptime,
 }
 
@@ -34,9 +31,9 @@ struct FailedTransfer {
 }
 
 impl Transfers {
-    pub fn started(&mut self, to: u64, index: u64, bytes: u64) {
+    pub fn started(&mut self, to: u64, index: u64) {
         let until = Uptime::MAX;
-        self.retained.insert(to, RetainedLog { index, bytes, until });
+        self.retained.insert(to, RetainedLog { index, until });
     }
 
     pub fn succeeded(&mut self, to: u64, keep_log_until: Uptime) {
@@ -67,12 +64,24 @@ impl Transfers {
             .collect()
     }
 
-    /// Accounts for newly applied entries, and returns the index after which receivers still need the log.
-    pub fn retain_log(&mut self, new_bytes: u64, bytes_max: u64, now: Uptime) -> Option<u64> {
-        self.retained.retain(|_, log| {
-            log.bytes += new_bytes;
-            now < log.until && log.bytes <= bytes_max
-        });
-        self.retained.values().map(|log| log.index).min()
+    /// Follows a receiver that catches up. Its transfer ends once it needs no entry up to `last_old`.
+    pub fn acknowledged(&mut self, by: u64, index: u64, last_old: u64, keep_log_until: Uptime) {
+        let Some(log) = self.retained.get_mut(&by).filter(|log| log.index < index) else {
+            return;
+        };
+        (log.index, log.until) = (index, keep_log_until);
+        if index >= last_old {
+            self.retained.remove(&by);
+        }
+    }
+
+    /// The indexes after which receivers still need the log.
+    pub fn retained(&self) -> impl Iterator<Item = u64> {
+        self.retained.values().map(|log| log.index)
+    }
+
+    /// Stops keeping the log for the receivers that are selected by their index and their deadline.
+    pub fn release(&mut self, selects: impl Fn(u64, Uptime) -> bool) {
+        self.retained.retain(|_, log| !selects(log.index, log.until));
     }
 }

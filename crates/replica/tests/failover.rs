@@ -257,21 +257,3 @@ fn reads_cancellations_before_it_proposes_after_a_long_pause() {
     assert_eq!(version(&mut world, at), 0);
     world.must_put(at, "k", "v");
 }
-
-#[test]
-fn a_follower_gets_a_snapshot_if_its_entries_exceed_the_memory_for_them() {
-    for (entries, snapshots) in [(5, 0), (20, 1)] {
-        let mut world = World::new(3, 1, |config| config.catch_up_bytes = 10_000);
-        let (leader, followers) = elect(&mut world);
-        world.cut.insert(followers[0]);
-        for _ in 0..entries {
-            world.must_put(leader, "k", &"v".repeat(1000));
-            assert!(world.node(leader).replica.log_bytes_until(u64::MAX) < 15_000);
-        }
-
-        world.cut.clear();
-        world.ticks(3);
-        assert_eq!(world.node(followers[0]).restored, snapshots);
-        assert_eq!(version(&mut world, followers[0]), entries);
-    }
-}

@@ -11,4 +11,5 @@ mod failover;
 mod leases;
 mod membership;
 mod power;
+mod retention;
 mod stalls;

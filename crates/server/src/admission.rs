@@ -3,7 +3,7 @@
 //! Invariants:
 //! - An admitted request holds its permit until it ends, however it ends. While permits are free, no request waits.
 //! - Otherwise connections take turns: a client that sends thousands of requests at once delays itself, not the others.
-//! - A burst waits for as long as it takes. Only its memory is limited.
+//! - A burst waits for as long as it takes. Only its memory is limited, to half of the account.
 //! - Once requests have been waiting for [`BURST_DURATION`], the measured throughput limits how many more may wait. So
 //!   clients get a response before they time out, and excess requests fail immediately with `too many requests`.
 //! - Stalled requests, which wait for a leader or for a response that was lost with one, block others for
@@ -16,13 +16,15 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::handle::Error;
+use crate::error::Error;
+use crate::memory::{Account, Charge, SMALL_REQUEST_BYTES};
 
 /// Maximum number of concurrent requests: enough for many to share one sync of the log.
 const PERMITS_MAX: usize = 1024;
 /// The fewest, however slow the requests are.
 const PERMITS_MIN: usize = 32;
-/// The total size of admitted requests: half of the backlog at which the replica rejects proposals.
+/// The total size of admitted requests: half of the backlog at which the replica rejects proposals. It is less in a
+/// small account, because stalled requests keep their memory when their permits are replaced.
 const ADMITTED_BYTES_MAX: usize = 32 << 20;
 /// Requests that arrive within this time after the queue was last empty are a burst. Later ones are sustained overload.
 const BURST_DURATION: Duration = Duration::from_secs(3);
@@ -34,8 +36,6 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 const WINDOW: Duration = Duration::from_secs(1);
 /// If no permit is released for this long, the requests that hold them have stalled, and all permits are replaced.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The total size of waiting requests; connections share it equally.
-const QUEUED_BYTES_MAX: usize = 256 << 20;
 /// The memory of a waiting request besides its own bytes.
 const OVERHEAD_BYTES: usize = 1024;
 
@@ -46,11 +46,13 @@ pub struct Admission {
 
 #[derive(Debug)]
 struct State {
+    account: Arc<Account>,
     permits_max: usize,
     /// The current number of permits, adapted to the throughput.
     permits: usize,
     in_use: usize,
     admitted_bytes: usize,
+    queued_bytes: usize,
     /// When the queue was last seen empty.
     busy_since: Instant,
     /// The most requests that may wait under sustained overload.
@@ -79,6 +81,7 @@ struct QueuedRequest {
     bytes: usize,
     /// Closed when the client has cancelled the request.
     admit: oneshot::Sender<Permit>,
+    charge: Charge,
 }
 
 /// The queue of one connection.
@@ -94,6 +97,7 @@ pub struct Permit {
     admission: Arc<Admission>,
     generation: u64,
     bytes: usize,
+    _charge: Charge,
 }
 
 /// How long a request that arrives `now` may wait in a queue that has not been empty since `busy_since`. A burst has no
@@ -102,16 +106,16 @@ pub fn wait_limit(busy_since: Instant, now: Instant) -> Option<Duration> {
     (now.saturating_duration_since(busy_since) >= BURST_DURATION).then_some(WAIT_MAX)
 }
 
-impl Default for Admission {
-    fn default() -> Admission {
-        Admission::with_permits(PERMITS_MAX)
-    }
-}
-
 impl Admission {
-    fn with_permits(permits: usize) -> Admission {
+    pub fn new(account: Arc<Account>) -> Admission {
+        Admission::with_permits(PERMITS_MAX, account)
+    }
+
+    fn with_permits(permits: usize, account: Arc<Account>) -> Admission {
         Admission {
             state: Mutex::new(State {
+                account,
+                queued_bytes: 0,
                 permits_max: permits,
                 permits,
                 in_use: 0,
@@ -161,7 +165,7 @@ impl Admission {
                 let mut state = self.state.lock();
                 (state.next(), state.generation)
             };
-            let Some(QueuedRequest { bytes, admit }) = next else {
+            let Some(QueuedRequest { bytes, admit, charge }) = next else {
                 return;
             };
             let admission = self.clone();
@@ -171,6 +175,7 @@ impl Admission {
                     admission,
                     generation,
                     bytes,
+                    _charge: charge,
                 })
                 .ok();
         }
@@ -192,6 +197,7 @@ impl ConnectionQueue {
             admission,
             generation,
             bytes,
+            _charge: state.charge(bytes),
         })
     }
 
@@ -223,7 +229,13 @@ impl ConnectionQueue {
 
 impl State {
     fn has_room(&self) -> bool {
-        self.in_use < self.permits && self.admitted_bytes < ADMITTED_BYTES_MAX
+        let bytes_max = (self.account.size() / 32).min(ADMITTED_BYTES_MAX as u64);
+        self.in_use < self.permits && (self.admitted_bytes as u64) < bytes_max
+    }
+
+    /// A large request was charged before it was received.
+    fn charge(&self, bytes: usize) -> Charge {
+        self.account.charge(SMALL_REQUEST_BYTES.min(bytes as u64))
     }
 
     fn admit(&mut self, bytes: usize) {
@@ -233,18 +245,23 @@ impl State {
 
     fn enqueue(&mut self, connection: u64, bytes: usize, now: Instant) -> Result<oneshot::Receiver<Permit>, Error> {
         let is_sustained = wait_limit(self.busy_since, now).is_some();
-        let connections = self.queues.len();
+        let (connections, charge) = (self.queues.len(), self.charge(bytes));
+        // Once the queue has used up its memory, connections share that equally.
+        let exceeds = |bytes: usize| bytes as u64 > self.account.size() / 2;
+        let is_full = exceeds(self.queued_bytes + bytes);
+
         let queue = self.queues.entry(connection).or_default();
         if queue.requests.is_empty() {
             self.turns.push_back(connection);
         } else if (is_sustained && queue.requests.len() * connections >= self.queued_max)
-            || (queue.bytes + bytes) * connections > QUEUED_BYTES_MAX
+            || (is_full && exceeds((queue.bytes + bytes) * connections))
         {
             return Err(Error::TooManyRequests);
         }
         let (admit, admitted) = oneshot::channel();
         queue.bytes += bytes;
-        queue.requests.push_back(QueuedRequest { bytes, admit });
+        self.queued_bytes += bytes;
+        queue.requests.push_back(QueuedRequest { bytes, admit, charge });
         Ok(admitted)
     }
 
@@ -283,6 +300,7 @@ impl State {
                 && let Some(request) = queue.requests.pop_front()
             {
                 queue.bytes -= request.bytes;
+                self.queued_bytes -= request.bytes;
                 next = Some(request).filter(|request| !request.admit.is_closed());
             }
             if queue.requests.is_empty() {
@@ -321,6 +339,12 @@ mod tests {
     use super::*;
     use tokio::task::yield_now;
 
+    const ACCOUNT_BYTES: usize = 1 << 30;
+
+    fn account() -> Arc<Account> {
+        Arc::new(Account::new(ACCOUNT_BYTES as u64))
+    }
+
     /// Waits for a permit and then logs its name.
     fn spawn_request(
         queue: &ConnectionQueue,
@@ -336,7 +360,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_take_turns() {
-        let admission = Arc::new(Admission::with_permits(1));
+        let admission = Arc::new(Admission::with_permits(1, account()));
         let (greedy, modest) = (admission.connection(), admission.connection());
         let permit = greedy.acquire(0).await.expect("the only permit is free");
         let admitted = Arc::default();
@@ -357,7 +381,7 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_waiters_release_their_permits() {
-        let admission = Arc::new(Admission::with_permits(2));
+        let admission = Arc::new(Admission::with_permits(2, account()));
         let queue = admission.connection();
         let permits = (queue.acquire(0).await, queue.acquire(0).await);
         for _ in 0..10 {
@@ -374,7 +398,7 @@ mod tests {
 
     #[tokio::test]
     async fn replaces_permits_of_stalled_requests() {
-        let admission = Arc::new(Admission::with_permits(1));
+        let admission = Arc::new(Admission::with_permits(1, account()));
         let queue = admission.connection();
         let stalled = queue.acquire(0).await.expect("the only permit is free");
         let next = queue.acquire(0).await.expect("replaced after the stall timeout");
@@ -386,7 +410,7 @@ mod tests {
 
     #[test]
     fn limits_scale_with_throughput() {
-        let admission = Admission::with_permits(1000);
+        let admission = Admission::with_permits(1000, account());
         let mut state = admission.state.lock();
         let start = state.window.0;
         state.in_use = 1000;
@@ -418,7 +442,7 @@ mod tests {
 
     #[test]
     fn queues_a_burst_and_rejects_sustained_overload() {
-        let admission = Admission::default();
+        let admission = Admission::new(account());
         let mut state = admission.state.lock();
         // The idle time before the burst is not taken for a low throughput.
         let start = state.window.0 + 10 * BURST_DURATION;
@@ -441,7 +465,7 @@ mod tests {
 
     #[test]
     fn limits_the_size_of_admitted_requests() {
-        let queue = Arc::new(Admission::default()).connection();
+        let queue = Arc::new(Admission::new(account())).connection();
         let large = || queue.try_acquire(ADMITTED_BYTES_MAX / 2);
         let (first, second) = (large(), large());
         assert!(first.is_some() && second.is_some() && large().is_none());
@@ -451,10 +475,10 @@ mod tests {
 
     #[tokio::test]
     async fn rejects_connections_that_exceed_their_share() {
-        let admission = Arc::new(Admission::with_permits(1));
+        let admission = Arc::new(Admission::with_permits(1, account()));
         let (greedy, modest) = (admission.connection(), admission.connection());
         let permit = greedy.acquire(0).await;
-        let large = QUEUED_BYTES_MAX / 2;
+        let large = ACCOUNT_BYTES / 4;
         let first = {
             let greedy = greedy.clone();
             tokio::spawn(async move { greedy.acquire(large).await.is_ok() })

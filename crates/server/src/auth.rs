@@ -20,12 +20,11 @@ use replica::state_machine::Error as Refusal;
 use replica::state_machine::auth::{Auth, AuthInfo};
 
 use crate::config::Config;
-use crate::handle::{Error, Handle};
+use crate::error::Error;
 use crate::listener::Connection;
 use crate::metadata::Metadata;
 pub use password::Passwords;
 pub use tokens::Tokens;
-pub(crate) use tokens::index_of as token_index;
 
 /// On whose behalf a request is made.
 #[derive(Debug, Clone)]
@@ -98,28 +97,7 @@ impl Authentication {
         })
     }
 
-    /// Identifies the caller by token, or else by certificate. Another member may have issued a simple token whose
-    /// entry is not applied here yet, so an unknown one is rejected only after a wait for that entry.
-    pub async fn caller(&self, credentials: &Credentials<'_>, handle: &Handle, now: Duration) -> Caller {
-        let caller = self.identify(credentials, now);
-        if !matches!(caller, Caller::InvalidToken) {
-            return caller;
-        }
-
-        let index = credentials.metadata.token_text().and_then(tokens::index_of);
-        if let (Tokens::Simple, Some(index)) = (&self.tokens, index) {
-            tokio::select! {
-                biased;
-                // After a timeout the lookup below rejects the token.
-                _ = handle.wait_applied(index) => {}
-                // The entry may never come, for example if the token is older than a restore.
-                Ok(()) = handle.read_barrier() => {}
-            }
-        }
-        self.caller_without_wait(credentials, now)
-    }
-
-    /// As [`Authentication::caller`], but judges a simple token by the entries applied so far.
+    /// Identifies the caller by token, or else by certificate. A simple token is judged by the entries applied so far.
     pub fn caller_without_wait(&self, credentials: &Credentials<'_>, now: Duration) -> Caller {
         let caller = self.identify(credentials, now);
         if matches!(caller, Caller::InvalidToken) {

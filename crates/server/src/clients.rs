@@ -18,6 +18,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use disk::RealDisk;
+use replica::state_machine::lease::Leases;
+use replica::state_machine::mvcc::KvReader;
+use replica::state_machine::quota::Quota;
+
 use self::audit::AuditLog;
 use self::limits::Limits;
 use self::statistics::Statistics;
@@ -33,6 +38,14 @@ pub struct Clients {
     pub limits: Limits,
     /// `None` without `--audit-log-output`.
     pub audit: Option<Arc<AuditLog>>,
+}
+
+/// The data in which requests are measured.
+#[derive(Debug, Clone, Copy)]
+pub struct Store<'a> {
+    pub kv: &'a KvReader<RealDisk>,
+    pub leases: &'a Leases,
+    pub quota: Quota,
 }
 
 impl Clients {

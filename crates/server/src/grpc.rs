@@ -10,7 +10,6 @@ pub(crate) mod call;
 mod clients;
 mod cluster;
 mod concurrency;
-pub(crate) mod descriptors;
 mod direct;
 mod election;
 pub(crate) mod encoded;
@@ -22,7 +21,6 @@ mod lease;
 mod limits;
 mod lock;
 mod maintenance;
-pub mod method;
 mod propose;
 mod renewals;
 mod snapshot;
@@ -49,11 +47,12 @@ use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 use self::direct::DirectCalls;
-use self::method::Method;
 use crate::admission::ConnectionQueue;
 use crate::clients::ClientName;
+use crate::config::Config;
 use crate::listener::{Calls, Connection};
 use crate::member::Member;
+use crate::method::Method;
 
 /// By how much a message may exceed `--max-request-bytes`: the envelope around the request.
 const OVERHEAD_BYTES: usize = 512 * 1024;
@@ -98,11 +97,15 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
+/// The size of the largest message that a client may send.
+pub fn message_bytes_max(config: &Config) -> usize {
+    let request_bytes = usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX);
+    request_bytes.saturating_add(OVERHEAD_BYTES)
+}
+
 impl Grpc {
     pub fn new(member: Arc<Member>, connection: Arc<Connection>) -> Grpc {
-        let receive_max = usize::try_from(member.config.max_request_bytes)
-            .unwrap_or(usize::MAX)
-            .saturating_add(OVERHEAD_BYTES);
+        let receive_max = message_bytes_max(&member.config);
         let queue = member.admission.connection();
         let api = Arc::new(Api {
             client: ClientName::of_connection(&connection),

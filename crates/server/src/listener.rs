@@ -13,6 +13,7 @@ mod body;
 mod connection;
 mod http2;
 mod serve;
+mod socket;
 mod stream;
 
 use std::fmt;
@@ -26,7 +27,6 @@ pub use body::RequestBody;
 pub use connection::{Connection, set_options};
 pub use http2::{Calls, KEEP_ALIVE_PATH, Refusal, owned_fields};
 pub use serve::{HttpOptions, Services, Stop, serve, serve_http1, stopped};
-pub use stream::Traffic;
 
 use crate::config::Url;
 

@@ -28,13 +28,15 @@ use replica::state_machine::mvcc::{KvReader, WatchHub};
 use replica::state_machine::quota::Quota;
 
 use crate::admission::Admission;
-use crate::auth::{Authentication, Caller};
-use crate::clients::Clients;
+use crate::auth::{Authentication, Caller, Credentials, Tokens};
 use crate::clients::audit::Origin;
+use crate::clients::{Clients, Store};
 use crate::config::{Config, VERSION};
-use crate::handle::{Error, Handle, Response};
+use crate::error::Error;
+use crate::handle::{Handle, Response};
 use crate::listener::Stop;
-use crate::memory::Budget;
+use crate::memory::Memory;
+use crate::metadata::token_index;
 use crate::metrics::Metrics;
 use crate::peer::Transport;
 
@@ -53,7 +55,7 @@ pub struct Member {
     pub auth: Arc<Authentication>,
     pub clients: Clients,
     pub(crate) admission: Arc<Admission>,
-    pub(crate) budget: Arc<Budget>,
+    pub(crate) memory: Arc<Memory>,
     pub(crate) read_threads: ReadThreads,
     pub(crate) renewals: ForwardedRenewals,
     pub config: Config,
@@ -75,6 +77,36 @@ impl Member {
     /// The time on the run loop's clock.
     pub fn uptime(&self) -> Duration {
         self.clock.elapsed()
+    }
+
+    /// Identifies a caller. Another member may have issued a simple token whose entry is not applied here yet, so an
+    /// unknown one is rejected only after a wait for that entry.
+    pub async fn caller(&self, credentials: &Credentials<'_>) -> Caller {
+        let caller = self.auth.identify(credentials, self.uptime());
+        if !matches!(caller, Caller::InvalidToken) {
+            return caller;
+        }
+
+        let index = credentials.metadata.token_text().and_then(token_index);
+        if let (Tokens::Simple, Some(index)) = (&self.auth.tokens, index) {
+            tokio::select! {
+                biased;
+                // After a timeout the lookup below rejects the token.
+                _ = self.handle.wait_applied(index) => {}
+                // The entry may never come, for example if the token is older than a restore.
+                Ok(()) = self.handle.read_barrier() => {}
+            }
+        }
+        self.auth.caller_without_wait(credentials, self.uptime())
+    }
+
+    /// What the limits of clients are measured against.
+    pub fn store(&self) -> Store<'_> {
+        Store {
+            kv: &self.kv,
+            leases: &self.leases,
+            quota: Quota::from_config(self.config.quota_backend_bytes),
+        }
     }
 
     /// The current leader; 0 if there is none.

@@ -45,6 +45,12 @@ impl Metadata {
     }
 }
 
+/// The index of the entry that created a simple token.
+pub fn token_index(token: &str) -> Option<u64> {
+    let (_, preceding_index) = token.split_once('.')?;
+    preceding_index.parse::<u64>().ok()?.checked_add(1)
+}
+
 fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (unit, number) = value.split_last()?;
     let unit = match unit {

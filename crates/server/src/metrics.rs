@@ -1,4 +1,4 @@
-//! The member's Prometheus metrics, under etcd's names. `GET /metrics` ([`crate::http`]) renders them.
+//! The member's Prometheus metrics, under etcd's names. `GET /metrics` renders them.
 //!
 //! Invariants:
 //! - Names, types and labels are exactly those of etcd 3.7 (etcd server `**/metrics.go`), because dashboards and alerts
@@ -26,11 +26,17 @@ use self::instruments::exponential_buckets;
 pub use self::instruments::{Counter, Gauge, Histogram, Instrument};
 pub use self::scrapes::Scrapes;
 pub use self::text::{Kind, TextEncoder};
-use crate::listener::Traffic;
 
 type CounterFamily = Family<Counter>;
 type GaugeFamily = Family<Gauge>;
 type HistogramFamily = Family<Histogram>;
+
+/// Bytes received from and sent to clients, not counting TLS.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    pub received: std::sync::atomic::AtomicU64,
+    pub sent: std::sync::atomic::AtomicU64,
+}
 
 macro_rules! metrics {
     ($($field:ident: $type:ident $name:literal $create:expr, $help:literal;)*) => {
@@ -219,11 +225,11 @@ metrics! {
     memory_anonymous: Gauge "quorate_server_memory_anonymous_bytes" Gauge::default(),
         "The member's memory that the kernel cannot reclaim. Cached pages of the database are not part of it.";
     response_budget: Gauge "quorate_server_response_budget_bytes" Gauge::default(),
-        "The memory for large responses and watch events.";
+        "The size of the account for responses, watch events, requests, buffers and the log that is kept for followers.";
     response_reserved: Gauge "quorate_server_response_reserved_bytes" Gauge::default(),
-        "The memory that large responses and watch events have reserved.";
+        "The memory that is charged to that account.";
     responses_waiting: Gauge "quorate_server_responses_waiting" Gauge::default(),
-        "Large responses that wait for memory, at most one for each connection and kind.";
+        "Large responses and requests that wait for memory, at most one of each for a connection.";
     stalled_clients: Counter "quorate_server_stalled_clients_disconnected_total" Counter::default(),
         "Clients that were disconnected because they did not read their responses while memory was short.";
     database_commit: Histogram "quorate_server_database_commit_duration_seconds" millis(),

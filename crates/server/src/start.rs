@@ -7,11 +7,13 @@
 
 mod bootstrap;
 mod config_log;
+mod consumption;
 mod corruption;
 mod defragment;
 mod join;
 mod leaderless;
 mod limits;
+mod memory;
 #[cfg(target_os = "linux")]
 mod notify;
 mod opening;
@@ -35,12 +37,13 @@ use disk::RealDisk;
 use replica::{Damage, Fatal, LogWriter, OpenError, Replica};
 use tokio::sync::watch;
 
+use crate::admission::Admission;
 use crate::auth::{Authentication, Tokens};
 use crate::clients::Clients;
 use crate::config::{self, Config};
 use crate::listener::BindError;
 use crate::member::{ForwardedRenewals, Member, ReadThreads};
-use crate::memory::Budget;
+use crate::memory::{Memory, Meter};
 use crate::metrics::Metrics;
 use crate::pacing::DiskPacer;
 use crate::peer::{Incarnations, PeerClient, Transport};
@@ -119,6 +122,9 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         clock,
         config.warning_apply_duration.positive(),
     )));
+    let memory = Arc::new(Memory::default());
+    Meter::default().measure(&memory);
+    replica_config.state.account = memory.account.clone();
     let pacer = Arc::new(DiskPacer::generous());
     replica_config.state.backend.file.pacer = Some(pacer.clone());
 
@@ -160,13 +166,13 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let member = Arc::new(Member {
         handle: handle.clone(),
         kv,
-        budget: Arc::new(Budget::new(watches.memory())),
         watches,
         leases,
         auth,
         clock,
         clients,
-        admission: Arc::default(),
+        admission: Arc::new(Admission::new(memory.account.clone())),
+        memory,
         read_threads: ReadThreads::default(),
         renewals: ForwardedRenewals::default(),
         config,

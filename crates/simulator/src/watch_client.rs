@@ -267,6 +267,7 @@ impl World {
                 watcher.next = watcher.next.max(revision + 1);
                 Ok(())
             }
+            Delivery::Unread { .. } => Err("a small revision was delivered unread".into()),
             Delivery::Events {
                 revision,
                 events,

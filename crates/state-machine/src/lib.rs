@@ -3,6 +3,7 @@
 //! Start with [`machine`], which opens a database and applies log entries. [`apply`] implements each kind of entry; the
 //! other modules hold the tables that entries change. The crate uses no clock, socket or thread; the disk is a trait.
 
+pub mod account;
 pub mod alarm;
 pub mod apply;
 pub mod auth;

@@ -10,6 +10,7 @@
 mod stored;
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use mutant::failpoint::{self, Point};
 use proto::etcdserverpb::{self, LeaseCheckpoint};
 use proto::raftpb::{ConfState, Entry};
 
+use crate::account::Account;
 use crate::alarm::Alarms;
 use crate::apply::{ApplyError, Applying, EntryError};
 use crate::auth::Auth;
@@ -50,6 +52,8 @@ pub struct Config {
     /// This server's version, in etcd's numbering. Data of a newer version is rejected.
     pub server_version: Version,
     pub backend: Options,
+    /// Watch events are charged to it.
+    pub account: Arc<Account>,
     /// The work of one [`StateMachine::apply_step`], in keys. At least 1.
     pub step_work: usize,
     /// Record an [`Audit`] for every entry until [`StateMachine::take_audits`]; the simulator compares members with
@@ -68,6 +72,7 @@ impl Default for Config {
             token_ttl: crate::auth::TOKEN_TTL,
             server_version: Version::SERVER,
             backend: Options::default(),
+            account: Arc::default(),
             step_work: crate::txn::STEP_WORK,
             audit: false,
         }
@@ -180,6 +185,7 @@ impl<D: Disk> StateMachine<D> {
         backend.hash_writes(config.audit);
         let tables = Tables::read(&backend, &config)?;
         let (store, leased) = Store::open(&backend)?;
+        store.watch_hub().set_account(config.account.clone());
         // This comes after reading, so that a file with malformed records stays unchanged.
         backend.add_checksums()?;
 

@@ -35,7 +35,7 @@ pub use records::Records;
 pub use revision::Revision;
 pub use selection::stops_at_limit;
 pub use store::{LoadedStore, Store};
-pub use watch::{Delivery, Event, Notify, StreamOptions, WatchHub, WatchStream};
+pub use watch::{Delivery, Event, Notify, StreamOptions, UnreadEvents, WatchHub, WatchStream};
 pub use write::{Change, Changes, WriteTxn};
 
 #[cfg(test)]

@@ -128,6 +128,7 @@ impl Connection {
         }
 
         stream.is_receiving = !is_last;
+        stream.received += data.len() as u64;
         // The caller never sees the padding, so it is released here.
         let padding = payload.len() - data.len();
         stream.release(head.stream, padding, self.config.stream_window, &mut self.output);
@@ -267,11 +268,14 @@ impl Connection {
             is_receiving: !is_last,
             receive_window: i64::from(self.config.stream_window),
             released: 0,
+            is_held: false,
+            received: 0,
             content_left,
             send_window: self.stream_send_window,
             is_answered: false,
             queue: std::collections::VecDeque::new(),
             is_scheduled: false,
+            shut_checks: 0,
         };
         self.streams.insert(stream, state);
         Some(Event::Request { stream, is_last })

@@ -113,6 +113,7 @@ impl Connection {
             return;
         };
         state.queue.push_back(part);
+        self.has_shut_windows |= !state.can_send();
         if !state.is_scheduled && state.can_send() {
             state.is_scheduled = true;
             self.scheduled.push_back(stream);
@@ -143,6 +144,7 @@ impl Connection {
             match stream.queue.front_mut() {
                 // An empty DATA frame, which may end the stream, needs no window.
                 Some(Outgoing::Data { data, .. }) if window == 0 && !data.is_empty() => {
+                    self.has_shut_windows = true;
                     if stream.send_window > 0 {
                         self.scheduled.push_back(id);
                         blocked += 1;
@@ -162,6 +164,7 @@ impl Connection {
 
                     self.send_window -= len as i64;
                     stream.send_window -= len as i64;
+                    (stream.shut_checks, self.has_sent) = (0, true);
                     self.sent.push((id, len));
                     self.pings.on_response();
 
@@ -190,6 +193,8 @@ impl Connection {
             stream.is_scheduled = stream.can_send();
             if stream.is_scheduled {
                 self.scheduled.push_back(id);
+            } else {
+                self.has_shut_windows |= !stream.queue.is_empty();
             }
         }
     }

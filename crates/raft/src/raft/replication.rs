@@ -36,6 +36,17 @@ impl<S: Storage> Raft<S> {
         self.maybe_send_append(to, true).map(|_| ())
     }
 
+    pub(crate) fn send_entries(&mut self) -> Result<(), Error> {
+        let mut id = 0;
+        while self.state == crate::StateType::Leader
+            && let Some(next) = self.tracker.next_id(id)
+        {
+            id = next;
+            while id != self.id && self.maybe_send_append(id, false)? {}
+        }
+        Ok(())
+    }
+
     /// Sends missing entries if the follower's state allows it. Returns whether a message was sent.
     pub(super) fn maybe_send_append(&mut self, to: u64, send_if_empty: bool) -> Result<bool, Error> {
         let Some(progress) = self.tracker.progress.get_mut(&to) else {

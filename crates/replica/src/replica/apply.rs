@@ -93,7 +93,7 @@ impl<D: Disk> Replica<D> {
         }
 
         self.lease_entries.applied(self.applied());
-        self.compact_memory_log(now)
+        self.compact_log(now)
     }
 
     /// Completes a partly applied entry without reporting it, so that the last commit is possible.

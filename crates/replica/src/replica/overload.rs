@@ -40,7 +40,7 @@ impl<D: Disk> Replica<D> {
         } else {
             self.raft.committed()
         };
-        self.overload.unpersisted + self.raft.storage().payload_size(self.applied(), last)
+        self.overload.unpersisted + self.raft.storage().recent.payload_size(self.applied(), last)
     }
 
     /// The last entry that was accepted here, durable or not.
@@ -55,13 +55,17 @@ impl<D: Disk> Replica<D> {
 
     /// Bytes of all entries that are not durable or not applied here, and whether new ones wait until there are fewer.
     pub fn unapplied_entries(&self) -> (u64, bool) {
-        let stored = self.raft.storage().payload_size(self.applied(), self.durable_index());
+        let stored = self
+            .raft
+            .storage()
+            .recent
+            .payload_size(self.applied(), self.durable_index());
         (self.overload.unpersisted + stored, self.overload.backlog_full)
     }
 
     /// Bytes of the durable entries in memory, up to an index.
     pub fn log_bytes_until(&self, index: u64) -> u64 {
-        self.raft.storage().payload_size(0, index)
+        self.raft.storage().recent.payload_size(0, index)
     }
 
     /// Runs on every tick.

@@ -122,9 +122,9 @@ impl<D: Disk> Replica<D> {
             storage.apply_snapshot(snapshot.clone()).map_err(raft::Error::from)?;
             failpoint::reach(Point::AfterApplySnapshot);
         }
-        storage.append(&job.entries).map_err(raft::Error::from)?;
+        storage.recent.append(&job.entries).map_err(raft::Error::from)?;
         if job.hard_state != HardState::default() {
-            storage.set_hard_state(job.hard_state);
+            storage.recent.set_hard_state(job.hard_state);
         }
         if let Some(snapshot) = job.received {
             // Entries committed before the snapshot come first.

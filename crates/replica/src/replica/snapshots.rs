@@ -1,8 +1,7 @@
 //! Commits and defragmentation of the database, its snapshots, and the log that they make obsolete.
 //!
 //! Invariants:
-//! - A `.snap` file is recorded only after the database is durable up to its index. The log in memory keeps entries
-//!   that a slow follower may still need.
+//! - A `.snap` file is recorded only after the database is durable up to its index.
 //! - A snapshot that is sent names exactly the last entry in its database.
 //! - A received database replaces the current one only after its snapshot is recorded in the log, by one rename.
 //! - Loading a received database may take seconds. Meanwhile this member continues to answer its peers and acknowledges
@@ -15,9 +14,9 @@ use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
 use mutant::failpoint::{self, Point};
-use proto::raftpb::{Entry, Message, Snapshot, SnapshotMetadata};
+use proto::raftpb::{Message, Snapshot, SnapshotMetadata};
+use raft::SnapshotStatus;
 use raft::tracker::ProgressState;
-use raft::{MemoryStorage, SnapshotStatus, StorageError};
 use state_machine::machine::LoadedDatabase;
 use state_machine::{Uptime, v2};
 
@@ -41,7 +40,8 @@ pub(super) struct Snapshots {
     pub applied_bytes: u64,
     /// Write a `.snap` file before it is due.
     pub force: bool,
-    memory_index: u64,
+    /// The applied index at the last compaction of the log in memory.
+    pub memory_index: u64,
     /// [`Output::SnapshotTaken`] is due.
     pub requested: bool,
     /// Raft's snapshot messages that still lack their database.
@@ -175,6 +175,7 @@ impl<D: Disk> Replica<D> {
             report.generation == self.snapshots.generation || mutant::planted(Bug::AcceptCommitOfReplacedDatabase);
         match report.result {
             JobResult::Defragmented(result) => self.defragment_step_done(result),
+            JobResult::LogBlock(report) => self.log_block_done(report),
             JobResult::Committed(committed) if is_current => {
                 self.state.finish(committed);
                 self.stalls.database_committed();
@@ -248,10 +249,9 @@ impl<D: Disk> Replica<D> {
             }
 
             // Raft continues after the index that it has requested, which may be older than the database. The transfer
-            // therefore keeps the log from that index in memory.
+            // therefore keeps the log from that index.
             let requested_index = message.snapshot.replace(snapshot.clone()).as_ref().map_or(0, index_of);
-            let bytes = log_bytes(self.raft.storage(), requested_index, self.snapshots.memory_index);
-            self.transfers.started(message.to, requested_index, bytes);
+            self.transfers.started(message.to, requested_index);
             if mutant::planted(Bug::MislabelSnapshotIndex) {
                 message.snapshot = Some(self.snapshot_of_state());
             }
@@ -280,50 +280,6 @@ impl<D: Disk> Replica<D> {
             data,
             metadata: Some(metadata),
         }
-    }
-
-    /// Drops entries from memory that are more than `catch_up_entries` or `catch_up_bytes` old.
-    pub(super) fn compact_memory_log(&mut self, now: Uptime) -> Result<(), Fatal> {
-        let applied = self.applied();
-        // As in etcd, the log is compacted at least as often as `snapshot_count` causes a `.snap` file.
-        let interval = self
-            .config
-            .memory_interval
-            .min(self.config.snapshot_count.saturating_add(1));
-        // `memory_index` is the applied index at the previous compaction. Large entries end the interval early, so that
-        // the log does not grow far beyond `catch_up_bytes`.
-        let new_bytes = log_bytes(self.raft.storage(), self.snapshots.memory_index, applied);
-        if applied < self.snapshots.memory_index + interval && new_bytes <= self.config.catch_up_bytes / 4 {
-            return Ok(());
-        }
-
-        self.snapshots.memory_index = applied;
-        let conf_state = self.applied_conf_state();
-        // The receiver of a snapshot needs the entries after it, so those are retained. Beyond this size, another
-        // snapshot is cheaper than the entries.
-        let bytes_max = if mutant::planted(Bug::KeepLogForStalledTransfer) {
-            u64::MAX
-        } else {
-            self.config.backlog_bytes.max(2 * self.state.backend().size())
-        };
-        let retained = self.transfers.retain_log(new_bytes, bytes_max, now);
-
-        let keep_from = applied
-            .saturating_sub(self.config.catch_up_entries)
-            .max(self.raft.storage().last_beyond(applied, self.config.catch_up_bytes))
-            // Before it campaigns, raft reads the entries that it does not know to be applied.
-            .min(self.raft.applied())
-            .min(retained.unwrap_or(u64::MAX));
-        let storage = self.raft.storage_mut();
-        ignore_compacted(
-            storage
-                .create_snapshot(applied, Some(conf_state), Bytes::new())
-                .map(|_| ()),
-        )?;
-        if keep_from > 0 {
-            ignore_compacted(storage.compact(keep_from))?;
-        }
-        Ok(())
     }
 
     pub(super) fn snapshot_sent(&mut self, member_id: u64, ok: bool, now: Uptime) -> Result<(), Fatal> {
@@ -433,18 +389,5 @@ impl<D: Disk> Replica<D> {
             self.finish_job(job, now)?;
         }
         Ok(())
-    }
-}
-
-/// The memory of the entries after `index`, up to `last`.
-fn log_bytes(log: &MemoryStorage, index: u64, last: u64) -> u64 {
-    log.payload_size(index, last) + last.saturating_sub(index) * size_of::<Entry>() as u64
-}
-
-/// Somebody else may have compacted further already.
-fn ignore_compacted(result: Result<(), StorageError>) -> Result<(), Fatal> {
-    match result {
-        Ok(()) | Err(StorageError::SnapshotOutOfDate | StorageError::Compacted) => Ok(()),
-        Err(error) => Err(Fatal::Raft(raft::Error::Storage(error))),
     }
 }

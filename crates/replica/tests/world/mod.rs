@@ -64,6 +64,8 @@ pub struct World {
     pub configure: fn(&mut Config),
     pub snapshots_sent: usize,
     pub transfers: Transfers,
+    /// The sender, message and database of each transfer that hangs.
+    hung_transfers: Vec<(u64, Message, Vec<Bytes>)>,
     /// Selects messages that are lost.
     pub drops: fn(&Message) -> bool,
     /// Changes messages in transit.
@@ -121,6 +123,7 @@ impl World {
             configure,
             snapshots_sent: 0,
             transfers: Transfers::Succeed,
+            hung_transfers: Vec::new(),
             drops: |_| false,
             rewrites: |_| {},
         };
@@ -300,10 +303,23 @@ impl World {
         chunks: impl Iterator<Item = Result<Bytes, E>>,
     ) {
         self.snapshots_sent += 1;
-        let to = message.to;
+        let chunks = chunks.map(Result::unwrap).collect();
         if self.transfers == Transfers::Hang {
-            return;
+            self.hung_transfers.push((from, message, chunks));
+        } else {
+            self.finish_transfer(from, message, chunks);
         }
+    }
+
+    pub fn finish_hung_transfers(&mut self) {
+        self.transfers = Transfers::Succeed;
+        for (from, message, chunks) in std::mem::take(&mut self.hung_transfers) {
+            self.finish_transfer(from, message, chunks);
+        }
+    }
+
+    fn finish_transfer(&mut self, from: u64, message: Message, chunks: Vec<Bytes>) {
+        let to = message.to;
         let ok = self.reaches(from, to) && self.transfers == Transfers::Succeed;
         if ok {
             let disk = self.nodes[&to].disk.clone();
@@ -311,7 +327,6 @@ impl World {
             let file = disk.open(&path, Open::CreateNew).unwrap();
             let mut at = 0;
             for chunk in chunks {
-                let chunk = chunk.unwrap();
                 file.write_all_at(&chunk, at).unwrap();
                 at += chunk.len() as u64;
             }

@@ -18,7 +18,7 @@ use ring::{hmac, rsa};
 use x509_parser::prelude::{FromDer as _, Pem, SubjectPublicKeyInfo, X509Certificate};
 
 use crate::config::Nanos;
-use crate::handle::Error;
+use crate::error::Error;
 
 /// The default of the `ttl` option.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);

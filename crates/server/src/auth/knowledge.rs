@@ -9,7 +9,7 @@
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{MemberListRequest, RangeRequest, RequestOp, TxnRequest};
 
-use crate::grpc::method::Method;
+use crate::method::Method;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Knows {

@@ -15,7 +15,7 @@ use bcrypt::Version;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::handle::Error;
+use crate::error::Error;
 
 /// The range and default of the bcrypt cost (golang.org/x/crypto/bcrypt).
 const COST_MIN: u64 = 4;

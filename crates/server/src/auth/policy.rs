@@ -7,7 +7,7 @@
 //! - A rule is the minimum that is checked before a handler runs. Handlers that access keys check the caller's
 //!   permissions themselves.
 
-use crate::grpc::method::Method;
+use crate::method::Method;
 
 /// The requirement for calling a method while authentication is enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

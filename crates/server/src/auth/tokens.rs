@@ -10,7 +10,7 @@ use replica::state_machine::Error as Refusal;
 use replica::state_machine::auth::{Auth, AuthInfo};
 
 use super::jwt::Jwt;
-use crate::handle::Error;
+use crate::error::Error;
 
 /// The number of random letters in a simple token.
 const LETTERS: usize = 16;
@@ -82,12 +82,6 @@ impl Tokens {
     }
 }
 
-/// The index of the entry that created a simple token.
-pub fn index_of(token: &str) -> Option<u64> {
-    let (_, preceding_index) = token.split_once('.')?;
-    preceding_index.parse::<u64>().ok()?.checked_add(1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,9 +113,13 @@ mod tests {
             a.len() == 16 && a.chars().all(|c| c.is_ascii_alphabetic()) && a != b,
             "{a} {b}"
         );
-        assert_eq!(index_of("abc.17"), Some(18));
+        assert_eq!(crate::metadata::token_index("abc.17"), Some(18));
         assert_eq!(
-            (index_of("abc"), index_of("a.b.3"), index_of("a.-1")),
+            (
+                crate::metadata::token_index("abc"),
+                crate::metadata::token_index("a.b.3"),
+                crate::metadata::token_index("a.-1")
+            ),
             (None, None, None)
         );
     }

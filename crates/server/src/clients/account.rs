@@ -13,11 +13,11 @@ use parking_lot::{Mutex, MutexGuard};
 use proto::quoratepb::ClientLimits;
 use tokio::sync::Notify;
 
+use super::Store;
 use super::demand::{Cost, Demand};
 use super::storage::{Growth, Storage};
 use super::throttle::{Reservation, Throttle};
-use crate::handle::Limit;
-use crate::member::Member;
+use crate::error::Limit;
 
 const ENTRIES_PER_SECOND_MIN: u64 = 10;
 /// Events are cheaper than reads, because watchers share them.
@@ -104,12 +104,12 @@ impl Account {
     }
 
     /// Admits a request unless it must wait or is rejected.
-    pub fn try_admit(self: &Arc<Self>, member: &Member, demand: Demand<'_>) -> Option<Charge> {
-        let cost = demand.cost(member);
+    pub fn try_admit(self: &Arc<Self>, store: Store<'_>, demand: Demand<'_>) -> Option<Charge> {
+        let cost = demand.cost(store);
         let reservations = self
             .rates(&cost)
             .map(|(limit, throttle, amount)| Some((limit, throttle.try_reserve(amount)?)));
-        self.charge(member, &cost, reservations.collect::<Option<_>>()?).ok()
+        self.charge(store, &cost, reservations.collect::<Option<_>>()?).ok()
     }
 
     /// Admits a request. It waits up to `patience` for the read and write limits, and without a limit for the others.
@@ -118,12 +118,12 @@ impl Account {
     /// The limit that rejects it.
     pub async fn admit(
         self: &Arc<Self>,
-        member: &Member,
+        store: Store<'_>,
         demand: Demand<'_>,
         patience: Duration,
     ) -> Result<Charge, Limit> {
-        let (cost, started) = (demand.cost(member), Instant::now());
-        self.storage().check(member, cost.growth)?;
+        let (cost, started) = (demand.cost(store), Instant::now());
+        self.storage().check(store, cost.growth)?;
         let (mut reservations, mut delayed_by) = (Vec::new(), None);
         for (limit, throttle, amount) in Vec::from_iter(self.rates(&cost)) {
             let mut reservation = throttle.try_reserve(amount);
@@ -138,18 +138,18 @@ impl Account {
             reservations.push((limit, reservation.ok_or(limit)?));
         }
         // The keys may have changed during the wait.
-        let mut charge = self.charge(member, &demand.cost(member), reservations)?;
+        let mut charge = self.charge(store, &demand.cost(store), reservations)?;
         charge.delayed_by = delayed_by;
         Ok(charge)
     }
 
     fn charge(
         self: &Arc<Self>,
-        member: &Member,
+        store: Store<'_>,
         cost: &Cost,
         mut reservations: Vec<(Limit, Reservation)>,
     ) -> Result<Charge, Limit> {
-        self.storage().reserve(member, cost.growth)?;
+        self.storage().reserve(store, cost.growth)?;
         // The receipt corrects reads and entries. The other amounts are final.
         reservations.retain_mut(|(limit, reservation)| {
             reservation.used = reservation.expected;

@@ -32,7 +32,7 @@ pub use self::record::{CallRecord, EndedCall};
 use super::ClientName;
 use super::operations::Operation;
 use crate::config::Config;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::logging::RotatingFile;
 use crate::metrics::Metrics;
 

@@ -9,9 +9,9 @@ use proto::etcdserverpb::WatchCreateRequest;
 use replica::state_machine::mvcc::ReadCost;
 use replica::state_machine::txn;
 
+use super::Store;
 use super::operations::Operation;
 use super::storage::Growth;
-use crate::member::Member;
 
 /// A write may read this much without waiting for the read limit, so that guarded deletions and locks keep working.
 const SMALL_READ_BYTES: u64 = 4096;
@@ -47,14 +47,14 @@ pub(super) struct Cost {
 }
 
 impl Demand<'_> {
-    pub(super) fn cost(self, member: &Member) -> Cost {
+    pub(super) fn cost(self, store: Store<'_>) -> Cost {
         let mut cost = Cost::default();
         match self {
-            Demand::Kv(request) => return kv_cost(member, request),
+            Demand::Kv(request) => return kv_cost(store, request),
             Demand::Lease => (cost.writes, cost.growth) = (1, Growth::LEASE),
             Demand::Entry => cost.entries = 1,
             Demand::Read(bytes) => cost.read_bytes = bytes,
-            Demand::Watcher(request) => cost.read_bytes = member.kv.view().replay_bytes(request),
+            Demand::Watcher(request) => cost.read_bytes = store.kv.view().replay_bytes(request),
             Demand::Events(bytes) => cost.event_bytes = bytes,
             Demand::Login => cost.logins = 1,
         }
@@ -62,8 +62,8 @@ impl Demand<'_> {
     }
 }
 
-fn kv_cost(member: &Member, request: Operation<'_>) -> Cost {
-    let view = member.kv.view();
+fn kv_cost(store: Store<'_>, request: Operation<'_>) -> Cost {
+    let view = store.kv.view();
     let (read, is_entry, request_bytes) = match request {
         Operation::Range(range) => (view.range_cost(range), false, range.encoded_len()),
         Operation::Txn(txn) => (txn::read_cost(&view, txn), !txn::is_read_only(txn), txn.encoded_len()),

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Limits are checked before a request is proposed, and raise no alarm.
-//! - Read and write rates apply to the cluster: members tell each other what was used ([`share`]). Without those
+//! - Read and write rates apply to the cluster: members tell each other what was used. Without those
 //!   messages, each enforces them alone.
 //! - The limits are stored in the data directory. A file that cannot be read does not prevent a start.
 
@@ -11,20 +11,19 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use proto::quoratepb as pb;
 use tokio::sync::Notify;
 
+use super::Store;
 use super::account::Account;
 use crate::files::replace_file;
-use crate::member::Member;
 
 /// The start of the file, which names its format. An encoded [`pb::Limits`] follows.
 const FILE_HEADER: &[u8] = b"quorate client limits 1\n";
-const SHARE_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
 pub struct Limits {
@@ -130,7 +129,12 @@ impl Limits {
         }
     }
 
-    fn take_unshared(&self) -> pb::Consumption {
+    /// Waits until there is consumption to share.
+    pub async fn used(&self) {
+        self.used.notified().await;
+    }
+
+    pub fn take_unshared(&self) -> pb::Consumption {
         let clients = self.all().into_iter().map(|(name, account)| pb::ClientConsumption {
             name,
             writes: account
@@ -143,10 +147,10 @@ impl Limits {
         }
     }
 
-    pub fn usage(&self, member: &Member) -> Vec<pb::ClientUsage> {
+    pub fn usage(&self, store: Store<'_>) -> Vec<pb::ClientUsage> {
         let now = Instant::now();
         let usage = self.all().into_iter().map(|(name, account)| {
-            let storage = account.storage().usage(member);
+            let storage = account.storage().usage(store);
             pb::ClientUsage {
                 name,
                 storage_bytes: storage.live_bytes,
@@ -157,24 +161,5 @@ impl Limits {
             }
         });
         usage.collect()
-    }
-}
-
-/// Tells the peers what limited clients have used here. A message that is lost is not repeated.
-pub async fn share(member: Arc<Member>) {
-    let client = member.transport.client().with_timeout(5 * SHARE_INTERVAL);
-    loop {
-        member.clients.limits.used.notified().await;
-        tokio::time::sleep(SHARE_INTERVAL).await;
-        let consumption = member.clients.limits.take_unshared();
-        if consumption.clients.is_empty() {
-            continue;
-        }
-        let peers = member.handle.members().into_iter();
-        for peer in peers.filter(|peer| peer.id != member.handle.member_id()) {
-            let (client, consumption) = (client.clone(), consumption.clone());
-            // A peer that hangs must not delay the others.
-            tokio::spawn(async move { client.share_consumption(&peer.peer_ur_ls, &consumption).await });
-        }
     }
 }

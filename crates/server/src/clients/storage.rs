@@ -13,9 +13,9 @@ use proto::range::prefix_end;
 use replica::state_machine::mvcc::{KeyRange, ReadView};
 use replica::state_machine::quota::{LEASE_COST, Quota};
 
+use super::Store;
 use super::operations::Operation;
-use crate::handle::Limit;
-use crate::member::Member;
+use crate::error::Limit;
 
 /// Existing keys may grow until the limit is exceeded by this part: Kubernetes updates many objects before it deletes
 /// them.
@@ -69,19 +69,19 @@ impl Storage {
         self.bytes_max = limits.storage_bytes;
     }
 
-    pub fn usage(&self, member: &Member) -> Usage {
-        let mut live_bytes = member.leases.owned_by(&self.user) as u64 * LEASE_COST;
+    pub fn usage(&self, store: Store<'_>) -> Usage {
+        let mut live_bytes = store.leases.owned_by(&self.user) as u64 * LEASE_COST;
         let mut history_bytes = 0;
         for (key, end) in &self.ranges {
-            let totals = member.kv.totals(KeyRange::new(key, end));
+            let totals = store.kv.totals(KeyRange::new(key, end));
             live_bytes += totals.live_bytes;
             history_bytes += totals.history_bytes();
         }
-        let history_bytes_max = match Quota::from_config(member.config.quota_backend_bytes) {
+        let history_bytes_max = match store.quota {
             Quota::Unlimited => None,
             Quota::Bytes(quota) => {
                 // Writes that are not in the file yet may leave half of their pages empty.
-                let used = 2 * (self.reserved.stored_bytes + member.kv.uncommitted_bytes()) + member.kv.size_in_use();
+                let used = 2 * (self.reserved.stored_bytes + store.kv.uncommitted_bytes()) + store.kv.size_in_use();
                 let free = (quota - quota / QUOTA_RESERVE_DIVISOR).saturating_sub(used);
                 Some(
                     free.saturating_mul(HISTORY_PER_FREE_BYTE)
@@ -97,11 +97,11 @@ impl Storage {
     }
 
     /// Fails with the limit that a request would exceed.
-    pub fn check(&self, member: &Member, growth: Growth) -> Result<(), Limit> {
+    pub fn check(&self, store: Store<'_>, growth: Growth) -> Result<(), Limit> {
         if growth.live_bytes == 0 && growth.stored_bytes == 0 {
             return Ok(());
         }
-        let usage = self.usage(member);
+        let usage = self.usage(store);
         let reserve = if growth.creates_key {
             0
         } else {
@@ -118,8 +118,8 @@ impl Storage {
         Ok(())
     }
 
-    pub fn reserve(&mut self, member: &Member, growth: Growth) -> Result<(), Limit> {
-        self.check(member, growth)?;
+    pub fn reserve(&mut self, store: Store<'_>, growth: Growth) -> Result<(), Limit> {
+        self.check(store, growth)?;
         self.reserved.add(growth);
         Ok(())
     }

@@ -25,11 +25,12 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::call::current_record;
-use super::method::Method;
 use super::propose::{propose, unexpected};
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
-use crate::handle::{Error, Response as Applied};
+use crate::error::Error;
+use crate::handle::Response as Applied;
+use crate::method::Method;
 
 /// A method that only proposes its request.
 macro_rules! propose_request {

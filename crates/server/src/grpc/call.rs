@@ -12,7 +12,6 @@ use replica::state_machine::Error as Refusal;
 use tonic::{Code, Response, Status};
 
 use super::Api;
-use super::method::{Method, MethodType};
 use crate::auth::knowledge::{self, Knows, Through};
 use crate::auth::policy::{self, Charged, Rule};
 use crate::auth::{Caller, Credentials};
@@ -22,10 +21,12 @@ use crate::clients::audit::{CallRecord, EndedCall, Origin};
 use crate::clients::demand::Demand;
 use crate::clients::operations::Subject;
 use crate::clients::statistics::LARGE_LIST_BYTES;
-use crate::handle::{Error, Handle, with_deadline};
+use crate::error::Error;
+use crate::handle::{Handle, with_deadline};
 use crate::listener::stopped;
 use crate::member::Member;
 use crate::metadata::Metadata;
+use crate::method::{Method, MethodType};
 use crate::metrics::MethodMetrics;
 
 /// Election timeouts without a leader after which streams that require one are closed.
@@ -363,7 +364,7 @@ impl Api {
 
     pub(super) async fn caller(&self, metadata: &Metadata) -> Caller {
         let (member, credentials) = (&self.member, self.credentials(metadata));
-        member.auth.caller(&credentials, &member.handle, member.uptime()).await
+        member.caller(&credentials).await
     }
 
     /// Identifies the caller once this member has applied everything that was acknowledged before.

@@ -8,11 +8,11 @@ use tonic::{Request, Response, Status};
 
 use super::Api;
 use super::call::current_record;
-use super::method::Method;
 use crate::auth::Caller;
 use crate::clients::ClientName;
 use crate::clients::audit::{Line, Origin};
-use crate::handle::Error;
+use crate::error::Error;
+use crate::method::Method;
 
 #[tonic::async_trait]
 impl Clients for Api {
@@ -38,7 +38,7 @@ impl Clients for Api {
             if let Some(origin) = origin.filter(|_| has_changed) {
                 origin.add(&Line::new("SetLimits"));
             }
-            let clients = member.clients.limits.usage(&member);
+            let clients = member.clients.limits.usage(member.store());
             Ok(LimitsResponse { clients })
         };
         self.unary(Method::SetLimits, &metadata, |caller| async move {

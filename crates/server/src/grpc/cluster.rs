@@ -8,10 +8,10 @@ use proto::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 use super::Api;
-use super::method::Method;
 use crate::auth::knowledge::Form as _;
 use crate::clients::audit::Line;
 use crate::metadata::Metadata;
+use crate::method::Method;
 
 #[tonic::async_trait]
 impl Cluster for Api {

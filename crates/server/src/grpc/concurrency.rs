@@ -23,10 +23,10 @@ use replica::state_machine::mvcc::{Delivery, Event, StreamOptions};
 use tonic::metadata::MetadataMap;
 
 use super::Api;
-use super::watch::ClientWatchers;
+use super::watch::{ClientWatchers, Events};
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::metadata::Metadata;
 
 /// The TTL in seconds of a lease that is created because the request names none.
@@ -99,7 +99,10 @@ impl LocalClient {
                 ..WatchCreateRequest::default()
             })
             .await?;
-        Ok(Watcher(watchers))
+        Ok(Watcher {
+            watchers,
+            unread: Default::default(),
+        })
     }
 
     /// Waits until the key that was created at `revision` is the oldest one with the prefix. Returns the read that
@@ -221,7 +224,11 @@ pub(super) fn client_error(error: Error) -> Error {
     }
 }
 
-pub(super) struct Watcher(ClientWatchers);
+pub(super) struct Watcher {
+    watchers: ClientWatchers,
+    /// The rest of a large revision, and the store's revision at its delivery.
+    unread: (Events, i64),
+}
 
 impl Watcher {
     /// The next events, and the store's revision.
@@ -229,14 +236,20 @@ impl Watcher {
     /// # Errors
     /// The start revision is compacted, or the watch is rejected or its permission revoked.
     pub async fn next(&mut self) -> Result<(i64, Vec<Arc<Event>>), Error> {
+        let (revision, events) = self.next_events().await?;
+        let bytes = events.iter().map(|event| event.kv.value.len()).sum();
+        self.watchers.pace(bytes).await?;
+        Ok((revision, events))
+    }
+
+    async fn next_events(&mut self) -> Result<(i64, Vec<Arc<Event>>), Error> {
         loop {
-            match self.0.next().await {
-                Delivery::Events { revision, events, .. } => {
-                    self.0
-                        .pace(events.iter().map(|event| event.kv.value.len()).sum())
-                        .await?;
-                    return Ok((revision, events));
-                }
+            if let Some(events) = self.unread.0.next_batch(&self.watchers.api.member).await? {
+                return Ok((self.unread.1, events));
+            }
+            match self.watchers.next().await {
+                Delivery::Events { revision, events, .. } => return Ok((revision, events)),
+                Delivery::Unread { revision, events, .. } => self.unread = (events.into(), revision),
                 Delivery::Compacted { .. } => return Err(Error::Refused(Refusal::Compacted)),
                 Delivery::Refused { reason, .. } => return Err(Error::Internal(reason)),
                 Delivery::Canceled { .. } => return Err(Error::Refused(Refusal::PermissionDenied)),

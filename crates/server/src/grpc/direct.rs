@@ -23,6 +23,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http2::{Connection, RequestHead};
 use prost::Message;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use replica::state_machine::mvcc::cost::TINY_READ_BYTES;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
@@ -35,15 +36,16 @@ use super::call::{Call, status};
 use super::encoded::{self, PREFIX_BYTES, write_prefix};
 use super::kv::{Execute, KvRequest};
 use super::limits::Billable;
-use super::method::Method;
 use crate::auth::Caller;
 use crate::auth::knowledge::Form as _;
 use crate::clients::ClientName;
-use crate::handle::{Completion, Error};
+use crate::error::Error;
+use crate::handle::Completion;
 use crate::inbox::Inbox;
 use crate::listener::{Calls, KEEP_ALIVE_PATH, owned_fields};
 use crate::member::is_short;
 use crate::metadata::Metadata;
+use crate::method::Method;
 use crate::metrics::{Counter, Metrics};
 
 const HEAD: [(&[u8], &[u8]); 2] = [(b":status", b"200"), (b"content-type", b"application/grpc")];
@@ -229,8 +231,10 @@ impl DirectCalls {
         call.read(receipt);
         self.api.finish_unary(call);
 
-        if let Some(flow) = self.api.member.budget.count_immediate(len, &self.api.connection) {
-            return http.queue_response(stream, &HEAD, [flow.frame(encoded::message(message))], &TRAILERS);
+        // A response that may have to wait is charged until it is sent.
+        if len as u64 > TINY_READ_BYTES || http.is_backed_up() {
+            let frame = self.api.member.memory.flow().frame(encoded::message(message));
+            return http.queue_response(stream, &HEAD, [frame], &TRAILERS);
         }
         let write = |output: &mut BytesMut| {
             write_prefix(len, output);

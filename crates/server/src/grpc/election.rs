@@ -27,8 +27,8 @@ use super::concurrency::{
     was_created_at,
 };
 use super::key_guard::KeyGuard;
-use super::method::Method;
-use crate::handle::Error;
+use crate::error::Error;
+use crate::method::Method;
 
 const MISSING_LEADER: &str = "\"leader\" field must be provided";
 const NOT_LEADER: &str = "election: not leader";

@@ -13,8 +13,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::Api;
-use super::method::Method;
 use crate::listener::stopped;
+use crate::method::Method;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

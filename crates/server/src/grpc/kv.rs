@@ -17,15 +17,16 @@ pub(super) use self::checks::KvRequest;
 use super::call::{Call, status};
 use super::encoded::{self, NoMessages};
 use super::limits::{Billable, patience, settle};
-use super::method::Method;
 use super::propose::unexpected;
 use super::{Api, streaming};
 use crate::admission::Permit;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
-use crate::handle::{Error, Response as Applied};
+use crate::error::Error;
+use crate::handle::Response as Applied;
 use crate::member::{Order, Reply, Stage};
 use crate::metadata::Metadata;
+use crate::method::Method;
 
 #[tonic::async_trait]
 impl Kv for Api {

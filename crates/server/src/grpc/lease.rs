@@ -17,16 +17,16 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::call::{Call, close_reason, count_stream_failure, status};
 use super::generator::{Generator, Items};
-use super::method::Method;
 use super::propose::propose;
 use super::renewals::Renewals;
 use super::{Api, encoded, streaming};
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::BUFFER_BYTES;
-use crate::memory::{Lane, SMALL_READ_BYTES};
+use crate::memory::SMALL_READ_BYTES;
 use crate::metadata::Metadata;
+use crate::method::Method;
 
 /// The estimated memory for a key or a lease in a list and in its encoding.
 const LISTED_ITEM_BYTES: u64 = 96;
@@ -149,7 +149,7 @@ impl Api {
         }
 
         let encode = |caller| async {
-            let grant = member.budget.reserve(Lane::Lists, bytes, &self.connection).await?;
+            let grant = member.memory.reserve_response(bytes, &self.connection.turn).await;
             let response = handler(caller).await?;
             let message = member.read_threads.encode(move || encoded::message(&response)).await?;
             Ok((grant.settle(message.len() as u64 + BUFFER_BYTES), message))

@@ -16,7 +16,7 @@ use crate::clients::ClientName;
 use crate::clients::account::{Charge, Receipt};
 use crate::clients::demand::Demand;
 use crate::clients::operations::Operation;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::Reply;
 use crate::metadata::Metadata;
 
@@ -55,7 +55,7 @@ impl Api {
         let Some(account) = member.clients.limits.of(client.as_str()) else {
             return Ok(None);
         };
-        if let Some(charge) = account.try_admit(member, demand) {
+        if let Some(charge) = account.try_admit(member.store(), demand) {
             return Ok(Some(charge));
         }
 
@@ -64,7 +64,7 @@ impl Api {
             self.check_permissions(caller, request)?;
         }
         // The future is boxed, so that the rare wait does not enlarge the future of every call.
-        let charge = Box::pin(account.admit(member, demand, patience))
+        let charge = Box::pin(account.admit(member.store(), demand, patience))
             .await
             .map_err(Error::Limited)?;
 
@@ -91,7 +91,7 @@ impl Api {
         account
             .map(|account| {
                 account
-                    .try_admit(&self.member, Demand::Kv(request))
+                    .try_admit(self.member.store(), Demand::Kv(request))
                     .ok_or(Error::TooManyRequests)
             })
             .transpose()

@@ -14,8 +14,8 @@ use super::concurrency::{
     was_created_at,
 };
 use super::key_guard::KeyGuard;
-use super::method::Method;
-use crate::handle::Error;
+use crate::error::Error;
+use crate::method::Method;
 
 #[tonic::async_trait]
 impl Lock for Api {

@@ -16,12 +16,12 @@ use replica::state_machine::Error as Refusal;
 use tonic::{Request, Response, Status};
 
 use super::encoded::NoMessages;
-use super::method::Method;
 use super::propose::propose;
 use super::{Api, snapshot};
 use crate::config::{DEFAULT_QUOTA_BYTES, VERSION};
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::Member;
+use crate::method::Method;
 
 /// In the errors of the status, where the operator looks for it.
 const DISK_FULL: &str = "the disk is full: writes wait until there is space";

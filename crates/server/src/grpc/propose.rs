@@ -1,6 +1,7 @@
 //! Proposing a request whose response comes from the state machine.
 
-use crate::handle::{Error, Response};
+use crate::error::Error;
+use crate::handle::Response;
 
 /// Proposes `$request` as `$field` of `InternalRaftRequest` and returns the response variant `$kind`, with a complete
 /// header.

@@ -16,7 +16,7 @@ use proto::etcdserverpb::LeaseKeepAliveResponse;
 use replica::state_machine::Error as Refusal;
 
 use super::Api;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::ForwardLimit;
 use crate::metadata::Metadata;
 

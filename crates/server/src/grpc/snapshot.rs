@@ -16,10 +16,10 @@ use tonic::{Code, Response, Status};
 use super::Api;
 use super::call::Call;
 use super::encoded::{self, Item, NoMessages};
-use super::method::Method;
 use crate::member::{BUFFER_BYTES, Member};
-use crate::memory::{Flow, Lane};
+use crate::memory::Flow;
 use crate::metadata::Metadata;
+use crate::method::Method;
 
 /// The size of a snapshot chunk in one message.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -35,7 +35,7 @@ pub(super) async fn serve(api: &Api, metadata: Metadata) -> Result<Response<NoMe
     let member = api.member.clone();
     let open = async {
         let buffers = 2 * READ_BYTES as u64 + BUFFER_BYTES;
-        let grant = member.budget.reserve(Lane::Snapshots, buffers, &api.connection).await?;
+        let grant = member.memory.reserve_response(buffers, &api.connection.turn).await;
         let flow = grant.settle(buffers + member.kv.size() / CHECKSUM_RATIO);
         Ok((member.handle.snapshot().await?, flow))
     };

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::call::status;
 use super::encoded;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::Member;
 use crate::memory::Flow;
 
@@ -39,7 +39,7 @@ pub(super) fn respond<T: Default>(member: Arc<Member>, flow: Flow, parts: Vec<Pa
 
 /// Passes the parts of a message to `send`, in frames.
 pub(super) async fn send(member: &Member, flow: &Flow, parts: Vec<Part>, send: impl Fn(Bytes)) -> Result<(), Error> {
-    let batch_bytes = batch_bytes(member, flow, &parts);
+    let batch_bytes = batch_bytes(flow, &parts);
     let frame_bytes = batch_bytes.min(FRAME_BYTES_MAX);
     let (mut parts, mut pinned_until) = (VecDeque::from(parts), Some(Instant::now() + PINNED_TIME_MAX));
 
@@ -69,7 +69,7 @@ pub(super) async fn send(member: &Member, flow: &Flow, parts: Vec<Part>, send: i
 }
 
 /// The largest useful batch for which there is spare memory.
-fn batch_bytes(member: &Member, flow: &Flow, parts: &[Part]) -> usize {
+fn batch_bytes(flow: &Flow, parts: &[Part]) -> usize {
     let useful = parts.iter().map(|part| match part {
         Part::Records { records, .. } if records.share_pages() => records.encoded_len().min(BATCH_BYTES_MAX),
         Part::Records { .. } => FRAME_BYTES_MAX,
@@ -80,7 +80,7 @@ fn batch_bytes(member: &Member, flow: &Flow, parts: &[Part]) -> usize {
     let memory = |batch: usize| 2 * batch + (FRAMES_AHEAD + 1) * FRAME_BYTES_MAX;
     std::iter::successors(useful.max(), |batch| Some(batch / 2))
         .take_while(|batch| *batch > BATCH_BYTES_MIN)
-        .find(|batch| member.budget.try_extend(flow, memory(*batch)))
+        .find(|batch| flow.try_extend(memory(*batch)))
         .unwrap_or(BATCH_BYTES_MIN)
 }
 
@@ -95,7 +95,7 @@ async fn unpin(member: &Member, flow: &Flow, parts: VecDeque<Part>) -> Result<Ve
     let mut unpinned = VecDeque::new();
     for part in parts {
         unpinned.push_back(match part {
-            Part::Records { field, records } if member.budget.try_park(flow, records.encoded_len()) => {
+            Part::Records { field, records } if flow.try_extend(records.encoded_len()) => {
                 Part::Encoded(read(member, records, field, usize::MAX).await?.0)
             }
             Part::Records { field, mut records } => {

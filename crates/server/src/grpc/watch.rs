@@ -7,6 +7,7 @@
 //!   it.
 //! - As in etcd, the stream stays open when the client closes only its sending half.
 
+mod events;
 mod message;
 mod output;
 mod watchers;
@@ -21,18 +22,18 @@ use proto::etcdserverpb::{WatchRequest, WatchResponse};
 use replica::state_machine::mvcc::{Delivery, StreamOptions};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use self::message::Message;
+pub(super) use self::events::Events;
+use self::message::{EventView, Messages};
 use self::output::Output;
 pub(super) use self::watchers::ClientWatchers;
 use super::call::{Call, close_reason, count_stream_failure, status};
 use super::encoded::{self, Item, NoMessages};
 use super::generator::Generator;
-use super::method::Method;
-use super::{Api, OVERHEAD_BYTES};
+use super::{Api, message_bytes_max};
 use crate::clients::statistics::WatchLag;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::Member;
-use crate::memory::Lane;
+use crate::method::Method;
 
 /// Queued deliveries above which no more requests are read from the client.
 const QUEUED_MAX: usize = 1024;
@@ -69,7 +70,7 @@ async fn serve(api: &Api, request: Request<Streaming<WatchRequest>>) -> Result<G
     };
     let watchers = ClientWatchers::open(api, (&metadata).into(), options);
     let lag = member.clients.statistics.clone().map(WatchLag::new);
-    let flow = member.budget.flow(Lane::Events, &api.connection);
+    let flow = member.memory.flow();
 
     Ok(Generator::new(|items| async move {
         let closed = close_reason(member.clone(), call.requires_leader);
@@ -148,43 +149,64 @@ impl Session {
     }
 
     async fn send(&mut self, delivery: Delivery) -> Result<(), Status> {
-        for message in to_messages(&self.member, delivery).await.map_err(status)? {
-            if let Some(event) = message.events.first() {
+        let Messages {
+            heads,
+            mut events,
+            prev_kv,
+        } = to_messages(&self.member, delivery).await.map_err(resumable)?;
+        for head in heads {
+            if head.events > 0 {
                 if self.watchers.has_limits() {
                     self.output.flush().await;
                 }
-                self.watchers.pace(message.len).await.map_err(status)?;
-                if let Some(lag) = &mut self.lag {
-                    lag.sent(Instant::now(), &self.call.client, &event.kv.key, message.len as u64);
-                }
+                self.watchers.pace(head.len).await.map_err(status)?;
             }
             if let Some(delay) = failpoint::reach_without_sleep(Point::BeforeWatchResponse) {
                 tokio::time::sleep(delay).await;
             }
             self.call.sent();
-            self.output.write(message).await?;
+            self.output.start(&head)?;
+
+            for n in 0..head.events {
+                let event = events.next(&self.member).await.map_err(resumable)?;
+                if let Some(lag) = self.lag.as_mut().filter(|_| n == 0) {
+                    lag.sent(Instant::now(), &self.call.client, &event.kv.key, head.len as u64);
+                }
+                self.output.write(EventView { event: &event, prev_kv }).await;
+            }
+            self.output.end().await;
         }
         Ok(())
     }
 }
 
-async fn to_messages(member: &Member, delivery: Delivery) -> Result<Vec<Message>, Error> {
+/// Ends the stream if the events of a large revision cannot be read. Its client then resumes each watcher, and learns
+/// which of them a compaction has overtaken.
+fn resumable(error: Error) -> Status {
+    Status::unavailable(format!("cannot read the events of a large revision: {error}"))
+}
+
+async fn to_messages(member: &Member, delivery: Delivery) -> Result<Messages, Error> {
     let (started, metrics) = (Instant::now(), &member.metrics);
-    let (events, histogram) = match &delivery {
-        Delivery::Events { events, .. } => (events.len(), &metrics.watch_send),
-        Delivery::Progress { .. } => (0, &metrics.watch_send_progress),
-        _ => (0, &metrics.watch_send_control),
+    let (is_unread, is_large, histogram) = match &delivery {
+        Delivery::Events { events, .. } => (false, events.len() > INLINE_EVENTS_MAX, &metrics.watch_send),
+        Delivery::Unread { .. } => (true, true, &metrics.watch_send),
+        Delivery::Progress { .. } => (false, false, &metrics.watch_send_progress),
+        _ => (false, false, &metrics.watch_send_control),
     };
 
     let header = member.header_without_revision();
-    let request_bytes = usize::try_from(member.config.max_request_bytes).unwrap_or(usize::MAX);
-    let messages = move || message::of_delivery(delivery, header, request_bytes.saturating_add(OVERHEAD_BYTES));
-    let messages = if events <= INLINE_EVENTS_MAX {
-        messages()
+    let fragment_bytes = message_bytes_max(&member.config);
+    let messages = move || message::of_delivery(delivery, header, fragment_bytes);
+    let messages = if is_unread {
+        member.read_threads.select(u64::MAX, messages).await??
+    } else if is_large {
+        member.read_threads.encode(messages).await??
     } else {
-        member.read_threads.encode(messages).await?
+        messages()?
     };
 
+    let events: usize = messages.heads.iter().map(|head| head.events).sum();
     let duration = started.elapsed();
     histogram.observe_duration(duration);
     if events > 0 {

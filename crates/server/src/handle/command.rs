@@ -11,7 +11,8 @@ use replica::state_machine::{FileView, Response, Uptime};
 use replica::{DatabaseReport, Fatal, PersistReport, Proposal};
 use tokio::sync::{Notify, oneshot};
 
-use super::{Error, Reply};
+use super::Reply;
+use crate::error::Error;
 
 /// Sent by [`Handle`](super::Handle), and by the worker threads when a job is done.
 #[derive(Debug)]

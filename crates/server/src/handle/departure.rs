@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Command, Error, Handle};
+use super::{Command, Handle};
+use crate::error::Error;
 
 impl Handle {
     /// A member that takes longer to drain its clients is removed anyway. This is less than the grace period of its

@@ -14,8 +14,9 @@ use proto::raftpb::{ConfChange, Message};
 use replica::Proposal;
 
 use super::waiter::{self, Waiter};
-use super::{Command, Completion, ConnectionReply, EncodedRequest, Error, Handle, Reply, Response};
+use super::{Command, Completion, ConnectionReply, EncodedRequest, Handle, Reply, Response};
 use crate::clients::audit::Origin;
+use crate::error::Error;
 use crate::inbox::Inbox;
 
 /// Committed but unapplied entries beyond which proposals are rejected (etcd etcdserver/v3_server.go

@@ -7,7 +7,7 @@ use std::time::Instant;
 use replica::state_machine::Response;
 use tokio::sync::oneshot;
 
-use super::Error;
+use crate::error::Error;
 use crate::inbox::Inbox;
 
 /// A request without a reply fails with [`Error::Stopped`].

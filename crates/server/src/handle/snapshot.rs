@@ -15,7 +15,8 @@ use replica::Stall;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::{Stream, StreamExt as _};
 
-use super::{Command, Error, Handle};
+use super::{Command, Handle};
+use crate::error::Error;
 use crate::metrics::Metrics;
 use crate::pacing::DiskPacer;
 

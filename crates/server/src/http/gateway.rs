@@ -6,6 +6,7 @@
 //! - Callers authenticate by token only, never by certificate: the connection may belong to a proxy.
 //! - The JSON format is derived from the `.proto` files alone (docs/decisions/0006).
 
+mod body;
 mod frames;
 pub mod json;
 mod lines;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Version};
-use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::Frame;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tokio::sync::mpsc;
@@ -25,10 +26,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use self::body::too_large;
 use self::frames::JsonResponses;
 use self::lines::JsonLines;
+use crate::descriptors::POOL;
 use crate::grpc::Grpc;
-use crate::grpc::descriptors::POOL;
 use crate::listener::Connection;
 use crate::member::Member;
 
@@ -95,10 +97,13 @@ impl Gateway {
             method(service, name).ok_or_else(|| Status::internal(format!("no descriptor of {service}/{name}")))?;
 
         let (head, body) = request.into_parts();
-        let messages = if method.is_client_streaming() {
-            stream_requests(body, method.input(), self.body_bytes_max)
+        // The memory of a large request is reserved until its response starts.
+        let (messages, _grant) = if method.is_client_streaming() {
+            (stream_requests(body, method.input(), self.body_bytes_max), None)
         } else {
-            Body::new(Full::new(self.read_request(body, &method).await?))
+            let (text, grant) =
+                body::read(body, self.body_bytes_max, &self.member.memory, self.connection.remote).await?;
+            (Body::new(Full::new(json::read(&text, method.input())?)), grant)
         };
         let mut call = Request::builder()
             .method(Method::POST)
@@ -115,23 +120,6 @@ impl Gateway {
         } else {
             unary(responses).await
         }
-    }
-
-    /// Reads the request message of a unary call, as a gRPC frame.
-    async fn read_request<B>(&self, body: B, method: &MethodDescriptor) -> Result<Bytes, Status>
-    where
-        B: hyper::body::Body<Data = Bytes>,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        let body = Limited::new(body, self.body_bytes_max).collect().await;
-        let body = body.map_err(|error| {
-            if error.is::<http_body_util::LengthLimitError>() {
-                too_large(self.body_bytes_max)
-            } else {
-                Status::invalid_argument(error.to_string())
-            }
-        })?;
-        json::read(&body.to_bytes(), method.input())
     }
 }
 
@@ -164,12 +152,6 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     }
     metadata.insert("grpcgateway-accept", HeaderValue::from_static("*/*"));
     metadata
-}
-
-fn too_large(bytes_max: usize) -> Status {
-    Status::resource_exhausted(format!(
-        "grpc: received message larger than max (more than {bytes_max} bytes of JSON)"
-    ))
 }
 
 /// Converts a stream of JSON requests to gRPC frames. Each request may have up to `bytes_max` bytes of JSON.

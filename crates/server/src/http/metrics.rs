@@ -27,9 +27,9 @@ pub(super) fn scrape(member: &Member) -> String {
     metrics.compact_revision.set(member.kv.compact_revision());
     metrics.update_totals(member.kv.counts(), member.leases.totals());
     metrics.auth_revision.set(member.auth.table.revision() as i64);
-    metrics.response_budget.set(member.budget.total() as i64);
-    metrics.response_reserved.set(member.budget.used() as i64);
-    metrics.responses_waiting.set(member.budget.waiting() as i64);
+    metrics.response_budget.set(member.memory.account.size() as i64);
+    metrics.response_reserved.set(member.memory.account.used() as i64);
+    metrics.responses_waiting.set(member.memory.account.waiting() as i64);
 
     let watches = member.watches.stats();
     metrics.watch_streams.set(watches.streams as i64);

@@ -3,16 +3,15 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
-use tokio_util::sync::CancellationToken;
 
-use super::stream::{MaybeTlsStream, RawStream};
+use super::socket::{ClientSocket, RawStream};
+use super::stream::MaybeTlsStream;
 use super::{Accepts, Listener, Socket};
-use crate::memory::Turns;
+use crate::memory::Turn;
 use crate::tls::{Endpoint, HANDSHAKE_TIMEOUT, Tls};
 
 /// etcd client/pkg/transport/keepalive_listener.go
@@ -25,11 +24,6 @@ const HANDSHAKE_RECORD: u8 = 22;
 /// system calls.
 const TLS_WRITE_BYTES: usize = 320 << 10;
 
-/// The kernel would buffer megabytes for each client that does not read, and cgroup v2 charges them to the member.
-/// This does not limit the data in transit.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 256 << 10;
-
 /// The client of a connection.
 #[derive(Debug, Clone, Default)]
 pub struct Connection {
@@ -39,11 +33,7 @@ pub struct Connection {
     pub secure: bool,
     /// The common name of the verified client certificate, which may be empty; `None` without a certificate.
     pub common_name: Option<String>,
-    /// Closes the connection at once.
-    pub disconnect: CancellationToken,
-    pub turns: Arc<Turns>,
-    /// What the socket has taken. It stays 0 with HTTP/2, where that would not show the progress of one response.
-    pub http1_sent_bytes: Arc<AtomicUsize>,
+    pub turn: Arc<Turn>,
 }
 
 /// Sets the options that Go sets on every connection: TCP_NODELAY, and keepalive to detect a peer that is gone.
@@ -63,7 +53,7 @@ pub(super) async fn accept(listener: &Listener) -> io::Result<(RawStream, Option
             set_options(&stream).ok();
             #[cfg(target_os = "linux")]
             socket2::SockRef::from(&stream)
-                .set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+                .set_tcp_notsent_lowat(super::socket::UNSENT_BYTES_MAX)
                 .ok();
             Ok((Either::Left(stream), Some(remote)))
         }
@@ -74,12 +64,12 @@ pub(super) async fn accept(listener: &Listener) -> io::Result<(RawStream, Option
 /// Performs the TLS handshake if `tls` is set and the client starts one. Logs why a client is rejected, and returns
 /// `None` for it.
 pub(super) async fn handshake(
-    stream: RawStream,
-    remote: Option<SocketAddr>,
+    stream: ClientSocket,
     tls: Option<&Tls>,
     accepts: Accepts,
 ) -> Option<(MaybeTlsStream, Connection)> {
-    let is_plaintext = accepts == Accepts::Both && !starts_handshake(&stream).await?;
+    let remote = stream.remote;
+    let is_plaintext = accepts == Accepts::Both && !starts_handshake(&stream.stream).await?;
     let Some(tls) = tls.filter(|_| !is_plaintext) else {
         let connection = Connection {
             remote,
@@ -114,7 +104,7 @@ async fn starts_handshake(stream: &RawStream) -> Option<bool> {
 }
 
 async fn tls_handshake(
-    stream: RawStream,
+    stream: ClientSocket,
     remote: Option<SocketAddr>,
     tls: &Tls,
 ) -> Result<Option<(MaybeTlsStream, Connection)>, String> {

@@ -7,9 +7,12 @@
 //! - The socket is closed after the client has closed it: input that arrives later would reset it, and discard output
 //!   in transit.
 //! - Requests that may wait for long, and streams, have a task of their own. It ends with its stream.
-//! - A connection has one timer, for the keepalive, the oldest call, a delayed acknowledgement and the end of a pause.
+//! - A connection has one timer, for the keepalive, the oldest call, a delayed acknowledgement, the end of a pause and
+//!   the check for stalled streams.
 
 mod calls;
+mod keepalive;
+mod memory;
 mod refusal;
 mod request;
 mod response;
@@ -19,6 +22,7 @@ use std::convert::Infallible;
 use std::error::Error as StdError;
 use std::future::{Future, poll_fn};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -35,6 +39,8 @@ use tokio_util::io::poll_read_buf;
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::calls::Calls;
+use self::keepalive::Keepalive;
+use self::memory::{BUFFER_BYTES, ConnectionMemory};
 pub use self::refusal::{KEEP_ALIVE_PATH, Refusal};
 use self::response::Credit;
 pub(super) use self::response::Mail;
@@ -42,29 +48,25 @@ pub use self::response::owned_fields;
 use super::body::{BodyQueue, RequestBody, StreamBody};
 use super::serve::{HttpOptions, Stop, stopped};
 use super::stream::ClientStream;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::inbox::Inbox;
+use crate::memory::SMALL_REQUEST_BYTES;
 
-/// The window of a stream. Requests can be larger than HTTP/2's default of 64 KiB.
-const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Metadata of a request. Tokens of identity providers can have tens of KB; Go's limit is the same.
 const HEADERS_BYTES_MAX: u32 = 1 << 20;
 /// Streams that a client may reset in a second before it is slowed down. A Go client resets hundreds of calls at once
 /// when their context is cancelled.
 const RESETS_MAX: u32 = 4096;
-/// Output that is prepared for one write.
-const OUTPUT_BYTES: usize = 256 * 1024;
 /// Room for the next read.
 const INPUT_BYTES: usize = 8 * 1024;
 /// Input after which calls are submitted although more has arrived.
 const UNSUBMITTED_BYTES_MAX: usize = 64 * 1024;
-/// Buffers that have grown beyond this size are given back once they are empty.
-const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a connection until the client closes it or, after a stop signal, all requests are answered. If the server
 /// refuses clients, they have as much time as after a stop signal.
 pub(super) async fn serve<S, B>(
     io: ClientStream,
+    remote: Option<SocketAddr>,
     options: &HttpOptions,
     service: S,
     calls: Option<Box<dyn Calls>>,
@@ -94,7 +96,7 @@ where
     let http = Connection::new(Config {
         streams_max: options.concurrent_streams_max,
         header_list_bytes_max: HEADERS_BYTES_MAX,
-        stream_window: STREAM_WINDOW_BYTES,
+        stream_window: SMALL_REQUEST_BYTES as u32,
         resets_max: RESETS_MAX,
         ping_interval_min: options.ping_interval_min,
     });
@@ -102,6 +104,7 @@ where
     let mut connection = ConnectionTask {
         io,
         http,
+        memory: ConnectionMemory::new(options.memory.clone(), remote, options.message_bytes_max),
         input: BytesMut::new(),
         service: Arc::new(service),
         calls,
@@ -151,6 +154,11 @@ where
     result
 }
 
+/// Whether an empty buffer is too large to keep. Its capacity does not show what was consumed.
+fn is_large(buffer: &mut BytesMut) -> bool {
+    buffer.try_reclaim(BUFFER_BYTES + 1)
+}
+
 /// Ends the output, and discards input until the client closes the connection.
 async fn close(mut io: ClientStream) -> io::Result<u64> {
     io.shutdown().await?;
@@ -160,6 +168,7 @@ async fn close(mut io: ClientStream) -> io::Result<u64> {
 struct ConnectionTask<S> {
     io: ClientStream,
     http: Connection,
+    memory: ConnectionMemory,
     input: BytesMut,
     service: Arc<S>,
     calls: Option<Box<dyn Calls>>,
@@ -227,21 +236,12 @@ where
             .requests
             .extract_if(|_, request| self.refusal.covers(request.needed_index))
             .collect();
-        let headers = tonic::Status::unavailable(Error::Timeout.to_string()).into_http::<()>();
-        let headers = headers.headers();
-        for &(stream, ref request) in &ended {
-            let headers = headers.clone();
-            let mail = if request.has_head {
-                Mail::Trailers { stream, headers }
-            } else {
-                Mail::Head {
-                    stream,
-                    status: http::StatusCode::OK,
-                    headers,
-                    is_last: true,
-                }
-            };
-            mail.send(&mut self.http);
+        for (stream, request) in &ended {
+            self.send_status(
+                *stream,
+                request.has_head,
+                tonic::Status::unavailable(Error::Timeout.to_string()),
+            );
         }
         open_streams > ended.len()
     }
@@ -257,12 +257,19 @@ where
             if let Some(calls) = &mut self.calls {
                 calls.poll(cx, &mut self.http);
             }
+            self.memory.poll_requests(cx, &mut self.http);
             self.poll_timer(cx)?;
+            let had_shut_windows = self.http.has_shut_windows();
             let written = self.poll_write(cx)?;
+            self.memory.set_unsent(if written.is_pending() {
+                self.http.output().len().max(1)
+            } else {
+                0
+            });
             if written == Poll::Ready(Written::All) && (self.end.is_some() || self.http.is_finished()) {
                 return Poll::Ready(self.end.take().unwrap_or(Ok(())));
             }
-            let is_congested = written.is_pending() && self.http.is_congested();
+            let is_congested = written.is_pending() && (self.http.is_congested() || self.memory.is_exhausted());
             let may_read = self.end.is_none() && !is_congested && self.http.paused_until().is_none();
             let has_read = may_read && self.poll_read(cx)?.is_ready();
             // Input that is waiting may cancel the calls that were just read.
@@ -273,7 +280,9 @@ where
                 }
                 continue;
             }
-            if !has_read && written != Poll::Ready(Written::Part) {
+            // A window that the write has used up needs the timer.
+            let needs_timer = self.http.has_shut_windows() && !had_shut_windows;
+            if !has_read && written != Poll::Ready(Written::Part) && !needs_timer {
                 return Poll::Pending;
             }
         }
@@ -281,14 +290,15 @@ where
 
     /// Writes one batch of output.
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Written>> {
-        self.http.fill_output(OUTPUT_BYTES);
+        let bytes_max = self.memory.output_bytes_max();
+        self.http.fill_output(bytes_max);
         for (stream, len) in self.http.take_sent() {
             if let Some(request) = self.requests.get(&stream) {
                 request.credit.give_back(len);
             }
         }
         let output = self.http.output();
-        let is_full = output.len() >= OUTPUT_BYTES;
+        let is_full = output.len() >= bytes_max;
         while !output.is_empty() {
             match ready!(Pin::new(&mut self.io).poll_write(cx, output))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -298,7 +308,7 @@ where
         if is_full {
             return Poll::Ready(Ok(Written::Part));
         }
-        if output.capacity() > BUFFER_BYTES_MAX {
+        if is_large(output) {
             *output = BytesMut::new();
         }
         Pin::new(&mut self.io).poll_flush(cx).map_ok(|()| Written::All)
@@ -340,7 +350,7 @@ where
             }
         }
         input.advance(used);
-        if !input.is_empty() || input.capacity() <= BUFFER_BYTES_MAX {
+        if !input.is_empty() || !is_large(&mut input) {
             self.input = input;
         }
     }
@@ -364,24 +374,52 @@ where
                     self.start_task(stream, is_last);
                 }
             }
-            // `requests` holds the streams that have a task. Any other stream is left to `calls`.
-            Event::Data { stream, data, is_last } => match (self.requests.get(&stream), &mut self.calls) {
-                (Some(request), _) => {
-                    if let Some(body) = &request.body {
-                        body.push(Bytes::copy_from_slice(data), is_last);
-                    }
+            Event::Data { stream, data, is_last } => {
+                if !is_last && self.memory.receive(stream, data, &mut self.http).is_err() {
+                    let has_head = self.requests.get(&stream).is_some_and(|request| request.has_head);
+                    self.cancel(stream);
+                    let status = tonic::Status::unknown(Error::TooManyRequests.to_string());
+                    return self.send_status(stream, has_head, status);
                 }
-                (None, Some(calls)) => calls.receive(stream, data, is_last, &mut self.http),
-                (None, None) => {}
-            },
-            Event::Reset { stream } => {
-                if self.requests.remove(&stream).is_none()
-                    && let Some(calls) = &mut self.calls
-                {
-                    calls.cancel(stream);
+
+                // `requests` holds the streams that have a task. Any other stream is left to `calls`.
+                match (self.requests.get(&stream), &mut self.calls) {
+                    (Some(request), _) => {
+                        if let Some(body) = &request.body {
+                            body.push(Bytes::copy_from_slice(data), is_last);
+                        }
+                    }
+                    (None, Some(calls)) => calls.receive(stream, data, is_last, &mut self.http),
+                    (None, None) => {}
                 }
             }
+            Event::Reset { stream } => self.cancel(stream),
         }
+    }
+
+    /// Ends the work for a stream.
+    fn cancel(&mut self, stream: u32) {
+        if self.requests.remove(&stream).is_none()
+            && let Some(calls) = &mut self.calls
+        {
+            calls.cancel(stream);
+        }
+    }
+
+    /// Ends a gRPC call whose work has been cancelled.
+    fn send_status(&mut self, stream: u32, has_head: bool, status: tonic::Status) {
+        let headers = status.into_http::<()>().into_parts().0.headers;
+        let mail = if has_head {
+            Mail::Trailers { stream, headers }
+        } else {
+            Mail::Head {
+                stream,
+                status: http::StatusCode::OK,
+                headers,
+                is_last: true,
+            }
+        };
+        mail.send(&mut self.http);
     }
 
     fn start_task(&mut self, stream: u32, is_last: bool) {
@@ -439,11 +477,16 @@ where
             let call = self.calls.as_ref().and_then(|calls| calls.deadline());
             let [ack, pause] = [self.http.ack_deadline(), self.http.paused_until()]
                 .map(|uptime| uptime.map(|uptime| self.started + uptime));
-            let Some(next) = [call, ack, pause, self.keepalive.deadline()]
-                .into_iter()
-                .flatten()
-                .min()
-            else {
+            let Some(next) = [
+                call,
+                ack,
+                pause,
+                self.keepalive.deadline(),
+                self.memory.deadline(&self.http),
+            ]
+            .into_iter()
+            .flatten()
+            .min() else {
                 return Ok(());
             };
 
@@ -466,55 +509,15 @@ where
             if let Some(calls) = &mut self.calls {
                 calls.time_out(now, &mut self.http);
             }
+            for stream in self
+                .memory
+                .stalled_streams(now, self.keepalive.last_activity, &mut self.http)
+            {
+                // etcd's client resumes a watch after this code, but not after a cancellation.
+                self.http.reset(stream, ErrorCode::Internal);
+                self.cancel(stream);
+            }
         }
-    }
-}
-
-/// Pings a client that sends nothing, and notices when it does not answer.
-struct Keepalive {
-    /// `None` disables it.
-    interval: Option<Duration>,
-    timeout: Duration,
-    last_activity: Instant,
-    /// When the ping was sent that was not answered yet.
-    pinged: Option<Instant>,
-}
-
-impl Keepalive {
-    fn new(options: &HttpOptions, now: Instant) -> Keepalive {
-        Keepalive {
-            interval: options.keepalive_interval,
-            timeout: options.keepalive_timeout,
-            last_activity: now,
-            pinged: None,
-        }
-    }
-
-    fn on_activity(&mut self, now: Instant) {
-        self.last_activity = now;
-        self.pinged = None;
-    }
-
-    fn deadline(&self) -> Option<Instant> {
-        match self.pinged {
-            Some(pinged) => pinged.checked_add(self.timeout),
-            None => self.last_activity.checked_add(self.interval?),
-        }
-    }
-
-    /// Returns whether a ping is due.
-    fn on_timer(&mut self, now: Instant) -> io::Result<bool> {
-        if self.deadline().is_none_or(|deadline| now < deadline) {
-            return Ok(false);
-        }
-        if self.pinged.is_some() {
-            return Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "the client does not respond to pings",
-            ));
-        }
-        self.pinged = Some(now);
-        Ok(true)
     }
 }
 

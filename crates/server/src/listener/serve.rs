@@ -21,12 +21,17 @@ use tokio::task::JoinSet;
 use super::body::RequestBody;
 use super::connection::{self, Connection};
 use super::http2::{self, Calls, Refusal};
-use super::stream::{ClientStream, Traffic};
+use super::socket::ClientSocket;
+use super::stream::ClientStream;
 use super::{Accepts, Listener};
+use crate::memory::Memory;
+use crate::metrics::Traffic;
 use crate::tls::Tls;
 
 /// Pause after a failed accept: when the process is out of file descriptors, the next one would fail too.
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// So many connections are accepted without regard to memory, so that a full member can still be repaired.
+const CONNECTIONS_MIN: usize = 512;
 /// Limit for the headers of an HTTP/1.1 request (etcd server/embed/serve.go, ReadHeaderTimeout).
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -54,6 +59,9 @@ pub struct HttpOptions {
     pub connections_max: usize,
     /// The calls for which HTTP/2 clients are sent to another server.
     pub refuses: Option<watch::Receiver<Refusal>>,
+    pub memory: Arc<Memory>,
+    /// The service rejects larger gRPC messages.
+    pub message_bytes_max: u64,
 }
 
 impl Default for HttpOptions {
@@ -67,6 +75,8 @@ impl Default for HttpOptions {
             grace_period: Duration::from_secs(5),
             connections_max: 1 << 20,
             refuses: None,
+            memory: Arc::default(),
+            message_bytes_max: 0,
         }
     }
 }
@@ -101,6 +111,7 @@ pub async fn serve<F, S, B>(
         traffic,
         stop,
         move |mut stream, connection, mut stop| {
+            let remote = connection.remote;
             let (options, services) = (served.clone(), services(Arc::new(connection)));
             async move {
                 let is_http2 = tokio::select! {
@@ -109,7 +120,7 @@ pub async fn serve<F, S, B>(
                     () = stopped(&mut stop) => return Ok(()),
                 };
                 if is_http2 {
-                    return http2::serve(stream, &options, services.requests, services.calls, stop).await;
+                    return http2::serve(stream, remote, &options, services.requests, services.calls, stop).await;
                 }
 
                 let inner = services.requests;
@@ -229,6 +240,13 @@ async fn accept_loop<F, C>(
         let Ok(permit) = permits.clone().acquire_owned().await else {
             break;
         };
+        // Further clients wait in the kernel's queue.
+        if !options.memory.admit_connection() && connections.len() >= CONNECTIONS_MIN {
+            tokio::select! {
+                () = stopped(&mut stop) => break,
+                () = tokio::time::sleep(ACCEPT_RETRY_INTERVAL) => continue,
+            }
+        }
         let accepted = tokio::select! {
             () = stopped(&mut stop) => break,
             accepted = connection::accept(&listener) => accepted,
@@ -244,20 +262,14 @@ async fn accept_loop<F, C>(
 
         let (tls, serve_connection) = (tls.clone(), serve_connection.clone());
         let (traffic, stop) = (traffic.clone(), stop.clone());
+        let socket = ClientSocket::new(stream, remote, options.memory.clone());
         connections.spawn(async move {
             let _permit = permit;
             // `handshake` logs why it rejects a client.
-            let Some((stream, connection)) = connection::handshake(stream, remote, tls.as_deref(), accepts).await
-            else {
+            let Some((stream, connection)) = connection::handshake(socket, tls.as_deref(), accepts).await else {
                 return;
             };
-            let stream = ClientStream::new(stream, traffic, &connection);
-            // When memory is short, this token disconnects a client that does not read its responses.
-            let disconnect = connection.disconnect.clone();
-            if let Some(Err(error)) = disconnect
-                .run_until_cancelled(serve_connection(stream, connection, stop))
-                .await
-            {
+            if let Err(error) = serve_connection(ClientStream::new(stream, traffic), connection, stop).await {
                 tracing::debug!(%error, ?remote, "connection ended with an error");
             }
         });

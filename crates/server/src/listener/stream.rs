@@ -3,44 +3,33 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use super::Connection;
+use super::socket::ClientSocket;
+use crate::metrics::Traffic;
 
-/// Bytes received from and sent to clients, not counting TLS.
-#[derive(Debug, Default)]
-pub struct Traffic {
-    pub received: AtomicU64,
-    pub sent: AtomicU64,
-}
-
-pub(super) type RawStream = Either<TcpStream, UnixStream>;
-pub(super) type MaybeTlsStream = Either<RawStream, Box<TlsStream<RawStream>>>;
+pub(super) type MaybeTlsStream = Either<ClientSocket, Box<TlsStream<ClientSocket>>>;
 
 /// A client's stream. Counts bytes, and knows the version of HTTP.
 #[derive(Debug)]
 pub(super) struct ClientStream {
     stream: MaybeTlsStream,
     traffic: Arc<Traffic>,
-    /// `None` once the client has chosen HTTP/2.
-    http1_sent_bytes: Option<Arc<AtomicUsize>>,
     /// Bytes that were read to recognise the version.
     first: BytesMut,
 }
 
 impl ClientStream {
-    pub fn new(stream: MaybeTlsStream, traffic: Arc<Traffic>, connection: &Connection) -> ClientStream {
+    pub fn new(stream: MaybeTlsStream, traffic: Arc<Traffic>) -> ClientStream {
         ClientStream {
             stream,
             traffic,
-            http1_sent_bytes: Some(connection.http1_sent_bytes.clone()),
             first: BytesMut::new(),
         }
     }
@@ -53,7 +42,6 @@ impl ClientStream {
                 return check_request_line(&self.first).map(|()| false);
             }
             if len == http2::PREFACE.len() {
-                self.http1_sent_bytes = None;
                 return Ok(true);
             }
             if self.stream.read_buf(&mut self.first).await? == 0 {
@@ -125,9 +113,6 @@ impl ClientStream {
     fn count_sent(&self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(len)) = &result {
             self.traffic.sent.fetch_add(*len as u64, Ordering::Relaxed);
-            if let Some(sent) = &self.http1_sent_bytes {
-                sent.fetch_add(*len, Ordering::Relaxed);
-            }
         }
         result
     }
@@ -143,9 +128,8 @@ mod tests {
     async fn detect(pieces: impl Iterator<Item = &[u8]>) -> (bool, Vec<u8>) {
         let (client, server) = tokio::net::UnixStream::pair().expect("a pair of sockets");
         let mut server = ClientStream::new(
-            Either::Left(Either::Right(server)),
+            Either::Left(ClientSocket::new(Either::Right(server), None, Arc::default())),
             Arc::default(),
-            &Connection::default(),
         );
         let write = async move {
             let mut client = client;

@@ -15,7 +15,7 @@ use replica::state_machine::version::Version;
 use super::Member;
 use crate::auth::Caller;
 use crate::clients::audit::Origin;
-use crate::handle::Error;
+use crate::error::Error;
 
 impl Member {
     /// The downgrade in progress, for `Status` responses.

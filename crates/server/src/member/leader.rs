@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::Member;
-use crate::handle::{Error, Handle, Leadership};
+use crate::error::Error;
+use crate::handle::{Handle, Leadership};
 use crate::peer::PeerClient;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

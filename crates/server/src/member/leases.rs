@@ -8,7 +8,7 @@ use replica::state_machine::Error as Refusal;
 
 use super::Member;
 use crate::auth::Caller;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::peer::PeerClient;
 
 impl Member {

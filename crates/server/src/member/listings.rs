@@ -1,12 +1,13 @@
-//! Selects the keys of a response: at once if they are few, and otherwise when the budget has room.
+//! Selects the keys of a response: at once if they are few, and otherwise when the account has room.
 
 use replica::state_machine::Error as Refusal;
+use replica::state_machine::mvcc::cost::TINY_READ_BYTES;
 use replica::state_machine::mvcc::{Listing, ReadCost, Records};
 
 use super::Member;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::listener::Connection;
-use crate::memory::{Flow, Lane, SMALL_READ_BYTES};
+use crate::memory::{Flow, SMALL_READ_BYTES};
 
 /// The frames of a response that wait for the socket, and the buffers of its connection.
 pub(crate) const BUFFER_BYTES: u64 = 512 << 10;
@@ -54,10 +55,10 @@ impl Member {
         Order { client, cost, stage }: Order<'_>,
         select: impl Fn() -> Result<(Listing, T), Refusal> + Send + 'static,
     ) -> Result<(Reply, T), Error> {
-        let budget = self.budget.clone();
+        let memory = self.memory.clone();
         let mut select = move || {
             let (listing, more) = select()?;
-            Ok::<_, Refusal>((listing.load_within(budget.immediate_bytes())?, more))
+            Ok::<_, Refusal>((listing.load_within(memory.immediate_bytes())?, more))
         };
 
         // The cost is an estimate. A response that turns out to be large starts again with a reservation.
@@ -67,38 +68,31 @@ impl Member {
             (result, select) = self.read_threads.small(may_refuse, move || (select(), select)).await?;
             let (listing, more) = result?;
             if memory_of(&listing).is_none() {
-                return Ok((self.immediate(listing, client), more));
+                return Ok((self.immediate(listing), more));
             }
         }
 
         if stage == Stage::NewRead {
-            self.budget.check_fits(cost.memory_bytes)?;
+            self.memory.check_read(cost.memory_bytes, &client.turn)?;
         }
-        let lane = if stage == Stage::Applied {
-            Lane::Writes
-        } else {
-            Lane::of_read(cost.bytes())
-        };
-        let grant = self
-            .budget
-            .reserve(lane, cost.memory_bytes + BUFFER_BYTES, client)
-            .await?;
+        let bytes = cost.memory_bytes + BUFFER_BYTES;
+        let grant = self.memory.reserve_response(bytes, &client.turn).await;
 
         // The thread keeps the grant, because it continues if the client disconnects.
         let reply = move || {
             let (listing, more) = select()?;
             Ok::<_, Refusal>((memory_of(&listing).map(|bytes| grant.settle(bytes)), listing, more))
         };
-        Ok(match super::read_threads::spawn(reply).await?? {
-            (None, listing, more) => (self.immediate(listing, client), more),
+        Ok(match self.read_threads.select(cost.bytes(), reply).await?? {
+            (None, listing, more) => (self.immediate(listing), more),
             (flow, listing, more) => (Reply { listing, flow }, more),
         })
     }
 
     /// The reply with a listing that is completely in memory.
-    pub(super) fn immediate(&self, listing: Listing, client: &Connection) -> Reply {
+    pub(super) fn immediate(&self, listing: Listing) -> Reply {
         Reply {
-            flow: self.budget.count_immediate(listing.encoded_len(), client),
+            flow: (listing.encoded_len() as u64 > TINY_READ_BYTES).then(|| self.memory.flow()),
             listing,
         }
     }

@@ -12,7 +12,8 @@ use replica::state_machine::Error as Refusal;
 use replica::state_machine::membership::{ChangeContext, Member as StoredMember, parse_urls};
 
 use super::Member;
-use crate::handle::{Error, Handle};
+use crate::error::Error;
+use crate::handle::Handle;
 use crate::peer::PeerClient;
 
 /// How long a peer must have been connected to count as healthy (etcd HealthInterval).

@@ -9,7 +9,7 @@ use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 
 use super::Member;
 use crate::auth::Credentials;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::listener::Connection;
 use crate::metadata::Metadata;
 use crate::peer::{BatchedRenewal, RenewalBatch, RequestHandler};
@@ -27,7 +27,7 @@ impl RequestHandler for Weak<Member> {
             metadata: &metadata,
             connection: &Connection::default(),
         };
-        let caller = member.auth.caller(&credentials, &member.handle, member.uptime()).await;
+        let caller = member.caller(&credentials).await;
         member.auth.table.check_admin(&caller.info()?)?;
         member.promote_member_as_leader(id).await
     }

@@ -9,12 +9,16 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::admission::wait_limit;
-use crate::handle::Error;
+use crate::error::Error;
 
 /// Enough that a few reads from a slow disk do not block the others.
 const SMALL_READS_MAX: usize = 16;
 /// Few enough to leave CPU time for small requests.
 const STREAMS_MAX: usize = 8;
+/// A selection may turn out to need more memory than it has reserved, so few run at a time.
+const SELECTIONS_MAX: usize = 4;
+/// Selections up to this size have threads of their own, so that the pages of a list do not wait for whole lists.
+const PAGE_BYTES_MAX: u64 = 8 << 20;
 /// A hash needs memory for each key.
 const HASHES_MAX: usize = 2;
 /// Encoding never waits for a disk.
@@ -24,6 +28,8 @@ const ENCODERS_MAX: usize = 2;
 pub(crate) struct ReadThreads {
     small: Arc<Semaphore>,
     streams: Arc<Semaphore>,
+    pages: Arc<Semaphore>,
+    lists: Arc<Semaphore>,
     hashes: Arc<Semaphore>,
     encoders: Arc<Semaphore>,
     /// When a small read last found a free thread.
@@ -36,6 +42,8 @@ impl Default for ReadThreads {
         ReadThreads {
             small: threads(SMALL_READS_MAX),
             streams: threads(STREAMS_MAX),
+            pages: threads(SELECTIONS_MAX),
+            lists: threads(SELECTIONS_MAX),
             hashes: threads(HASHES_MAX),
             encoders: threads(ENCODERS_MAX),
             busy_since: Mutex::new(Instant::now()),
@@ -71,6 +79,23 @@ impl ReadThreads {
         } else {
             run(&self.small, read).await
         }
+    }
+
+    /// Selects or measures a response that reads about `bytes`.
+    pub async fn select<T: Send + 'static>(
+        &self,
+        bytes: u64,
+        select: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        run(
+            if bytes <= PAGE_BYTES_MAX {
+                &self.pages
+            } else {
+                &self.lists
+            },
+            select,
+        )
+        .await
     }
 
     /// Reads the next part of a large response.

@@ -16,7 +16,7 @@ use super::{Member, Order, Reply, Stage};
 use crate::admission::Permit;
 use crate::auth::Caller;
 use crate::auth::knowledge::Form as _;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::listener::Connection;
 
 /// Ranges over more keys than this may take long.
@@ -130,7 +130,7 @@ impl Member {
         if is_short(request)
             && let Some(reply) = self.read_short(caller, request)?
         {
-            return Ok(self.immediate(reply.listing, client));
+            return Ok(self.immediate(reply.listing));
         }
 
         // Writes need the permit, and must not wait while this read does.
@@ -163,7 +163,7 @@ impl Member {
         let result = disk::without_waiting(|| {
             self.kv
                 .view()
-                .range_within(request, self.budget.immediate_bytes())
+                .range_within(request, self.memory.immediate_bytes())
                 .transpose()
         });
         let result = result

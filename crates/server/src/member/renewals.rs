@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::forward::{ForwardLimit, ForwardedRenewals};
 use super::Member;
 use crate::auth::Caller;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::peer::{BatchedRenewal, RenewalBatch, Renewer};
 
 impl Member {

@@ -10,7 +10,7 @@ use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{RangeRequest, TxnRequest};
 
 use super::{Member, Reply};
-use crate::grpc::descriptors::POOL;
+use crate::descriptors::POOL;
 
 impl Member {
     pub(super) fn warn_if_range_slow<E: Display>(

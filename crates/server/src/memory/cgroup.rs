@@ -42,9 +42,10 @@ fn limit_files(groups: &str, mounts: &str) -> Vec<PathBuf> {
 fn files_in_mount(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
     let lists = |list: &str, item: &str| list.split(',').any(|listed| listed == item);
     let (place, file_system) = mount.split_once(" - ")?;
-    let (controller, file) = match file_system.split(' ').collect::<Vec<_>>()[..] {
-        ["cgroup2", ..] => ("", "memory.max"),
-        ["cgroup", _, options] if lists(options, "memory") => ("memory", "memory.limit_in_bytes"),
+    // Above `memory.high`, the kernel throttles a process until it is of no use.
+    let (controller, files) = match file_system.split(' ').collect::<Vec<_>>()[..] {
+        ["cgroup2", ..] => ("", &["memory.max", "memory.high"][..]),
+        ["cgroup", _, options] if lists(options, "memory") => ("memory", &["memory.limit_in_bytes"][..]),
         _ => return None,
     };
 
@@ -60,7 +61,7 @@ fn files_in_mount(groups: &str, mount: &str) -> Option<Vec<PathBuf>> {
     Some(
         visible
             .ancestors()
-            .map(|group| mount_point.join(group).join(file))
+            .flat_map(|group| files.iter().map(move |file| mount_point.join(group).join(file)))
             .collect(),
     )
 }
@@ -80,11 +81,16 @@ mod tests {
                 v1,
                 vec!["/cg/memory/memory.limit_in_bytes"],
             ),
-            ("0::/", v2, vec!["/cg/memory.max"]),
+            ("0::/", v2, vec!["/cg/memory.max", "/cg/memory.high"]),
             (
                 "0::/etcd.service",
                 v2,
-                vec!["/cg/etcd.service/memory.max", "/cg/memory.max"],
+                vec![
+                    "/cg/etcd.service/memory.max",
+                    "/cg/etcd.service/memory.high",
+                    "/cg/memory.max",
+                    "/cg/memory.high",
+                ],
             ),
             ("", "", vec![]),
         ] {

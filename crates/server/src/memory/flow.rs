@@ -3,75 +3,60 @@
 //! Invariant: a connection drops a frame once it has sent it, with either version of HTTP. That tells the response
 //! when to continue, and the last frame returns its memory.
 
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
-use super::Lane;
-use super::pool::{Pool, Reservation};
-use crate::listener::Connection;
-
-/// A client that takes nothing for this long has stalled.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+use super::{Account, Charge};
 
 #[derive(Debug)]
-pub(crate) struct Flow(Arc<State>);
+pub struct Flow(Arc<State>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
+    account: Arc<Account>,
+    /// Without a reservation for the whole response, each frame is charged.
+    reservation: Option<[Charge; 2]>,
+    spare: Mutex<Vec<Charge>>,
     unsent_bytes: AtomicUsize,
-    sent_frames: AtomicUsize,
     changed: Notify,
-    reservations: Mutex<Vec<Reservation>>,
-    /// Counts the frames of an endless stream, which cannot reserve memory for its whole life.
-    frame_pool: Option<Arc<Pool>>,
 }
 
 impl Flow {
-    pub(super) fn new(lane: Lane, client: &Connection, frame_pool: Option<Arc<Pool>>) -> (Flow, Progress) {
-        let state = Arc::new(State {
-            frame_pool,
-            ..State::default()
-        });
-        let progress = Progress {
-            lane,
-            state: Arc::downgrade(&state),
-            remote: client.remote,
-            disconnect: client.disconnect.clone(),
-            http1_sent_bytes: client.http1_sent_bytes.clone(),
-            last_seen: (Instant::now(), client.http1_sent_bytes.load(Relaxed)),
-        };
-        (Flow(state), progress)
+    pub(super) fn new(account: Arc<Account>, reservation: Option<[Charge; 2]>) -> Flow {
+        Flow(Arc::new(State {
+            account,
+            reservation,
+            spare: Mutex::default(),
+            unsent_bytes: 0.into(),
+            changed: Notify::new(),
+        }))
     }
 
-    pub(super) fn hold(&self, reservation: Reservation) {
-        self.0.reservations.lock().push(reservation);
+    /// Gives the response more memory than it needs, if the account can spare it.
+    pub fn try_extend(&self, bytes: usize) -> bool {
+        let charge = self.0.account.charge_spare(bytes as u64);
+        charge.map(|charge| self.0.spare.lock().push(charge)).is_some()
     }
 
     /// Counts data as unsent until the result is dropped.
     pub fn frame(&self, data: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        self.0.unsent_bytes.fetch_add(data.as_ref().len(), Relaxed);
+        let (state, len) = (self.0.clone(), data.as_ref().len());
+        state.unsent_bytes.fetch_add(len, Relaxed);
         Bytes::from_owner(Frame {
-            _reservation: self
-                .0
-                .frame_pool
-                .as_ref()
-                .map(|pool| pool.take(data.as_ref().len() as u64)),
+            _charge: state.reservation.is_none().then(|| state.account.charge(len as u64)),
             data,
-            state: self.0.clone(),
+            state,
         })
     }
 
-    /// Whether the unsent frames of all such streams have used up their memory.
+    /// Whether the response should keep as little in memory as it can.
     pub fn is_crowded(&self) -> bool {
-        self.0.frame_pool.as_ref().is_some_and(|pool| pool.is_full())
+        !self.0.account.has_room(0)
     }
 
     /// Waits until at most `bytes` are unsent.
@@ -84,7 +69,7 @@ impl Flow {
 
 struct Frame<T: AsRef<[u8]>> {
     data: T,
-    _reservation: Option<Reservation>,
+    _charge: Option<Charge>,
     state: Arc<State>,
 }
 
@@ -97,57 +82,6 @@ impl<T: AsRef<[u8]>> AsRef<[u8]> for Frame<T> {
 impl<T: AsRef<[u8]>> Drop for Frame<T> {
     fn drop(&mut self) {
         self.state.unsent_bytes.fetch_sub(self.data.as_ref().len(), Relaxed);
-        self.state.sent_frames.fetch_add(1, Relaxed);
         self.state.changed.notify_one();
-    }
-}
-
-/// Observes whether the client of a flow reads.
-#[derive(Debug)]
-pub(super) struct Progress {
-    pub lane: Lane,
-    state: Weak<State>,
-    remote: Option<SocketAddr>,
-    disconnect: CancellationToken,
-    /// Shows progress within a frame, which may be a long line of JSON.
-    http1_sent_bytes: Arc<AtomicUsize>,
-    /// When the client was last seen to keep up, and the sum of the frames and bytes that it had taken by then.
-    last_seen: (Instant, usize),
-}
-
-impl Progress {
-    pub fn is_open(&self) -> bool {
-        self.state.strong_count() > 0
-    }
-
-    pub fn is_stalled(&mut self, now: Instant) -> bool {
-        let Some(state) = self.state.upgrade() else {
-            return false;
-        };
-        let sent = state.sent_frames.load(Relaxed) + self.http1_sent_bytes.load(Relaxed);
-        if sent != self.last_seen.1 || state.unsent_bytes.load(Relaxed) == 0 {
-            self.last_seen = (now, sent);
-        }
-        now.duration_since(self.last_seen.0) >= STALL_TIMEOUT
-    }
-
-    pub fn holds_up_others(&self) -> bool {
-        self.state
-            .upgrade()
-            .is_some_and(|state| state.reservations.lock().iter().any(Reservation::holds_up_others))
-    }
-
-    /// Closes the whole connection, because an error would wait behind the unsent data. Returns whether it was open.
-    pub fn disconnect(&self) -> bool {
-        let is_open = !self.disconnect.is_cancelled();
-        if is_open {
-            let remote = self.remote.map(|address| address.to_string());
-            tracing::warn!(
-                remote,
-                "disconnecting a client that does not read its response, because memory is short"
-            );
-            self.disconnect.cancel();
-        }
-        is_open
     }
 }

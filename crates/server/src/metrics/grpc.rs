@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::instruments::{Counter, Histogram, Instrument as _};
 use super::text::{Kind, TextEncoder};
-use crate::grpc::method::Method;
+use crate::method::Method;
 
 /// Names of the status codes, by number (google.golang.org/grpc/codes).
 const CODES: [&str; 17] = [

@@ -6,7 +6,7 @@ use proto::etcdserverpb::{HashKvResponse, LeaseKeepAliveRequest, LeaseKeepAliveR
 use proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 
 use super::{BatchedRenewal, RenewalBatch};
-use crate::handle::Error;
+use crate::error::Error;
 
 /// Answers what peers request besides raft. `promote` and the lease methods fail on a member that is not the leader.
 #[async_trait]

@@ -18,7 +18,7 @@ use super::protocol::{
     Numbers, RenewalBatch, TO_HEADER, id_header,
 };
 use super::{incarnations, members};
-use crate::handle::Error;
+use crate::error::Error;
 use proto::quoratepb::Consumption;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -21,8 +21,9 @@ use tokio::net::TcpListener;
 
 use super::codec::StreamKind;
 use super::*;
+use crate::error::Error;
 use crate::handle::{
-    self, Command, CommandSender, Error, Handle, Leadership, Limits, OutgoingSnapshot, PeerSender, SharedStatus,
+    self, Command, CommandSender, Handle, Leadership, Limits, OutgoingSnapshot, PeerSender, SharedStatus,
 };
 
 /// Only reached when a test hangs.

@@ -3,7 +3,8 @@
 use replica::{Fatal, Input};
 
 use super::RunLoop;
-use crate::handle::{Command, Error};
+use crate::error::Error;
+use crate::handle::Command;
 
 /// A learner can be promoted once it has this part of the leader's log (etcd readyPercentThreshold).
 const LEARNER_READY: f64 = 0.9;

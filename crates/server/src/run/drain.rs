@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use crate::handle::Error;
+use crate::error::Error;
 
 #[derive(Default)]
 pub(super) struct Drain {

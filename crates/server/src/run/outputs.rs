@@ -12,7 +12,8 @@ use replica::Output;
 use replica::state_machine::membership;
 
 use super::{RunLoop, log_messages};
-use crate::handle::{Command, Error, Leadership, Membership, OutgoingSnapshot};
+use crate::error::Error;
+use crate::handle::{Command, Leadership, Membership, OutgoingSnapshot};
 
 /// A removed member stops after this time, so that it can still inform the others of its removal.
 const REMOVED_DELAY: Duration = Duration::from_secs(1);

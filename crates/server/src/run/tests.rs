@@ -16,7 +16,8 @@ use tokio::sync::oneshot;
 
 use super::{ExitReason, Settings, start};
 use crate::config::ThreadLayout;
-use crate::handle::{Error, Handle, OutgoingSnapshot, PeerSender, Response};
+use crate::error::Error;
+use crate::handle::{Handle, OutgoingSnapshot, PeerSender, Response};
 use crate::metrics::Metrics;
 use crate::pacing::DiskPacer;
 

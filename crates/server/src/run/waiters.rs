@@ -13,7 +13,8 @@ use replica::state_machine::{self, FileView, Response, Uptime};
 use tokio::sync::oneshot;
 
 use crate::clients::audit::Ticket;
-use crate::handle::{Error, Reply};
+use crate::error::Error;
+use crate::handle::Reply;
 
 /// To a task.
 type Sender<T> = oneshot::Sender<Result<T, Error>>;

@@ -31,9 +31,19 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         state.backend.batch_ops_max = limit;
     }
 
-    // Log entries are kept in memory for slow followers, and a start loads all entries since the last snapshot. With
-    // large values, a limit on their number would not keep them within the container's memory.
-    let log_bytes = crate::memory::cgroup::limit().map_or(u64::MAX, |limit| limit / 8);
+    // Entries and changes that wait for a slow disk must fit in the headroom of the account. And a start loads all
+    // entries since the last snapshot, whose number says nothing about their size.
+    let limit = crate::memory::cgroup::limit().unwrap_or(u64::MAX);
+    let backlog_bytes = defaults.backlog_bytes.min(limit / 16);
+    state.backend.batch_bytes_max = state.backend.batch_bytes_max.min(backlog_bytes as usize);
+
+    // The partitions of etcd's robustness suite only drop a follower's responses, for five seconds. It falls behind only
+    // if the window fills in that time, and batched appends fill the usual one too slowly.
+    let appends_in_flight = if mutant::failpoint::IS_ENABLED {
+        32
+    } else {
+        defaults.appends_in_flight
+    };
     Ok(replica::Config {
         data_dir: config.data_dir.clone(),
         // Without a trailing slash: the log is built beside its directory, under that name with a suffix.
@@ -48,8 +58,9 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         fast_renewals: config.features.fast_lease_keep_alive,
         snapshot_count: config.snapshot_count.max(1),
         catch_up_entries: config.snapshot_catchup_entries,
-        catch_up_bytes: log_bytes,
-        snapshot_bytes: defaults.snapshot_bytes.min(log_bytes),
+        backlog_bytes,
+        appends_in_flight,
+        snapshot_bytes: defaults.snapshot_bytes.min(limit / 8),
         commit_interval: config
             .backend_batch_interval
             .positive()

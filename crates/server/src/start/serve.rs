@@ -12,11 +12,12 @@ use super::opening::Opening;
 use super::root_password;
 use super::server::GRACE_PERIOD;
 use super::sockets::ClientProtocols;
-use crate::grpc::{Grpc, debug_authority, is_grpc};
+use crate::grpc::{Grpc, debug_authority, is_grpc, message_bytes_max};
 use crate::handle::Handle;
 use crate::http::{Gateway, handle_request};
-use crate::listener::{Accepts, HttpOptions, Listener, Services, Stop, Traffic, serve, serve_http1, stopped};
+use crate::listener::{Accepts, HttpOptions, Listener, Services, Stop, serve, serve_http1, stopped};
 use crate::member::Member;
+use crate::metrics::Traffic;
 use crate::peer::Transport;
 use crate::tls::{HANDSHAKE_TIMEOUT, Tls};
 
@@ -76,6 +77,8 @@ pub(super) async fn serve_clients(
         grace_period: GRACE_PERIOD,
         connections_max: limits::connections_max(),
         refuses: Some(member.handle.refuses_clients()),
+        memory: member.memory.clone(),
+        message_bytes_max: message_bytes_max(config) as u64,
     };
 
     let traffic = member.metrics.traffic.clone();

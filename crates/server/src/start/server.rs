@@ -11,7 +11,6 @@ use tokio::task::JoinSet;
 
 use super::sockets::Sockets;
 use super::{corruption, leaderless, scrub, serve, versions};
-use crate::clients::limits;
 use crate::member::Member;
 use crate::run::ExitReason;
 use crate::tls::Tls;
@@ -53,13 +52,13 @@ impl Server {
             peer_tasks.spawn(serve::serve_peers(listener, tls, transport, stop_peers.subscribe()));
         }
         let mut monitors = JoinSet::new();
-        monitors.spawn(crate::memory::monitor(member.clone()));
+        monitors.spawn(super::memory::monitor(member.clone()));
         monitors.spawn(versions::monitor(member.clone()));
         monitors.spawn(corruption::monitor(member.clone()));
         monitors.spawn(corruption::restored::check(member.clone(), restored_peers));
         monitors.spawn(scrub::repeat(member.clone()));
         monitors.spawn(leaderless::report(member.clone()));
-        monitors.spawn(limits::share(member.clone()));
+        monitors.spawn(super::consumption::share(member.clone()));
         let mut client_tasks = metrics_tasks;
         let clients = sockets.clients;
         let client_ports = clients.iter().filter_map(|(listener, _)| listener.port()).collect();

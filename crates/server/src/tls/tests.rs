@@ -12,7 +12,7 @@ use rustls::pki_types::{PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::listener::{HttpOptions, Listener, RequestBody, Services, SocketOptions, Traffic, serve};
+use crate::listener::{HttpOptions, Listener, RequestBody, Services, SocketOptions, serve};
 
 struct Authority {
     pem: String,
@@ -77,7 +77,7 @@ async fn start(authority: &Authority, configure: impl FnOnce(&mut Config)) -> Se
         listener,
         tls,
         HttpOptions::default(),
-        Arc::new(Traffic::default()),
+        Arc::default(),
         stopped,
         |connection| {
             let requests = hyper::service::service_fn(move |_: http::Request<RequestBody>| {

@@ -6,7 +6,7 @@ mod world;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use server::grpc::method::Method;
+use server::method::Method;
 use test_support::TIMEOUT;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};

@@ -3,7 +3,7 @@
 //! Many requests name something that does not exist. Their error shows that the caller was admitted, and they change
 //! nothing that another row needs.
 
-use server::grpc::method::Method;
+use server::method::Method;
 
 use self::Knows::{Acknowledged, Local};
 use self::Needs::{Login, Nothing, Password, Permission};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage};
-use server::grpc::method::Method;
+use server::method::Method;
 use test_support::eventually;
 use tonic::Status;
 use tonic::transport::Channel;

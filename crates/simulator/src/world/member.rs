@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use disk::{Disk, MemoryDisk};
+use replica::state_machine::account::Waiting;
 use replica::state_machine::check_file;
 use replica::state_machine::mvcc::{Notify, WatchHub};
 use replica::state_machine::quota::Quota;
@@ -97,6 +98,8 @@ pub struct Process {
     /// Finished batches of log jobs.
     pub(super) log_reports: u64,
     pub(super) database_jobs: VecDeque<DatabaseJob<MemoryDisk>>,
+    /// Memory is always short, so the log gets only its minimum.
+    _waiting: Waiting,
     pub(super) database_busy: bool,
     pub(super) round_scheduled: bool,
     started: Time,
@@ -230,6 +233,10 @@ impl World {
         config.state.lease.retry_interval = uptime(1500 * MS);
 
         config.backlog_bytes = world.backlog_bytes;
+        // Some members keep nearly all of the log for slow followers on their disks.
+        if seed.is_multiple_of(5) {
+            config.catch_up_bytes_min = 500;
+        }
         config.state.backend.batch_bytes_max = world.batch_bytes as usize;
         config.state.backend.batch_ops_max = world.batch_ops;
         config.state.backend.file.page_size = world.page_size;
@@ -336,6 +343,7 @@ impl World {
         member.process = Some(Process {
             last_revision: replica.state().store().current_revision(),
             last_applied: replica.applied(),
+            _waiting: replica.config().state.account.wait(),
             replica,
             writer,
             log_jobs: Vec::new(),

@@ -1,6 +1,6 @@
 //! The lessor: grants, renews and expires leases.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,8 +70,6 @@ fn seconds(ttl: i64) -> Duration {
 pub struct Lessor {
     config: LeaseConfig,
     leases: BTreeMap<i64, Lease>,
-    /// The lease of each key. Never iterated, so its order does not matter.
-    attached: HashMap<Bytes, i64>,
     primary: bool,
     /// `None` if this member does not lead.
     leadership: Option<Leadership>,
@@ -167,12 +165,6 @@ impl Lessor {
         if let Some(due) = lease.due {
             self.expiring.remove(&(due, id));
         }
-        for key in lease.keys {
-            // Deleted keys are detached already; this is for keys that were attached but never stored.
-            if self.attached.get(&key) == Some(&id) {
-                self.attached.remove(&key);
-            }
-        }
         Ok(())
     }
 
@@ -192,30 +184,15 @@ impl Lessor {
         Some(record)
     }
 
-    /// Attaches a key to a lease, and detaches it from its previous one.
+    /// Attaches a key to a lease. Detach it from its previous one first, which the index knows.
     pub fn attach(&mut self, id: i64, key: Bytes) -> Result<(), Error> {
         let lease = self.leases.get_mut(&id).ok_or(Error::LeaseNotFound)?;
         // Copy the key: it is a slice of the log entry, which would otherwise stay in memory as long as the lease.
-        let key = Bytes::copy_from_slice(&key);
-        let previous = self.attached.insert(key.clone(), id);
-        if previous == Some(id) {
-            return Ok(());
-        }
-        lease.keys.insert(key.clone());
-        if let Some(previous) = previous {
-            self.remove_key(previous, &key);
-        }
+        lease.keys.insert(Bytes::copy_from_slice(&key));
         Ok(())
     }
 
-    /// Detaches a key from its lease and returns the id of the lease, if any.
-    pub fn detach(&mut self, key: &[u8]) -> Option<i64> {
-        let id = self.attached.remove(key)?;
-        self.remove_key(id, key);
-        Some(id)
-    }
-
-    fn remove_key(&mut self, id: i64, key: &[u8]) {
+    pub fn detach(&mut self, id: i64, key: &[u8]) {
         if let Some(lease) = self.leases.get_mut(&id)
             && !mutant::planted(Bug::DeleteDetachedKeysWithLease)
         {

@@ -97,14 +97,16 @@ impl Leases {
 
     /// Attaches and detaches keys after a transaction. If it changed a key several times, the last change counts.
     pub(crate) fn apply_changes(&self, changes: &[Change]) {
-        if changes.is_empty() {
+        if changes.iter().all(|change| change.previous_lease == change.kv.lease) {
             return;
         }
         let mut table = self.write();
         for change in changes {
-            if change.deleted || change.kv.lease == 0 {
-                table.detach(&change.kv.key);
-            } else {
+            if change.previous_lease == change.kv.lease {
+                continue;
+            }
+            table.detach(change.previous_lease, &change.kv.key);
+            if change.kv.lease != 0 {
                 // The transaction has been checked, so the lease exists.
                 let _missing_lease = table.attach(change.kv.lease, change.kv.key.clone());
             }

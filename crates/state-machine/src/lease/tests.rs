@@ -106,14 +106,14 @@ fn key_belongs_to_one_lease() {
     let key = Bytes::from_static(b"k");
     assert_eq!(lessor.attach(3, key.clone()), Err(Error::LeaseNotFound));
     lessor.attach(1, key.clone()).unwrap();
-    assert_eq!(lessor.detach(b"k"), Some(1));
-    for id in [1, 2, 2] {
-        lessor.attach(id, key.clone()).unwrap();
+    lessor.detach(1, &key);
+    for _ in 0..2 {
+        lessor.attach(2, key.clone()).unwrap();
     }
     assert_eq!(lessor.keys(1).unwrap(), Vec::<Bytes>::new());
     assert_eq!(lessor.keys(2).unwrap(), vec![key]);
     lessor.remove(2).unwrap();
-    assert_eq!(lessor.detach(b"k"), None);
+    assert_eq!(lessor.keys(2), Err(Error::LeaseNotFound));
 }
 
 /// Remaining TTLs must not grow when the leader changes.

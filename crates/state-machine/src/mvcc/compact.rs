@@ -112,8 +112,7 @@ impl<D: Disk> Store<D> {
         if revision > current {
             return Err(Error::FutureRevision);
         }
-        self.shared.backlog.seal(&self.shared);
-        self.shared.with_mut(|state| state.compacted = revision);
+        self.shared.backlog.compact(&self.shared, revision);
         backend.put(
             Bucket::Meta,
             Bytes::from_static(SCHEDULED_COMPACT),

@@ -2,12 +2,15 @@
 //!
 //! Invariants:
 //! - A watcher receives its events in revision order, each once, with all events of a revision in one delivery. It
-//!   never misses an event unless it is cancelled: by a compaction, or for a revision that cannot fit in memory.
+//!   never misses an event unless a compaction cancels it.
 //! - Each stream has one queue, which preserves the order: "created" precedes the first event, and a progress
 //!   notification with revision R means that no event ≤ R is outstanding.
 //! - Queues are limited in length and size. A watcher whose queue is full becomes *unsynced*: it later reads the events
 //!   it missed from the store. Slow clients therefore neither block the store nor use more memory.
-//! - `prev_kv` is read from the same view as the event, so a compaction cannot remove it in between.
+//! - An event is charged to the account once, however many watchers share it. As the account fills, queues get shorter
+//!   first. Then new watchers stop reading history, and watchers that were current stop last.
+//! - `prev_kv` is read from the same view as the event. A compaction takes neither from a watcher that was current and
+//!   has room in its queue.
 //! - There are no threads or clocks: the caller runs [`WatchHub::step`] with the current time, and [`Notify`] signals
 //!   that there is work.
 //!
@@ -21,8 +24,8 @@ mod catch_up;
 mod delivery;
 mod dispatch;
 mod matcher;
-mod memory;
 mod queue;
+mod unread;
 mod watchers;
 mod window;
 
@@ -37,13 +40,14 @@ use proto::mvccpb::KeyValue;
 pub use catch_up::{CatchUpStatus, StepBudget};
 pub use delivery::{Delivery, Event};
 pub(super) use dispatch::{Backlog, notify};
-pub use memory::EventMemory;
 pub use queue::{Notify, StreamOptions};
+pub use unread::UnreadEvents;
 pub use watchers::WatchStats;
 pub(super) use watchers::Watchers;
 
 use super::read::ReadView;
 use super::store::Shared;
+use crate::account::Account;
 use crate::error::Error;
 use crate::lease::Uptime;
 use queue::Queue;
@@ -104,8 +108,9 @@ impl<D: Disk> WatchHub<D> {
     /// [`Error::Storage`]: the member must stop.
     pub fn step(&self, now: Uptime, budget: StepBudget) -> Result<CatchUpStatus, Error> {
         self.shared.watchers().send_progress(now);
+        self.shared.watchers().pins.expire(now);
         let _one_at_a_time = self.shared.catching_up.lock();
-        dispatch::drain(&self.shared, budget)?;
+        dispatch::drain(&self.shared);
         let status = catch_up::step(&self.shared, budget)?;
         Ok(if self.shared.backlog.is_empty() {
             status
@@ -118,7 +123,7 @@ impl<D: Disk> WatchHub<D> {
     pub fn time_to_step(&self, now: Uptime) -> Uptime {
         let watchers = self.shared.watchers();
         // The driver is not notified when events are freed.
-        if watchers.waits_for_memory {
+        if watchers.waiting.is_some() {
             return STEP_PERIOD_MIN;
         }
         watchers.next_progress().map_or(STEP_PERIOD, |due| {
@@ -126,13 +131,9 @@ impl<D: Disk> WatchHub<D> {
         })
     }
 
-    pub fn memory(&self) -> Arc<EventMemory> {
-        self.shared.watchers().memory.clone()
-    }
-
-    /// Whether a watcher could catch up if other watchers' events took less memory.
-    pub fn waits_for_memory(&self) -> bool {
-        self.shared.watchers().waits_for_memory
+    /// Sets the account for the events of streams that are opened from now on.
+    pub(crate) fn set_account(&self, account: Arc<Account>) {
+        self.shared.watchers().account = account;
     }
 
     pub fn stats(&self) -> WatchStats {

@@ -12,7 +12,7 @@ use mutant::Bug;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 
-use super::index::{KeyRange, Modification, StoredSize};
+use super::index::{IndexEntry, KeyRange, Modification, StoredSize};
 use super::read::ReadView;
 use super::revision::Revision;
 use super::store::Shared;
@@ -20,12 +20,17 @@ use super::watch;
 use crate::backend::Backend;
 use crate::schema::Bucket;
 
+/// The most changes that a transaction keeps between two steps. They would otherwise double the memory of a deletion.
+const KEPT_CHANGES_MAX: usize = 32_768;
+
 /// A change of a key.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Change {
     /// The new key-value pair; for a deletion, only key and mod revision are set.
     pub kv: KeyValue,
     pub deleted: bool,
+    /// The lease that the key had before; 0 for none.
+    pub previous_lease: i64,
 }
 
 /// The changes made by a transaction.
@@ -35,12 +40,15 @@ pub struct Changes {
     pub revision: i64,
     /// In order of execution.
     pub changes: Vec<Change>,
+    /// Otherwise the transaction was too large to keep its changes, and they must be read from the store.
+    pub is_complete: bool,
 }
 
 /// A transaction between two steps. Nothing else may write keys or commit until it has ended.
 #[derive(Debug, Default)]
 pub(crate) struct Suspended {
     changes: Vec<Change>,
+    forgotten: usize,
     operations: usize,
 }
 
@@ -50,6 +58,8 @@ pub struct WriteTxn<'a, D: Disk> {
     backend: &'a mut Backend<D>,
     begin: i64,
     changes: Vec<Change>,
+    /// The number of changes before those.
+    forgotten: usize,
     /// The number of ranges, puts and deletions.
     operations: usize,
 }
@@ -62,28 +72,35 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             backend,
             begin,
             changes: Vec::new(),
+            forgotten: 0,
             operations: 0,
         }
     }
 
-    pub(crate) fn suspend(self) -> Suspended {
+    pub(crate) fn suspend(mut self) -> Suspended {
+        if self.changes.len() > KEPT_CHANGES_MAX {
+            self.forgotten += self.changes.len();
+            self.changes.clear();
+        }
         Suspended {
             changes: self.changes,
+            forgotten: self.forgotten,
             operations: self.operations,
         }
     }
 
-    pub(crate) fn resume(self, Suspended { changes, operations }: Suspended) -> Self {
+    pub(crate) fn resume(self, suspended: Suspended) -> Self {
         WriteTxn {
-            changes,
-            operations,
+            changes: suspended.changes,
+            forgotten: suspended.forgotten,
+            operations: suspended.operations,
             ..self
         }
     }
 
     /// The revision for response headers: the next revision once something has changed.
     pub fn revision(&self) -> i64 {
-        self.begin + i64::from(!self.changes.is_empty())
+        self.begin + i64::from(self.next().sub > 0)
     }
 
     /// A view that includes the changes of this transaction. Drop it before the next change, which would otherwise copy
@@ -114,9 +131,11 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             lease,
         };
 
+        let mut previous_lease = 0;
         let create = |newest: Option<&Modification>| {
             if let Some(newest) = newest.filter(|newest| !newest.tombstone) {
                 (kv.create_revision, kv.version) = (newest.created, newest.version + 1);
+                previous_lease = newest.lease;
             }
             if mutant::planted(Bug::CountThirdPutInTxnTwice) && self.changes.len() > 1 {
                 kv.version += 1;
@@ -139,7 +158,11 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
 
         self.shared.with_mut(|state| state.index.put(&key, create));
         self.backend.put_message(Bucket::Key, &revision.to_bytes(), &kv);
-        self.changes.push(Change { kv, deleted: false });
+        self.changes.push(Change {
+            kv,
+            deleted: false,
+            previous_lease,
+        });
         revision.main
     }
 
@@ -152,9 +175,14 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
 
     /// Deletes up to `limit` keys of a range. Returns the key to continue at, if any are left.
     pub(crate) fn delete_first(&mut self, range: KeyRange<'_>, limit: usize) -> Option<Bytes> {
-        let mut found = self
-            .shared
-            .with(|state| state.index.select(range, self.revision(), limit + 1, false).0);
+        let mut found = Vec::new();
+        // The first clone of a key would add an allocation to the index, which stays until the next compaction.
+        let copy = |key: &Bytes, modification| {
+            let key = Bytes::copy_from_slice(key);
+            found.push(IndexEntry { key, modification });
+        };
+        self.shared
+            .with(|state| state.index.for_each(range, self.revision(), limit + 1, false, copy));
         let next = found.get(limit).map(|entry| entry.key.clone());
         found.truncate(limit);
         // A deletion that takes several calls counts once, in the last one.
@@ -188,11 +216,16 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
             };
             let added = self.shared.with_mut(|state| state.index.add(&kv.key, deletion));
             debug_assert!(added, "revisions must increase, and only existing keys can be deleted");
-            self.changes.push(Change { kv, deleted: true });
+            self.changes.push(Change {
+                kv,
+                deleted: true,
+                previous_lease: victim.modification.lease,
+            });
         }
         next
     }
 
+    /// The latest changes, which include all of the current step.
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
@@ -200,10 +233,17 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
     /// Ends the transaction: makes it visible to readers and notifies watchers. Returns the revision of the store.
     pub fn end(self) -> i64 {
         self.shared.counts.txn(self.operations);
-        let (revision, changes) = (self.revision(), self.changes);
-        if !changes.is_empty() {
+        let revision = self.revision();
+        if revision > self.begin {
             self.shared.with_mut(|state| state.current = revision);
-            watch::notify(self.shared, Changes { revision, changes });
+            watch::notify(
+                self.shared,
+                Changes {
+                    revision,
+                    changes: self.changes,
+                    is_complete: self.forgotten == 0,
+                },
+            );
         }
         revision
     }
@@ -211,7 +251,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
     fn next(&self) -> Revision {
         Revision {
             main: self.begin + 1,
-            sub: self.changes.len() as i64,
+            sub: (self.forgotten + self.changes.len()) as i64,
         }
     }
 }

@@ -8,9 +8,9 @@ use super::{Budget, compare};
 use crate::mvcc::cost::KEY_BYTES;
 use crate::mvcc::{KeyRange, ReadCost, ReadView};
 
-/// A deletion is one revision, so all its keys are in memory at once: as changes for watchers, as tombstones in the
-/// index, and as uncommitted records.
-const DELETED_KEY_BYTES: u64 = 450;
+/// A deletion is one commit, so all its tombstones are in memory at once: as uncommitted records, and as items of the
+/// new pages.
+const DELETED_KEY_BYTES: u64 = 300;
 
 /// The cost of the compares, and of the ranges in the branch that the view selects. If the index cannot decide that
 /// with one lookup for each compare, the more expensive branch counts.

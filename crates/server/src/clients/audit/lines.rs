@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::Origin;
 use crate::clients::operations::Operation;
-use crate::handle::Error;
+use crate::error::Error;
 
 #[derive(Debug)]
 pub(super) enum Outcome {

@@ -13,8 +13,8 @@ use super::Origin;
 use super::lines::{Line, Outcome};
 use crate::auth::policy::{self, Audit};
 use crate::clients::operations::Subject;
-use crate::grpc::method::Method;
-use crate::handle::Error;
+use crate::error::Error;
+use crate::method::Method;
 
 const ACCESS_ERRORS: [Refusal; 5] = [
     Refusal::PermissionDenied,

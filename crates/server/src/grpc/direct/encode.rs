@@ -6,8 +6,8 @@ use bytes::Bytes;
 use replica::state_machine::mvcc::listing;
 use tonic::Status;
 
+use crate::error::Error;
 use crate::grpc::{encoded, streaming};
-use crate::handle::Error;
 use crate::inbox::Inbox;
 use crate::member::{Member, Reply};
 

@@ -14,10 +14,10 @@ use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tonic::{Code, Status};
 
 use super::{HEAD, PREFIX_BYTES, TRAILERS, fail, split_prefix, write_prefix};
+use crate::error::Error;
 use crate::grpc::Api;
 use crate::grpc::call::{Call, status};
 use crate::grpc::renewals::Renewals;
-use crate::handle::Error;
 use crate::listener::owned_fields;
 use crate::metadata::Metadata;
 

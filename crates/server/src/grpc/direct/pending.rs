@@ -11,8 +11,9 @@ use proto::etcdserverpb::RangeRequest;
 
 use crate::admission::Permit;
 use crate::auth::Caller;
+use crate::error::Error;
 use crate::grpc::call::Call;
-use crate::handle::{Completion, EncodedRequest, Error, Handle};
+use crate::handle::{Completion, EncodedRequest, Handle};
 use crate::inbox::Inbox;
 
 pub(super) struct PendingCall {

@@ -10,9 +10,9 @@ use replica::state_machine::txn;
 
 use crate::auth::knowledge::Form as _;
 use crate::clients::operations::Operation;
-use crate::grpc::method::Method;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::{Member, is_short};
+use crate::method::Method;
 
 pub(in crate::grpc) trait KvRequest: Message {
     const METHOD: Method;
@@ -136,5 +136,5 @@ fn check_memory(member: &Member, request: Operation<'_>) -> Result<(), Error> {
         Operation::Txn(request) if has_ranges => txn::read_cost(&member.kv.view(), request),
         _ => return Ok(()),
     };
-    member.budget.check_fits(cost.memory_bytes)
+    member.memory.check_fits(cost.memory_bytes)
 }

@@ -14,15 +14,14 @@ use super::KvRequest as _;
 use crate::auth::Caller;
 use crate::auth::knowledge::Form as _;
 use crate::clients::demand::Demand;
+use crate::error::Error;
 use crate::grpc::call::Call;
 use crate::grpc::encoded::{self, Frames, NoMessages};
 use crate::grpc::limits::{Billable as _, patience};
-use crate::grpc::method::Method;
 use crate::grpc::{Api, streaming};
-use crate::handle::Error;
 use crate::member::{Order, Reply, Stage};
-use crate::memory::Lane;
 use crate::metadata::Metadata;
+use crate::method::Method;
 
 /// The field of `RangeStreamResponse` for the chunk.
 const CHUNK_FIELD: u32 = 1;
@@ -117,7 +116,7 @@ async fn send_chunk(api: &Api, Reply { listing, flow }: Reply, frames: &Frames) 
     encoded::write_prefix(field_len(len), &mut prefix);
     put_field_prefix(CHUNK_FIELD, len, &mut prefix);
 
-    let flow = flow.unwrap_or_else(|| api.member.budget.flow(Lane::Pages, &api.connection));
+    let flow = flow.unwrap_or_else(|| api.member.memory.flow());
     streaming::send(&api.member, &flow, listing.into_parts(prefix), |frame| {
         frames.send(frame)
     })

@@ -1,24 +1,35 @@
 //! The messages of a delivery. They refer to its events, which all watchers share, and do not copy them.
 
-use std::sync::Arc;
-
 use prost::Message as _;
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use proto::fields::field_len;
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{self, KeyValue};
+use replica::state_machine::Error;
 use replica::state_machine::mvcc::{Delivery, Event};
+
+use super::events::Events;
 
 /// The fields of `Event`.
 const KV_FIELD: u32 = 2;
 const PREVIOUS_FIELD: u32 = 3;
+/// The size of the field `fragment` of a response.
+const FRAGMENT_MARK_BYTES: usize = 2;
 
 #[derive(Debug)]
-pub(super) struct Message {
-    /// The response without its events.
-    pub head: WatchResponse,
-    pub events: Vec<Arc<Event>>,
+pub(super) struct Messages {
+    pub heads: Vec<Head>,
+    /// For all messages.
+    pub events: Events,
     pub prev_kv: bool,
+}
+
+/// What precedes the events of a message.
+#[derive(Debug)]
+pub(super) struct Head {
+    /// The response without its events.
+    pub response: WatchResponse,
+    pub events: usize,
     /// The size of the whole response.
     pub len: usize,
 }
@@ -56,48 +67,68 @@ impl<'a> EventView<'a> {
     }
 }
 
-impl Message {
-    fn new(head: WatchResponse, events: Vec<Arc<Event>>, prev_kv: bool) -> Message {
-        let sizes = events
-            .iter()
-            .map(|event| field_len(EventView { event, prev_kv }.encoded_len()));
-        Message {
-            len: head.encoded_len() + sizes.sum::<usize>(),
-            head,
-            events,
+/// Assigns events to messages: to one, or to fragments with at least one event each.
+struct Layout {
+    response: WatchResponse,
+    prev_kv: bool,
+    /// The most bytes of events in a message.
+    room: usize,
+    /// The number and the size of the events in each message but the last, and in the last.
+    full: Vec<(usize, usize)>,
+    last: (usize, usize),
+}
+
+impl Layout {
+    /// Fragments are smaller than `fragment_bytes`.
+    fn new(response: WatchResponse, prev_kv: bool, fragment_bytes: Option<usize>) -> Layout {
+        let head_len = || response.encoded_len() + FRAGMENT_MARK_BYTES;
+        Layout {
+            room: fragment_bytes.map_or(usize::MAX, |bytes| bytes.saturating_sub(head_len() + 1)),
+            response,
             prev_kv,
+            full: Vec::new(),
+            last: (0, 0),
         }
     }
 
-    /// Splits a message into fragments smaller than `bytes`, with at least one event each. All but the last are
-    /// marked as fragments.
-    fn into_fragments(self, bytes: usize) -> Vec<Message> {
-        let Message {
-            head, events, prev_kv, ..
-        } = self;
-        let marked = WatchResponse {
-            fragment: true,
-            ..head.clone()
-        };
-        let empty = || Message::new(marked.clone(), Vec::new(), prev_kv);
-
-        let (mut fragments, mut next) = (Vec::new(), empty());
-        for event in events {
-            let len = field_len(EventView { event: &event, prev_kv }.encoded_len());
-            if !next.events.is_empty() && next.len + len >= bytes {
-                fragments.push(std::mem::replace(&mut next, empty()));
-            }
-            next.events.push(event);
-            next.len += len;
+    fn add(&mut self, event: &Event) {
+        let prev_kv = self.prev_kv;
+        let len = field_len(EventView { event, prev_kv }.encoded_len());
+        if self.last.0 > 0 && self.last.1 + len > self.room {
+            self.full.push(std::mem::take(&mut self.last));
         }
-        fragments.push(Message::new(head, next.events, prev_kv));
-        fragments
+        self.last = (self.last.0 + 1, self.last.1 + len);
+    }
+
+    /// All messages but the last are marked as fragments. Without events, there is none.
+    fn finish(self, events: impl Into<Events>) -> Messages {
+        let head = |(events, bytes): (usize, usize), fragment| {
+            let response = WatchResponse {
+                fragment,
+                ..self.response.clone()
+            };
+            Head {
+                len: response.encoded_len() + bytes,
+                response,
+                events,
+            }
+        };
+        let last = (self.last.0 > 0).then(|| head(self.last, false));
+        Messages {
+            heads: self.full.iter().map(|full| head(*full, true)).chain(last).collect(),
+            events: events.into(),
+            prev_kv: self.prev_kv,
+        }
     }
 }
 
 /// There are several messages if the delivery is larger than `fragment_bytes` and the watcher allows fragments.
-/// `header` is the member's response header; its revision is replaced.
-pub(super) fn of_delivery(delivery: Delivery, header: ResponseHeader, fragment_bytes: usize) -> Vec<Message> {
+/// `header` is the member's response header; its revision is replaced. For unread events, this waits for the disk.
+pub(super) fn of_delivery(
+    delivery: Delivery,
+    header: ResponseHeader,
+    fragment_bytes: usize,
+) -> Result<Messages, Error> {
     let head = |watch_id, revision| WatchResponse {
         header: Some(ResponseHeader { revision, ..header }),
         watch_id,
@@ -141,14 +172,35 @@ pub(super) fn of_delivery(delivery: Delivery, header: ResponseHeader, fragment_b
             prev_kv,
             fragment,
         } => {
-            let whole = Message::new(head(watch_id, revision), events, prev_kv);
-            let is_split = fragment && whole.len >= fragment_bytes;
-            return if is_split {
-                whole.into_fragments(fragment_bytes)
-            } else {
-                vec![whole]
-            };
+            let mut layout = Layout::new(head(watch_id, revision), prev_kv, fragment.then_some(fragment_bytes));
+            events.iter().for_each(|event| layout.add(event));
+            return Ok(layout.finish(events));
+        }
+        // A message starts with its size, so these events are read twice.
+        Delivery::Unread {
+            watch_id,
+            revision,
+            events,
+            prev_kv,
+            fragment,
+        } => {
+            let mut layout = Layout::new(head(watch_id, revision), prev_kv, fragment.then_some(fragment_bytes));
+            let mut first_pass = events.clone();
+            while let Some(batch) = first_pass.read()? {
+                batch.iter().for_each(|event| layout.add(event));
+            }
+            return Ok(layout.finish(events));
         }
     };
-    vec![Message::new(response, Vec::new(), false)]
+
+    let head = Head {
+        len: response.encoded_len(),
+        response,
+        events: 0,
+    };
+    Ok(Messages {
+        heads: vec![head],
+        events: Events::default(),
+        prev_kv: false,
+    })
 }

@@ -8,7 +8,7 @@ use proto::fields::put_field_prefix;
 use proto::mvccpb::KeyValue;
 use tonic::Status;
 
-use super::message::{EventView, Message};
+use super::message::{EventView, Head};
 use crate::grpc::encoded::{self, Item, PREFIX_BYTES};
 use crate::grpc::generator::Items;
 use crate::memory::Flow;
@@ -16,7 +16,7 @@ use crate::memory::Flow;
 /// Small messages share a frame up to this size.
 const FRAME_BYTES: usize = 32 << 10;
 const UNSENT_BYTES_MAX: usize = 96 << 10;
-/// While many streams are behind, each sends one frame of this size at a time.
+/// While the account is full, each sends one frame of this size at a time.
 const CROWDED_FRAME_BYTES: usize = 4 << 10;
 /// The field of `WatchResponse` for the events, and that of `KeyValue` for the value.
 const EVENTS_FIELD: u32 = 11;
@@ -41,31 +41,26 @@ impl Output {
         self.buffer.is_empty()
     }
 
-    /// The end of the message may stay in the buffer until [`Output::flush`].
-    pub async fn write(
-        &mut self,
-        Message {
-            head,
-            events,
-            prev_kv,
-            len,
-        }: Message,
-    ) -> Result<(), Status> {
-        encoded::check_len(len)?;
-        self.buffer.reserve(self.frame_bytes().min(PREFIX_BYTES + len));
-        encoded::write_prefix(len, &mut self.buffer);
-        head.encode_raw(&mut self.buffer);
-
-        for event in events {
-            let event = EventView { event: &event, prev_kv };
-            put_field_prefix(EVENTS_FIELD, event.encoded_len(), &mut self.buffer);
-            event.head().encode_raw(&mut self.buffer);
-            for (field, kv) in event.pairs() {
-                self.write_pair(field, kv).await;
-            }
-        }
-        self.make_room(0).await;
+    /// Starts a message, whose events must follow.
+    pub fn start(&mut self, head: &Head) -> Result<(), Status> {
+        encoded::check_len(head.len)?;
+        self.buffer.reserve(self.frame_bytes().min(PREFIX_BYTES + head.len));
+        encoded::write_prefix(head.len, &mut self.buffer);
+        head.response.encode_raw(&mut self.buffer);
         Ok(())
+    }
+
+    pub async fn write(&mut self, event: EventView<'_>) {
+        put_field_prefix(EVENTS_FIELD, event.encoded_len(), &mut self.buffer);
+        event.head().encode_raw(&mut self.buffer);
+        for (field, kv) in event.pairs() {
+            self.write_pair(field, kv).await;
+        }
+    }
+
+    /// The end of the message may stay in the buffer until [`Output::flush`].
+    pub async fn end(&mut self) {
+        self.make_room(0).await;
     }
 
     async fn write_pair(&mut self, field: u32, kv: &KeyValue) {
@@ -143,8 +138,7 @@ mod tests {
     use super::super::message::of_delivery;
     use super::*;
     use crate::grpc::generator::Generator;
-    use crate::listener::Connection;
-    use crate::memory::{Budget, Lane};
+    use crate::memory::Memory;
 
     /// What a client receives for a delivery, with fragments of 1,000 bytes.
     async fn received(count: usize, value_bytes: usize, prev_kv: bool, fragment: bool) -> Vec<WatchResponse> {
@@ -166,12 +160,15 @@ mod tests {
             fragment,
         };
         let frames = Generator::new(|items| async move {
-            let mut output = Output::new(
-                items,
-                Budget::new(Arc::default()).flow(Lane::Events, &Connection::default()),
-            );
-            for message in of_delivery(delivery, ResponseHeader::default(), 1000) {
-                output.write(message).await.unwrap();
+            let mut output = Output::new(items, Memory::default().flow());
+            let messages = of_delivery(delivery, ResponseHeader::default(), 1000).unwrap();
+            let mut events = messages.events.into_read();
+            for head in messages.heads {
+                output.start(&head).unwrap();
+                for event in events.by_ref().take(head.events) {
+                    output.write(EventView { event: &event, prev_kv }).await;
+                }
+                output.end().await;
             }
             output.flush().await;
         });

@@ -16,12 +16,12 @@ use crate::auth::Caller;
 use crate::clients::ClientName;
 use crate::clients::account::{Account, WatcherCount};
 use crate::clients::demand::Demand;
+use crate::error::{Error, Limit};
 use crate::grpc::Api;
-use crate::handle::{Error, Limit};
 use crate::metadata::Metadata;
 
 pub(in crate::grpc) struct ClientWatchers {
-    api: Api,
+    pub api: Api,
     metadata: Metadata,
     pub stream: WatchStream<RealDisk>,
     notifier: Arc<Notifier>,
@@ -113,7 +113,7 @@ impl ClientWatchers {
 
     async fn wait_for_limits(&self, demand: Demand<'_>) -> Result<(), Error> {
         if let Some(account) = self.account()
-            && account.try_admit(&self.api.member, demand).is_none()
+            && account.try_admit(self.api.member.store(), demand).is_none()
         {
             self.api.admit(&self.caller, demand, Duration::MAX).await?;
         }

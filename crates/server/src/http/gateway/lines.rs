@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A frame of the body, and so an HTTP/1.1 chunk, is exactly one line. Clients such as etcd3gw decode each chunk.
-//! - A chunk starts with its length, so a large line is assembled in memory. It waits for its turn in the budget first.
+//! - A chunk starts with its length, so a large line is assembled in memory. It waits for its turn in the account first.
 //! - A line that could never be assembled is split, which still serves the clients that read lines.
 
 use std::sync::Arc;
@@ -17,13 +17,11 @@ use tonic::body::Body;
 
 use super::frames::JsonResponses;
 use super::json;
-use crate::grpc::call::status;
 use crate::listener::Connection;
 use crate::member::Member;
-use crate::memory::Lane;
 
-/// The estimated size of a line relative to its message.
-const TEXT_FACTOR: u64 = 2;
+/// The size of a line relative to its message is 1.4 for large values, and nearly this for deletions of short keys.
+const TEXT_FACTOR: u64 = 3;
 
 #[derive(Debug)]
 pub(super) struct JsonLines {
@@ -67,9 +65,8 @@ impl JsonLines {
             return Ok(Some(line));
         }
 
-        // The message stays in memory until its line is complete, and may take half of what is free.
         let bytes = self.unread.len() as u64 + self.responses.unconverted_bytes() as u64 * TEXT_FACTOR;
-        self.is_split |= !self.has_chunks || self.member.budget.check_fits(2 * bytes).is_err();
+        self.is_split |= !self.has_chunks || self.member.memory.check_fits(bytes).is_err();
         if self.is_split {
             return Ok(Some(std::mem::take(&mut self.unread)));
         }
@@ -79,7 +76,7 @@ impl JsonLines {
     /// Takes the unread text up to the end of its line, if that has arrived.
     fn take_line_end(&mut self) -> Option<Bytes> {
         let len = self.unread.iter().position(|byte| *byte == b'\n')? + 1;
-        // An empty rest would keep the frame, and the call would take its client for stalled.
+        // An empty rest would keep the frame, for which the call waits.
         if len == self.unread.len() {
             return Some(std::mem::take(&mut self.unread));
         }
@@ -89,14 +86,15 @@ impl JsonLines {
     /// Completes the line with which the unread text starts, and which needs about `bytes`.
     async fn assemble(&mut self, bytes: u64) -> Result<Bytes, Status> {
         let (member, connection) = (self.member.clone(), self.connection.clone());
-        let budget = &member.budget;
+        let memory = &member.memory;
         // Copying releases the frames, so the call produces the rest without waiting for its client.
         let mut line = std::mem::take(&mut self.unread).to_vec();
 
         let mut grant = None;
-        if bytes > budget.immediate_bytes() {
-            let turn = budget.reserve(Lane::Lines, bytes, &connection).await;
-            grant = Some(turn.map_err(status)?);
+        if bytes > memory.immediate_bytes() {
+            grant = Some(memory.reserve_response(bytes, &connection.turn).await);
+            // A line that grows would be copied. Pages that it does not reach take no memory.
+            line.reserve_exact(bytes as usize);
         }
 
         let end = loop {
@@ -110,14 +108,8 @@ impl JsonLines {
         line.extend_from_slice(&end);
         line.shrink_to_fit();
 
-        let flow = match grant {
-            Some(grant) => Some(grant.settle(line.len() as u64)),
-            None => budget.count_immediate(line.len(), &connection),
-        };
-        Ok(match flow {
-            Some(flow) => flow.frame(line),
-            None => line.into(),
-        })
+        let flow = grant.map_or_else(|| memory.flow(), |grant| grant.settle(line.len() as u64));
+        Ok(flow.frame(line))
     }
 
     /// A body with `first` and the remaining lines. An error becomes the last line, or aborts a split one.

@@ -72,7 +72,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::grpc::method::Method;
+    use crate::method::Method;
 
     #[test]
     fn routes_cover_all_methods() {

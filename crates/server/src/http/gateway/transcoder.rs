@@ -230,7 +230,7 @@ mod tests {
     use proto::mvccpb::KeyValue;
 
     use super::*;
-    use crate::grpc::descriptors::POOL;
+    use crate::descriptors::POOL;
     use crate::grpc::encoded;
 
     fn check(name: &str, message: &impl prost::Message) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::grpc::method::Method;
+use crate::method::Method;
 
 fn rendered() -> String {
     let config = Config::default();

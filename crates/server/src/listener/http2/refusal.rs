@@ -50,7 +50,7 @@ pub(super) fn needed_index(head: &RequestHead) -> u64 {
     }
     let token = head.get("token").or_else(|| head.get("authorization"));
     let token = token.and_then(|token| std::str::from_utf8(token).ok());
-    token.and_then(crate::auth::token_index).unwrap_or(0)
+    token.and_then(crate::metadata::token_index).unwrap_or(0)
 }
 
 /// Waits for the next change.

@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 
 use crate::config::Url;
 use crate::listener::{HttpOptions, Listener, Services, SocketOptions, serve};
+use crate::memory::{Memory, STALL_CHECK_INTERVAL, STALLED_CHECKS};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -25,6 +26,8 @@ const ACK: u8 = 1;
 
 /// More than the socket buffers of the kernel hold.
 const RESPONSE_BYTES: usize = 64 << 20;
+/// Longer than a client may stall while memory is short.
+const LONG_STALL: Duration = STALL_CHECK_INTERVAL.saturating_mul(STALLED_CHECKS + 3);
 /// Fails a test that hangs.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -41,6 +44,10 @@ struct Client {
 impl Client {
     /// Starts a server, and requests its large response on stream 1. Returns once the first part has arrived.
     async fn start_download() -> Client {
+        Client::start_download_with(Arc::default(), 1 << 28).await
+    }
+
+    async fn start_download_with(memory: Arc<Memory>, stream_window: u32) -> Client {
         let url = Url::parse("http://127.0.0.1:0").unwrap();
         let listener = Listener::bind("listen-client-urls", &url, SocketOptions::default()).unwrap();
         let address = listener.address().parse().unwrap();
@@ -56,6 +63,8 @@ impl Client {
         };
         let options = HttpOptions {
             grace_period: TIMEOUT,
+            memory,
+            message_bytes_max: 2 << 20,
             ..HttpOptions::default()
         };
         let stop = watch::Sender::new(false);
@@ -77,7 +86,9 @@ impl Client {
             server,
         };
         client.socket.write_all(http2::PREFACE).await.unwrap();
-        client.send(SETTINGS, 0, 0, &[0, 4, 0x10, 0, 0, 0]).await;
+        client
+            .send(SETTINGS, 0, 0, &[&[0, 4], &stream_window.to_be_bytes()[..]].concat())
+            .await;
         client.send(WINDOW_UPDATE, 0, 0, &[0x10, 0, 0, 0]).await;
         client.request(1).await;
         while client.received == 0 {
@@ -154,4 +165,73 @@ async fn shutdown_delivers_a_response_in_transit() {
     client.socket.read_to_end(&mut Vec::new()).await.unwrap();
     drop(client.socket);
     client.server.await.unwrap();
+}
+
+/// Waits until the server has ended a stalled connection or stream.
+async fn wait_for_report(memory: &Memory) {
+    let reported = async {
+        while memory.take_stalled_clients() == 0 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, reported).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_full_socket_is_closed_only_while_others_wait() {
+    let memory = Arc::<Memory>::default();
+    let mut client = Client::start_download_with(memory.clone(), 1 << 28).await;
+    tokio::time::sleep(LONG_STALL).await;
+    assert_eq!(memory.take_stalled_clients(), 0);
+
+    let _waiting = memory.account.wait();
+    wait_for_report(&memory).await;
+    let mut rest = Vec::new();
+    client.socket.read_to_end(&mut rest).await.ok();
+    assert!(rest.len() < RESPONSE_BYTES / 2);
+}
+
+#[tokio::test]
+async fn a_slow_link_is_kept_while_others_wait() {
+    let memory = Arc::<Memory>::default();
+    let mut client = Client::start_download_with(memory.clone(), 1 << 28).await;
+    let (_waiting, started) = (memory.account.wait(), std::time::Instant::now());
+    while started.elapsed() < LONG_STALL {
+        client.read().await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(memory.take_stalled_clients(), 0);
+}
+
+#[tokio::test]
+async fn a_shut_window_resets_only_its_stream() {
+    let memory = Arc::<Memory>::default();
+    let mut client = Client::start_download_with(memory.clone(), 1000).await;
+    let _waiting = memory.account.wait();
+    while client.read().await.0 != RST_STREAM {}
+    assert_eq!((client.received, memory.take_stalled_clients()), (1000, 1));
+    client.request(3).await;
+}
+
+#[tokio::test]
+async fn a_large_request_gets_its_window_once_there_is_room() {
+    let memory = Arc::<Memory>::default();
+    let mut client = Client::start_download_with(memory.clone(), 1000).await;
+    let others = memory.reserve_request(memory.account.size() / 2).await;
+
+    // The start of a gRPC message of 1 MiB.
+    client.send(HEADERS, 4, 3, &[0x83, 0x86, 0x84]).await;
+    client.send(DATA, 0, 3, &[0, 0, 0x10, 0, 0]).await;
+    client.send(PING, 0, 0, &[0; 8]).await;
+    loop {
+        let frame = client.read().await;
+        assert_ne!(frame.0, WINDOW_UPDATE);
+        if frame == (PING, ACK) {
+            break;
+        }
+    }
+
+    drop(others);
+    while client.read().await.0 != WINDOW_UPDATE {}
+    assert!(memory.account.used() >= 2 << 20);
 }

@@ -13,7 +13,7 @@ use proto::etcdserverpb::LeaseKeepAliveRequest;
 use replica::state_machine::Error as Refusal;
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::Member;
 use crate::member::leader::retry_on_leader;
 use crate::member::leases::is_lease_not_found;

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::queue::SendQueue;
 use super::redial::Redial;
 use super::state::LinkState;
-use crate::handle::Error;
+use crate::error::Error;
 use crate::peer::codec::{Decoder, StreamKind};
 use crate::peer::incarnations;
 use crate::peer::protocol::{TO_HEADER, full_body, set_header};

@@ -11,7 +11,7 @@ use proto::leasepb::LeaseInternalRequest;
 use super::response::{
     HttpError, Response, bad_request, empty, internal, json, not_started, protobuf, read_body, text,
 };
-use crate::handle::Error;
+use crate::error::Error;
 use crate::peer::handler::RequestHandler;
 use crate::peer::members;
 use crate::peer::protocol::{

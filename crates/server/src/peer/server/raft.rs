@@ -7,7 +7,7 @@ use prost::Message as _;
 use proto::raftpb::Message;
 
 use super::response::{HttpError, Response, bad_request, empty, not_started, read_body};
-use crate::handle::Error;
+use crate::error::Error;
 use crate::peer::codec::StreamKind;
 use crate::peer::protocol::{TO_HEADER, id_header};
 use crate::peer::transport::Transport;

@@ -5,7 +5,7 @@ use http::{HeaderValue, Request, StatusCode, header::CONTENT_TYPE};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 
-use crate::handle::Error;
+use crate::error::Error;
 use crate::peer::protocol::{PeerBody, full_body};
 
 pub(super) type Response = http::Response<PeerBody>;

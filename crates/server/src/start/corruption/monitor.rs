@@ -10,7 +10,7 @@ use std::time::Duration;
 use proto::etcdserverpb::{AlarmType, HashKvResponse, Member as ClusterMember};
 
 use super::compare::{self, Comparison, KvHash};
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::Member;
 
 /// Runs the configured checks until the member stops.

@@ -13,7 +13,7 @@ use proto::etcdserverpb::Member as ClusterMember;
 use replica::state_machine::membership::Member as StoredMember;
 
 use super::monitor::{fetch_hash, raise_alarm};
-use crate::handle::Error;
+use crate::error::Error;
 use crate::member::Member;
 
 /// A peer reads its whole database in this time.

@@ -21,11 +21,60 @@ pub(crate) enum History {
         newest_bytes: u32,
         newest_lease: i64,
     },
-    /// Anything else, such as deletions.
+    /// `One` write, and its deletion. Like the next form, it lets a deletion take no further memory.
+    OneDeleted {
+        created: i64,
+        version: i64,
+        write: PackedRevision,
+        deletion: Deletion,
+    },
+    /// `Writes`, and their deletion.
+    WritesDeleted {
+        created: i64,
+        first_version: u32,
+        revisions: Revisions,
+        deletion: Deletion,
+    },
+    /// Anything else, such as several generations.
     Mixed {
         all: Arc<Vec<Modification>>,
         stored_bytes: u64,
     },
+}
+
+/// A deletion in 16 bytes. Large ones have too many sub revisions for a [`PackedRevision`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Deletion {
+    main: i64,
+    sub: u32,
+    size: StoredSize,
+}
+
+impl Deletion {
+    /// `None` unless [`Deletion::get`] would return exactly this change.
+    fn new(change: Modification) -> Option<Deletion> {
+        let deletion = Deletion {
+            main: change.revision.main,
+            sub: change.revision.sub.try_into().ok()?,
+            size: change.size,
+        };
+        (deletion.get() == change).then_some(deletion)
+    }
+
+    fn get(self) -> Modification {
+        Modification {
+            revision: Revision {
+                main: self.main,
+                sub: self.sub.into(),
+            },
+            created: 0,
+            version: 0,
+            tombstone: true,
+            bytes: 0,
+            lease: 0,
+            size: self.size,
+        }
+    }
 }
 
 /// A [`Revision`] and a [`StoredSize`] in eight bytes. The revisions of all but huge transactions fit.
@@ -46,6 +95,19 @@ impl PackedRevision {
         Revision {
             main: bits >> Self::SUB_BITS,
             sub: bits & ((1 << Self::SUB_BITS) - 1),
+        }
+    }
+
+    /// The write at this revision, without its exact size and its lease.
+    fn write(self, created: i64, version: i64) -> Modification {
+        Modification {
+            revision: self.unpack(),
+            created,
+            version,
+            tombstone: false,
+            bytes: 0,
+            lease: 0,
+            size: self.size(),
         }
     }
 
@@ -78,6 +140,14 @@ impl Revisions {
         &self.0[Self::FIRST..][..self.0[Self::LEN].0 as usize]
     }
 
+    fn bytes(&self) -> u64 {
+        self.0[Self::BYTES].0 as u64
+    }
+
+    fn count_until(&self, at: i64) -> usize {
+        self.all().partition_point(|revision| revision.unpack().main <= at)
+    }
+
     fn push(&mut self, revision: PackedRevision) {
         let len = self.all().len();
         if Self::FIRST + len == self.0.len() {
@@ -96,6 +166,8 @@ impl History {
         match self {
             History::One(_) => 1,
             History::Writes { revisions, .. } => revisions.all().len(),
+            History::OneDeleted { .. } => 2,
+            History::WritesDeleted { revisions, .. } => revisions.all().len() + 1,
             History::Mixed { all, .. } => all.len(),
         }
     }
@@ -110,14 +182,27 @@ impl History {
                 newest_bytes,
                 newest_lease,
             } => Modification {
-                revision: revisions.all()[position].unpack(),
-                created: *created,
-                version: first_version + position as i64,
-                tombstone: false,
                 bytes: if position + 1 == self.len() { *newest_bytes } else { 0 },
                 lease: if position + 1 == self.len() { *newest_lease } else { 0 },
-                size: revisions.all()[position].size(),
+                ..revisions.all()[position].write(*created, first_version + position as i64)
             },
+            History::OneDeleted { deletion, .. } | History::WritesDeleted { deletion, .. }
+                if position + 1 == self.len() =>
+            {
+                deletion.get()
+            }
+            History::OneDeleted {
+                created,
+                version,
+                write,
+                ..
+            } => write.write(*created, *version),
+            History::WritesDeleted {
+                created,
+                first_version,
+                revisions,
+                ..
+            } => revisions.all()[position].write(*created, i64::from(*first_version) + position as i64),
             History::Mixed { all, .. } => all[position],
         }
     }
@@ -126,7 +211,11 @@ impl History {
     pub(super) fn stored_bytes(&self) -> u64 {
         match self {
             History::One(only) => only.size.bytes(),
-            History::Writes { revisions, .. } => revisions.0[Revisions::BYTES].0 as u64,
+            History::Writes { revisions, .. } => revisions.bytes(),
+            History::OneDeleted { write, deletion, .. } => write.size().bytes() + deletion.size.bytes(),
+            History::WritesDeleted {
+                revisions, deletion, ..
+            } => revisions.bytes() + deletion.size.bytes(),
             History::Mixed { stored_bytes, .. } => *stored_bytes,
         }
     }
@@ -143,14 +232,49 @@ impl History {
     pub(super) fn count_until(&self, at: i64) -> usize {
         match self {
             History::One(only) => usize::from(only.revision.main <= at),
-            History::Writes { revisions, .. } => {
-                revisions.all().partition_point(|revision| revision.unpack().main <= at)
+            History::Writes { revisions, .. } => revisions.count_until(at),
+            History::OneDeleted { write, deletion, .. } => {
+                usize::from(write.unpack().main <= at) + usize::from(deletion.main <= at)
             }
+            History::WritesDeleted {
+                revisions, deletion, ..
+            } => revisions.count_until(at) + usize::from(deletion.main <= at),
             History::Mixed { all, .. } => all.partition_point(|change| change.revision.main <= at),
         }
     }
 
+    /// This history with a deletion, if that has a compact form.
+    fn deleted(&self, deletion: Deletion) -> Option<History> {
+        match self {
+            History::One(only) if !only.tombstone => Some(History::OneDeleted {
+                created: only.created,
+                version: only.version,
+                write: PackedRevision::new(only.revision, only.size)?,
+                deletion,
+            }),
+            History::Writes {
+                created,
+                first_version,
+                revisions,
+                ..
+            } => Some(History::WritesDeleted {
+                created: *created,
+                first_version: (*first_version).try_into().ok()?,
+                revisions: revisions.clone(),
+                deletion,
+            }),
+            _ => None,
+        }
+    }
+
     pub(super) fn push(&mut self, next: Modification) {
+        if next.tombstone
+            && let Some(deleted) = Deletion::new(next).and_then(|deletion| self.deleted(deletion))
+        {
+            *self = deleted;
+            return;
+        }
+
         let newest = self.newest();
         // The compact form `Writes` holds only consecutive versions whose revisions can be packed. Anything else makes
         // the history `Mixed`.
@@ -226,10 +350,42 @@ mod tests {
     use super::*;
 
     #[test]
+    fn no_form_is_larger_than_one_change_and_its_tag() {
+        assert_eq!(size_of::<History>(), size_of::<Modification>() + size_of::<usize>());
+    }
+
+    #[test]
     fn packs_only_revisions_that_fit() {
         let fits = |main, sub| PackedRevision::new(Revision { main, sub }, StoredSize::default()).is_some();
         assert!(fits(2, 0) && fits((1 << 43) - 1, 1023));
         assert!(!fits(3, 1024) && !fits(1 << 43, 0) && !fits(i64::MAX, i64::MAX));
+    }
+
+    #[test]
+    fn a_deletion_after_writes_has_a_compact_form() {
+        for writes in 1..4 {
+            let write = |n| {
+                PackedRevision::new(Revision::start_of(n), StoredSize::of_record(5))
+                    .unwrap()
+                    .write(1, n)
+            };
+            let deletion = Deletion {
+                main: writes + 1,
+                sub: 500_000,
+                size: StoredSize::of_record(9),
+            };
+            let all: Vec<_> = (1..=writes).map(write).chain([deletion.get()]).collect();
+            let mut history = History::One(all[0]);
+            all[1..].iter().for_each(|change| history.push(*change));
+
+            assert!(!matches!(history, History::Mixed { .. }));
+            assert_eq!(history.iter().collect::<Vec<_>>(), all);
+            assert!((0..=all.len()).all(|at| history.count_until(at as i64) == at));
+            assert_eq!(
+                history.stored_bytes(),
+                all.iter().map(|change| change.size.bytes()).sum::<u64>()
+            );
+        }
     }
 
     #[test]

@@ -80,6 +80,7 @@ impl Client {
                         );
                     }
                 }
+                Delivery::Unread { .. } => panic!("a small revision was delivered unread"),
                 Delivery::Events {
                     watch_id,
                     revision,

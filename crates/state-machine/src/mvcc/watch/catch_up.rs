@@ -8,13 +8,16 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
 
 use disk::Disk;
 
-use super::super::read::ReadView;
+use super::super::read::{KvReader, ReadView};
 use super::super::store::Shared;
+use super::dispatch::Overtaking;
 use super::matcher::WatcherId;
-use super::watchers::{Watcher, Watchers};
+use super::unread::UnreadEvents;
+use super::watchers::{Due, Watcher, Watchers};
 use super::window::Window;
 use crate::error::Error;
 
@@ -59,10 +62,15 @@ pub enum CatchUpStatus {
 /// A copy of the watchers that catch up in one step.
 type Group = Vec<(WatcherId, Watcher)>;
 
-pub(super) fn step<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<CatchUpStatus, Error> {
+pub(super) fn step<D: Disk>(shared: &Arc<Shared<D>>, budget: StepBudget) -> Result<CatchUpStatus, Error> {
     let (group, revisions, view) = {
         let mut watchers = shared.watchers();
-        let view = ReadView::new(shared);
+        let (view, overtaking) = shared.backlog.views(shared);
+        if let Some(compaction) = overtaking {
+            drop(watchers);
+            return step_before_compaction(shared, &compaction, budget).map(|()| CatchUpStatus::More);
+        }
+
         watchers.cancel_compacted(view.compact_revision());
         let Some(from) = next_window_start(&mut watchers, view.compact_revision()) else {
             return Ok(if watchers.unsynced.is_empty() {
@@ -86,40 +94,53 @@ pub(super) fn step<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<Ca
     })
 }
 
-/// Delivers one revision from an earlier view to all watchers that need it next and have room.
-pub(super) fn deliver_revision<D: Disk>(
-    shared: &Shared<D>,
-    view: &ReadView<D>,
-    revision: i64,
+/// Delivers one window from the view before a compaction. Watchers that were current and have room are not slow, so the
+/// compaction must neither cancel them nor take their previous values.
+fn step_before_compaction<D: Disk>(
+    shared: &Arc<Shared<D>>,
+    Overtaking { revision, view }: &Overtaking<D>,
     budget: StepBudget,
 ) -> Result<(), Error> {
-    loop {
-        let mut group = choose(&shared.watchers(), revision, budget);
-        group.retain(|(_, watcher)| watcher.next == revision);
-        if group.is_empty() {
-            return Ok(());
-        }
-        read_and_deliver(shared, view, &group, revision..=revision, budget)?;
+    let watchers = shared.watchers();
+    // The transactions up to the compaction are still in the backlog, so their watchers are not known yet.
+    if watchers.current < *revision {
+        return Ok(());
     }
+
+    let overtaken = watchers.unsynced.range((view.compact_revision(), (0, i64::MIN))..);
+    let group: Group = overtaken
+        .take_while(|(next, _)| next <= revision)
+        .filter_map(|(_, id)| Some((*id, watchers.watcher(*id)?)))
+        .filter(|(id, watcher)| watcher.was_synced && watchers.has_room(id.0))
+        .map(|(id, watcher)| (id, watcher.clone()))
+        .take(budget.watchers_max)
+        .collect();
+    drop(watchers);
+
+    let Some((_, first)) = group.first() else {
+        shared.backlog.forget_compaction(*revision);
+        return Ok(());
+    };
+    read_and_deliver(shared, view, &group, first.next..=*revision, budget)
 }
 
-/// Reads one window and delivers it to the group. Cancels the watchers whose events of the first revision cannot fit in
-/// memory: reading them would crash this member, and then each member to which the client connects.
+/// Reads one window and delivers it to the group. If the events of the first revision do not fit in memory, their
+/// watchers get them unread.
 fn read_and_deliver<D: Disk>(
-    shared: &Shared<D>,
+    shared: &Arc<Shared<D>>,
     view: &ReadView<D>,
     group: &[(WatcherId, Watcher)],
     revisions: RangeInclusive<i64>,
     budget: StepBudget,
 ) -> Result<(), Error> {
-    let (memory, from) = (shared.watchers().memory.clone(), *revisions.start());
-    if let Some(window) = Window::read(view, group, revisions, budget, &memory)? {
+    let (account, from) = (shared.watchers().account.clone(), *revisions.start());
+    if let Some(window) = Window::read(view, group, revisions, budget, &account)? {
         deliver(shared, group, &window);
         return Ok(());
     }
 
-    // The first revision is too large for the whole group, but some watchers may need less. Before cancelling any,
-    // retry with those that need the same events as the first watcher. The others get their turn in the next steps.
+    // The first revision is too large for the whole group, but some watchers may need less. So retry with
+    // those that need the same events as the first watcher. The others get their turn in the next steps.
     let Some((_, first)) = group.first() else { return Ok(()) };
     let is_alike = |other: &Watcher| (other.next, &other.keys, other.prev_kv) == (from, &first.keys, first.prev_kv);
     let alike: Group = group.iter().filter(|(_, other)| is_alike(other)).cloned().collect();
@@ -127,28 +148,34 @@ fn read_and_deliver<D: Disk>(
         return read_and_deliver(shared, view, &alike, from..=from, budget);
     }
 
-    let reason = format!(
-        "rpc error: code = ResourceExhausted desc = the events of revision {from} do not fit in this member's \
-         memory: watch fewer keys, omit prev_kv, or raise the memory limit"
-    );
     let mut watchers = shared.watchers();
+    let source = watchers.pins.pin(view.clone(), KvReader::new(shared.clone()), account);
+    let current = watchers.current;
     for (id, before) in group {
-        // The lock was not held during the read, so the id may belong to a new watcher by now.
-        if watchers.watcher(*id).is_some_and(|now| now.serial == before.serial) {
-            watchers.cancel(id.0, id.1, reason.clone(), view.current_revision());
+        let events = Box::new(UnreadEvents::new(source.clone(), before.clone()));
+        if !has_changed(&watchers, *id, before) && watchers.deliver(*id, current, Due::Unread(events)) {
+            watchers.advance(*id, from + 1);
         }
     }
     Ok(())
 }
 
+/// The lock is not held during a read, so a watcher may have moved on, or its id may belong to a new one.
+fn has_changed(watchers: &Watchers, id: WatcherId, before: &Watcher) -> bool {
+    watchers
+        .watcher(id)
+        .is_none_or(|now| now.serial != before.serial || now.next != before.next)
+}
+
 /// The first revision of the next window: the one needed by the next watcher with room in its queue.
 fn next_window_start(watchers: &mut Watchers, compacted: i64) -> Option<i64> {
-    let (is_short, is_full) = (watchers.memory.is_short(), watchers.memory.is_full());
+    let (is_full, is_exhausted) = (!watchers.account.has_room(0), watchers.account.is_exhausted());
     let (mut room, mut waits_for_memory) = (BTreeMap::new(), false);
     let mut free = |(next, id): &&(i64, WatcherId)| {
         // Watchers below the compacted revision are still waiting for room in their queue to be cancelled.
         let is_ready = *next >= compacted && *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0));
-        let lacks_memory = is_full || (is_short && !watchers.watcher(*id).is_some_and(|watcher| watcher.was_synced));
+        let lacks_memory =
+            is_exhausted || (is_full && !watchers.watcher(*id).is_some_and(|watcher| watcher.was_synced));
         waits_for_memory |= is_ready && lacks_memory;
         is_ready && !lacks_memory
     };
@@ -159,7 +186,7 @@ fn next_window_start(watchers: &mut Watchers, compacted: i64) -> Option<i64> {
         .range(after)
         .find(&mut free)
         .or_else(|| watchers.unsynced.iter().find(&mut free));
-    watchers.waits_for_memory = waits_for_memory;
+    watchers.waiting = waits_for_memory.then(|| watchers.account.wait());
     watchers.last_start = *found?;
     Some(watchers.last_start.0)
 }
@@ -189,14 +216,11 @@ fn deliver<D: Disk>(shared: &Shared<D>, group: &[(WatcherId, Watcher)], window: 
         let current = watchers.current;
         // Watchers beyond this window do not need it, unless there is nothing left for them to read.
         let is_beyond = before.next > window.end && before.next <= current;
-        let has_changed = watchers
-            .watcher(*id)
-            .is_none_or(|now| now.serial != before.serial || now.next != before.next);
-        if is_beyond || has_changed {
+        if is_beyond || has_changed(&watchers, *id, before) {
             continue;
         }
 
-        if events.is_empty() || watchers.deliver(*id, current, events) {
+        if events.is_empty() || watchers.deliver(*id, current, Due::Read(events)) {
             watchers.advance(*id, before.next.max(window.end + 1));
         } else {
             full_stream = Some(id.0);

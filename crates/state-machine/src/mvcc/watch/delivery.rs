@@ -6,10 +6,13 @@ use std::sync::Arc;
 
 use proto::mvccpb::KeyValue;
 
-use super::memory::{Charge, EventMemory};
+use super::unread::UnreadEvents;
+use crate::account::{Account, Charge};
 
 /// The approximate size in memory of a delivery without its events.
 pub(super) const DELIVERY_BYTES: usize = 128;
+/// The allocations of a key and its value, and the references to their event.
+const PAIR_OVERHEAD_BYTES: usize = 48;
 
 /// A change of a key.
 #[derive(Debug, PartialEq)]
@@ -23,9 +26,9 @@ pub struct Event {
 }
 
 impl Event {
-    pub fn new(kv: KeyValue, deleted: bool, previous: Option<KeyValue>, memory: &Arc<EventMemory>) -> Arc<Event> {
-        let bytes = |kv: &KeyValue| kv.key.len() + kv.value.len();
-        let charge = memory.charge(size_of::<Event>() + bytes(&kv) + previous.as_ref().map_or(0, bytes));
+    pub fn new(kv: KeyValue, deleted: bool, previous: Option<KeyValue>, account: &Arc<Account>) -> Arc<Event> {
+        let bytes = |kv: &KeyValue| PAIR_OVERHEAD_BYTES + kv.key.len() + kv.value.len();
+        let charge = account.charge((size_of::<Event>() + bytes(&kv) + previous.as_ref().map_or(0, bytes)) as u64);
         Arc::new(Event {
             kv,
             deleted,
@@ -36,7 +39,7 @@ impl Event {
 
     /// The approximate size in memory in bytes.
     pub(super) fn cost(&self) -> usize {
-        self.charge.bytes
+        self.charge.bytes() as usize
     }
 }
 
@@ -83,6 +86,14 @@ pub enum Delivery {
         /// Whether the watcher requested previous values.
         prev_kv: bool,
         /// Whether large deliveries may be split.
+        fragment: bool,
+    },
+    /// Like `Events`, for one revision that is too large for the memory. It may turn out to have no events.
+    Unread {
+        watch_id: i64,
+        revision: i64,
+        events: Box<UnreadEvents>,
+        prev_kv: bool,
         fragment: bool,
     },
 }

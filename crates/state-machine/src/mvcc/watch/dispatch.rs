@@ -7,7 +7,7 @@
 //!   takes time in proportion to the sum of events and watchers, not to their product.
 //! - The longer the backlog is, the less work a transaction gets, so the driver keeps up with the writer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,13 +21,12 @@ use super::super::cost;
 use super::super::read::ReadView;
 use super::super::store::Shared;
 use super::super::write::Changes;
-use super::catch_up::{self, StepBudget};
 use super::delivery::{Event, has_previous};
 use super::matcher::WatcherId;
 use super::previous_of;
 use super::queue::Notify;
-use super::watchers::Watchers;
-use crate::error::Error;
+use super::watchers::{Due, Watchers};
+use super::window::revision_bytes_max;
 use crate::txn::Budget;
 
 /// The changes and matches of one transaction that the writer handles itself.
@@ -51,6 +50,15 @@ struct Queue<D: Disk> {
     sealed: Vec<Batch<D>>,
     /// The transactions after those. They get no view yet, because each view makes the next write copy index nodes.
     open: Vec<Changes>,
+    /// The compactions that were accepted while watchers were behind, oldest first.
+    overtaking: VecDeque<Overtaking<D>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Overtaking<D: Disk> {
+    pub revision: i64,
+    /// The store just before the compaction.
+    pub view: ReadView<D>,
 }
 
 struct Batch<D: Disk> {
@@ -78,10 +86,45 @@ impl<D: Disk> Backlog<D> {
         let mut queue = self.queue.lock();
         queue.sealed.clear();
         queue.open.clear();
+        queue.overtaking.clear();
+    }
+
+    /// Accepts a compaction, and keeps what it removes for the watchers that it overtakes.
+    pub(crate) fn compact(&self, shared: &Shared<D>, revision: i64) {
+        self.seal(shared);
+        let is_behind = |watchers: &Watchers| {
+            watchers.current < revision || watchers.unsynced.first().is_some_and(|(next, _)| *next <= revision)
+        };
+        let overtakes = shared.watchers.try_lock().is_none_or(|watchers| is_behind(&watchers));
+
+        // The lock makes both changes at once, so the driver never sees the compaction without the earlier view.
+        let mut queue = self.queue.lock();
+        if overtakes {
+            let view = ReadView::new(shared);
+            queue.overtaking.push_back(Overtaking { revision, view });
+            self.notify_driver();
+        }
+        shared.with_mut(|state| state.compacted = revision);
+    }
+
+    /// The current view, and the oldest compaction in it that may have overtaken watchers.
+    pub(super) fn views(&self, shared: &Shared<D>) -> (ReadView<D>, Option<Overtaking<D>>) {
+        let queue = self.queue.lock();
+        (ReadView::new(shared), queue.overtaking.front().cloned())
+    }
+
+    /// No watcher needs the view before this compaction any longer.
+    pub(super) fn forget_compaction(&self, revision: i64) {
+        let forgotten = self
+            .queue
+            .lock()
+            .overtaking
+            .pop_front_if(|oldest| oldest.revision == revision);
+        drop(forgotten);
     }
 
     /// Protects the waiting transactions from compactions that are accepted later.
-    pub(crate) fn seal(&self, shared: &Shared<D>) {
+    fn seal(&self, shared: &Shared<D>) {
         let mut queue = self.queue.lock();
         if !queue.open.is_empty() {
             let batch = Batch {
@@ -123,30 +166,21 @@ pub(crate) fn notify<D: Disk>(shared: &Shared<D>, changes: Changes) {
 }
 
 /// Dispatches the transactions that are in the backlog now.
-pub(super) fn drain<D: Disk>(shared: &Shared<D>, budget: StepBudget) -> Result<(), Error> {
+pub(super) fn drain<D: Disk>(shared: &Shared<D>) {
     if shared.backlog.wakes_consumers.swap(false, Ordering::Acquire) {
         shared.watchers().wake_consumers();
     }
 
     shared.backlog.seal(shared);
     let batches = std::mem::take(&mut shared.backlog.queue.lock().sealed);
-    let mut result = Ok(());
     for Batch { transactions, view } in batches {
         let work = DRIVER_WORK / transactions.len();
         for changes in transactions {
-            if deliver_from_disk(shared, &view, &changes, work) {
-                continue;
-            }
-
-            unsync_watchers(shared, &changes);
-            // The watchers were not slow, so a compaction that has overtaken the backlog must not cancel them.
-            if shared.with(|state| state.compacted) >= changes.revision {
-                // Continue after an error, or synced watchers would miss the remaining transactions.
-                result = result.and_then(|()| catch_up::deliver_revision(shared, &view, changes.revision, budget));
+            if !deliver_from_disk(shared, &view, &changes, work) {
+                unsync_watchers(shared, &changes);
             }
         }
     }
-    result
 }
 
 /// Like [`try_deliver`]. Reads previous values that are not cached without the lock, which connections need too.
@@ -187,7 +221,7 @@ fn try_deliver(
             return false;
         };
         for (id, events) in due {
-            if !watchers.deliver(id, revision, events) {
+            if !watchers.deliver(id, revision, Due::Read(events)) {
                 watchers.mark_unsynced(id, revision);
             }
         }
@@ -196,7 +230,7 @@ fn try_deliver(
     true
 }
 
-/// The events for each watcher. `None` if the budget ends, or if a previous value cannot be read: the watchers then
+/// The events for each watcher. `None` if the budget or the memory ends, or if a previous value cannot be read: the watchers then
 /// read it again when they catch up, where an error can be returned.
 fn match_events(
     watchers: &Watchers,
@@ -205,6 +239,10 @@ fn match_events(
     mut previous: impl FnMut(&Bytes) -> Option<Option<KeyValue>>,
 ) -> Option<BTreeMap<WatcherId, Vec<Arc<Event>>>> {
     let (mut due, mut matching) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    if !changes.is_complete {
+        return None;
+    }
+    let mut previous_bytes = 0;
     budget.spend(changes.changes.len());
     for change in &changes.changes {
         let mut needs_previous = false;
@@ -231,9 +269,13 @@ fn match_events(
         } else {
             None
         };
-        let event = Event::new(change.kv.clone(), change.deleted, previous, &watchers.memory);
+        let event = Event::new(change.kv.clone(), change.deleted, previous, &watchers.account);
         if reads_previous {
             budget.spend(cost::work(PREVIOUS_WORK, event.cost() as u64));
+            previous_bytes += event.cost();
+            if previous_bytes > revision_bytes_max(&watchers.account) {
+                return None;
+            }
         }
         for id in matching.drain(..) {
             due.entry(id).or_default().push(event.clone());
@@ -245,6 +287,14 @@ fn match_events(
 /// Marks the watchers of all changed keys as unsynced. Watchers that are created meanwhile are synced only if they
 /// start after this transaction.
 fn unsync_watchers<D: Disk>(shared: &Shared<D>, changes: &Changes) {
+    if !changes.is_complete {
+        let mut watchers = shared.watchers();
+        if watchers.current < changes.revision {
+            watchers.mark_all_unsynced(changes.revision);
+        }
+        return watchers.dispatched(changes.revision);
+    }
+
     let (mut rest, mut matching) = (changes.changes.as_slice(), Vec::new());
     while !rest.is_empty() {
         let (mut watchers, mut budget) = (shared.watchers(), Budget::new(DRIVER_WORK));
@@ -285,6 +335,7 @@ impl<D: Disk> Default for Backlog<D> {
             queue: Mutex::new(Queue {
                 sealed: Vec::new(),
                 open: Vec::new(),
+                overtaking: VecDeque::new(),
             }),
             wakes_consumers: AtomicBool::new(false),
             driver: Mutex::default(),

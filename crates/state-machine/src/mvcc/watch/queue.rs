@@ -10,9 +10,11 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::delivery::{DELIVERY_BYTES, Delivery};
-use super::memory::EventMemory;
+use crate::account::Account;
 use crate::lease::Uptime;
 
+/// A queue with less than this accepts events, however full the account is.
+const BYTES_MIN: usize = 64 << 10;
 /// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one
 /// response.
 const MERGE_FROM: usize = 4;
@@ -49,7 +51,7 @@ impl Default for StreamOptions {
 pub(super) struct Queue {
     options: StreamOptions,
     consumer: Arc<dyn Notify>,
-    memory: Arc<EventMemory>,
+    account: Arc<Account>,
     state: Mutex<QueueState>,
 }
 
@@ -64,11 +66,11 @@ struct QueueState {
 }
 
 impl Queue {
-    pub(super) fn new(options: StreamOptions, consumer: Arc<dyn Notify>, memory: Arc<EventMemory>) -> Self {
+    pub(super) fn new(options: StreamOptions, consumer: Arc<dyn Notify>, account: Arc<Account>) -> Self {
         Queue {
             options,
             consumer,
-            memory,
+            account,
             state: Mutex::default(),
         }
     }
@@ -78,7 +80,8 @@ impl Queue {
     }
 
     fn bytes_max(&self) -> usize {
-        self.options.bytes_max.min(self.memory.queue_bytes())
+        let spare = usize::try_from(self.account.spare() / 4).unwrap_or(usize::MAX);
+        self.options.bytes_max.min(spare.max(BYTES_MIN))
     }
 
     fn is_below_limits(&self, state: &QueueState) -> bool {

@@ -1,5 +1,7 @@
 //! Tests of watch streams from the client's perspective.
 
+mod memory;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -123,6 +125,7 @@ fn read(stream: &WatchStream<RealDisk>) -> Vec<String> {
             let events: Vec<_> = events.iter().map(|e| event(e, prev_kv)).collect();
             format!("{watch_id}: {}", events.join(", "))
         }
+        Delivery::Unread { watch_id, .. } => format!("{watch_id} unread"),
     };
     std::iter::from_fn(|| stream.pop()).map(say).collect()
 }
@@ -714,54 +717,4 @@ fn revocation_drops_queued_events_and_later_progress() {
     stream.revoke(|key, _| (key == b"a").then(|| "denied".to_owned()));
     f.put("a", "2");
     assert_eq!(read(&stream), ["0 created", "1 created", "1: b@3 put 1", "0 canceled"]);
-}
-
-#[test]
-fn history_waits_for_memory_while_current_watchers_continue() {
-    let mut fixture = Fixture::new();
-    let (value, memory) = ("v".repeat(400_000), fixture.hub.memory());
-    memory.set_limits(1_000_000, usize::MAX);
-    let revisions = [(); 3].map(|()| fixture.put("large", &value));
-
-    let [stalled, _also_stalled, waiting] = revisions.map(|revision| {
-        let stream = fixture.open();
-        stream.create(&watch("large", revision));
-        fixture.catch_up();
-        stream
-    });
-    assert_eq!(read(&waiting), ["0 created"]);
-    assert!(fixture.hub.waits_for_memory() && memory.used() < 1_000_000);
-
-    let current = fixture.open();
-    current.create(&watch("small", 0));
-    fixture.put("small", "1");
-    assert_eq!(read(&current), ["0 created", "0: small@5 put 1"]);
-
-    drop(stalled);
-    fixture.catch_up();
-    assert!(read(&waiting) == [format!("0: large@4 put {value}")]);
-}
-
-#[test]
-fn a_revision_that_cannot_fit_cancels_only_the_watchers_that_need_it() {
-    let mut fixture = Fixture::new();
-    fixture.hub.memory().set_limits(usize::MAX, 10_000);
-    fixture.put("a", &"v".repeat(20_000));
-    let deleted = fixture.delete("a");
-
-    let streams = [false, true, false].map(|prev_kv| {
-        let stream = fixture.open();
-        stream.create(&WatchCreateRequest {
-            prev_kv,
-            ..watch("a", deleted)
-        });
-        stream
-    });
-    fixture.catch_up();
-    let served = ["0 created", "0: a@3 del"];
-    assert_eq!(
-        streams.each_ref().map(read),
-        [served, ["0 created", "0 canceled"], served]
-    );
-    assert_eq!(fixture.hub.memory().used(), 0);
 }

@@ -17,8 +17,9 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::delivery::{Delivery, Event};
 use super::matcher::{Keys, Matcher, WatcherId};
-use super::memory::EventMemory;
 use super::queue::{Notify, Queue, StreamOptions};
+use super::unread::{Pins, UnreadEvents};
+use crate::account::{Account, Waiting};
 use crate::error::Error;
 use crate::lease::Uptime;
 
@@ -40,7 +41,7 @@ pub(crate) struct Watchers {
     /// The writer must leave its transactions in the backlog, because watchers are about to reach `current`.
     pub(super) is_paused: bool,
     /// The last step skipped a watcher for lack of memory.
-    pub(super) waits_for_memory: bool,
+    pub(super) waiting: Option<Waiting>,
     streams: BTreeMap<u64, Stream>,
     next_stream: u64,
     next_serial: u64,
@@ -54,7 +55,8 @@ pub(crate) struct Watchers {
     /// Streams that have requested progress, by the revision that must be dispatched first.
     progress_requests: BTreeSet<(i64, u64)>,
     pub(super) driver: Arc<dyn Notify>,
-    pub(super) memory: Arc<EventMemory>,
+    pub(super) account: Arc<Account>,
+    pub(super) pins: Pins,
 }
 
 struct Stream {
@@ -110,15 +112,31 @@ impl Watcher {
         self.start_revision <= revision && self.next <= revision + 1
     }
 
-    fn delivery(&self, watch_id: i64, revision: i64, events: Vec<Arc<Event>>) -> Delivery {
-        Delivery::Events {
-            watch_id,
-            revision,
-            events,
-            prev_kv: self.prev_kv,
-            fragment: self.fragment,
+    fn delivery(&self, watch_id: i64, revision: i64, events: Due) -> Delivery {
+        let (prev_kv, fragment) = (self.prev_kv, self.fragment);
+        match events {
+            Due::Read(events) => Delivery::Events {
+                watch_id,
+                revision,
+                events,
+                prev_kv,
+                fragment,
+            },
+            Due::Unread(events) => Delivery::Unread {
+                watch_id,
+                revision,
+                events,
+                prev_kv,
+                fragment,
+            },
         }
     }
+}
+
+/// The next events of a watcher.
+pub(super) enum Due {
+    Read(Vec<Arc<Event>>),
+    Unread(Box<UnreadEvents>),
 }
 
 /// Used until a driver is set.
@@ -133,7 +151,7 @@ impl Watchers {
         Watchers {
             current,
             is_paused: false,
-            waits_for_memory: false,
+            waiting: None,
             streams: BTreeMap::new(),
             next_stream: 0,
             next_serial: 0,
@@ -143,7 +161,8 @@ impl Watchers {
             timers: BTreeSet::new(),
             progress_requests: BTreeSet::new(),
             driver: Arc::new(NoDriver),
-            memory: Arc::default(),
+            account: Arc::default(),
+            pins: Pins::default(),
         }
     }
 
@@ -155,7 +174,7 @@ impl Watchers {
         let id = self.next_stream;
         self.next_stream += 1;
         let due = now + options.progress_interval;
-        let queue = Arc::new(Queue::new(options, consumer, self.memory.clone()));
+        let queue = Arc::new(Queue::new(options, consumer, self.account.clone()));
         if self.next_progress().is_none_or(|next| due < next) {
             self.driver.notify();
         }
@@ -335,6 +354,12 @@ impl Watchers {
                 has_gap |= is_denied;
                 !is_denied
             }
+            Delivery::Unread { events, .. } => {
+                let (key, range_end) = events.keys().bounds();
+                let is_denied = denial(key, range_end).is_some();
+                has_gap |= is_denied;
+                !is_denied
+            }
             // A progress notification would claim that the removed events were delivered.
             Delivery::Progress { .. } => !has_gap,
             _ => true,
@@ -424,7 +449,7 @@ impl Watchers {
     }
 
     /// Adds events to the queue of a watcher if there is room.
-    pub(super) fn deliver(&mut self, (stream, watch_id): WatcherId, revision: i64, events: Vec<Arc<Event>>) -> bool {
+    pub(super) fn deliver(&mut self, (stream, watch_id): WatcherId, revision: i64, events: Due) -> bool {
         let driver = &self.driver;
         let Some(stream) = self.streams.get_mut(&stream) else {
             return true;
@@ -450,6 +475,21 @@ impl Watchers {
         stream.unsynced += 1;
         self.synced.remove(&watcher.keys, id);
         self.unsynced.insert((watcher.next, id));
+    }
+
+    /// Marks all watchers that may need `revision` as unsynced, without knowing its keys.
+    pub(super) fn mark_all_unsynced(&mut self, revision: i64) {
+        let mut ids = Vec::new();
+        for (stream_id, stream) in &self.streams {
+            let due = stream
+                .watchers
+                .iter()
+                .filter(|(_, watcher)| watcher.synced && watcher.next <= revision);
+            ids.extend(due.map(|(watch_id, _)| (*stream_id, *watch_id)));
+        }
+        for id in ids {
+            self.mark_unsynced(id, revision);
+        }
     }
 
     /// Records that an unsynced watcher has received all events below `next`; it becomes synced if there are no more.

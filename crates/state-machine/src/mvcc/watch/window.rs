@@ -20,13 +20,19 @@ use super::super::store::decode_record;
 use super::catch_up::StepBudget;
 use super::delivery::{Event, has_previous};
 use super::matcher::{Matcher, WatcherId};
-use super::memory::EventMemory;
 use super::watchers::Watcher;
 use super::{copy_of, previous_of};
+use crate::account::Account;
 use crate::error::Error;
 
 /// The most changes that are looked up in the index for keys that take most of the database.
 const DENSE_CHANGES_MAX: usize = 1024;
+/// A smaller window would not be worth its search.
+const BYTES_MIN: usize = 128 << 10;
+/// A window takes this fraction of the spare memory, so that many watchers can catch up at different revisions.
+const WINDOWS: usize = 64;
+/// A revision of this size is always read at once. That covers a request of the default size and its previous values.
+const REVISION_BYTES_MIN: u64 = 4 << 20;
 
 pub(super) struct Window {
     /// The last revision that was read completely.
@@ -39,9 +45,10 @@ pub(super) struct Window {
 
 struct Reader<'a, D: Disk> {
     view: &'a ReadView<D>,
-    memory: &'a Arc<EventMemory>,
+    account: &'a Arc<Account>,
     /// The size of the events of the `current` revision.
     revision_bytes: usize,
+    revision_bytes_max: usize,
     watched: Matcher,
     with_previous: Matcher,
     /// What is left of the budget.
@@ -60,14 +67,16 @@ impl Window {
         group: &[(WatcherId, Watcher)],
         revisions: RangeInclusive<i64>,
         mut budget: StepBudget,
-        memory: &Arc<EventMemory>,
+        account: &Arc<Account>,
     ) -> Result<Option<Window>, Error> {
-        budget.bytes_max = budget.bytes_max.min(memory.window_bytes());
+        let spare = usize::try_from(account.spare()).unwrap_or(usize::MAX);
+        budget.bytes_max = budget.bytes_max.min(BYTES_MIN.max(spare / WINDOWS));
         let (from, end) = revisions.into_inner();
         let mut reader = Reader {
             view,
-            memory,
+            account,
             revision_bytes: 0,
+            revision_bytes_max: revision_bytes_max(account),
             watched: Matcher::default(),
             with_previous: Matcher::default(),
             budget,
@@ -115,6 +124,32 @@ impl Window {
         let events = events.filter(|event| watcher.wants(event.kv.mod_revision, event.deleted));
         (events.cloned().collect(), positions.len())
     }
+}
+
+/// The most memory for the events of one revision. Watchers read a larger one while they send it.
+pub(super) fn revision_bytes_max(account: &Account) -> usize {
+    usize::try_from(REVISION_BYTES_MIN.max(account.spare() / 2)).unwrap_or(usize::MAX)
+}
+
+/// The event for a decoded record.
+pub(super) fn read_event<D: Disk>(
+    view: &ReadView<D>,
+    kv: KeyValue,
+    revision: i64,
+    deleted: bool,
+    with_previous: bool,
+    account: &Arc<Account>,
+) -> Result<Arc<Event>, Error> {
+    let kv = KeyValue {
+        // The record of a deletion contains only the key.
+        mod_revision: revision,
+        ..copy_of(kv)
+    };
+    let mut previous = None;
+    if with_previous && has_previous(&kv, deleted) {
+        previous = previous_of(view, &kv.key, revision)?;
+    }
+    Ok(Event::new(kv, deleted, previous, account))
 }
 
 /// The changes of the watched keys since a revision, in order. `None` if there are too many.
@@ -199,16 +234,8 @@ impl<D: Disk> Reader<'_, D> {
         let mut bytes = record.len();
         let kv = decode_record(revision, record)?;
         if self.watched.matches(&kv.key) {
-            let kv = KeyValue {
-                // The record of a deletion contains only the key.
-                mod_revision: revision.main,
-                ..copy_of(kv)
-            };
-            let mut previous = None;
-            if has_previous(&kv, deleted) && self.with_previous.matches(&kv.key) {
-                previous = previous_of(self.view, &kv.key, revision.main)?;
-            }
-            let event = Event::new(kv, deleted, previous, self.memory);
+            let with_previous = self.with_previous.matches(&kv.key);
+            let event = read_event(self.view, kv, revision.main, deleted, with_previous, self.account)?;
             bytes = event.cost();
             self.revision_bytes += bytes;
             self.events.push(event);
@@ -216,7 +243,7 @@ impl<D: Disk> Reader<'_, D> {
         self.budget.bytes_max = self.budget.bytes_max.saturating_sub(bytes);
 
         // This revision alone is too large for the memory, so the window ends without any of its events.
-        if self.revision_bytes > self.memory.revision_bytes_max() {
+        if self.revision_bytes > self.revision_bytes_max {
             self.events.retain(|event| event.kv.mod_revision < revision.main);
             self.end = revision.main - 1;
             return Ok(ControlFlow::Break(()));
