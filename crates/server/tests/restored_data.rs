@@ -68,7 +68,7 @@ async fn one_snapshot_raises_no_alarm_after_a_compaction() {
 }
 
 #[tokio::test]
-async fn different_snapshots_raise_an_alarm() {
+async fn different_snapshots_raise_an_alarm_for_the_minority() {
     let dir = tempfile::tempdir().unwrap();
     let (older, newer, forked) = tokio::join!(
         snapshot(dir.path(), "older", &["a", "b"]),
@@ -81,7 +81,8 @@ async fn different_snapshots_raise_an_alarm() {
             let cluster = restore(first_two, third, meanwhile).await;
             let what = format!("{third:?} raises an alarm after {meanwhile:?}");
             let alarm = eventually(&what, async || cluster.alarms(0).await.pop()).await;
-            assert_eq!(alarm.alarm(), AlarmType::Corrupt);
+            let third_id = cluster.status(2).await.header.unwrap().member_id;
+            assert_eq!((alarm.alarm(), alarm.member_id), (AlarmType::Corrupt, third_id));
         };
         tokio::join!(
             raises_alarm(Meanwhile::Nothing),

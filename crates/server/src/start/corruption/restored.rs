@@ -4,6 +4,7 @@
 //! Invariants:
 //! - Every member checks its peers, because only the one with fewer revisions can tell a difference from a lag.
 //! - Two hashes are compared only if they cover the same revisions.
+//! - An alarm names a member only if a majority has other data, because that member then stops serving reads.
 //! - A check that cannot be completed raises no alarm.
 
 use std::sync::Arc;
@@ -55,16 +56,20 @@ pub(in crate::start) async fn check(member: Arc<Member>, mut unchecked: Vec<u64>
 
         // A peer that has not joined may still run with the data from before the restore.
         let has_joined = |peer: &&ClusterMember| peer.id != member.handle.member_id() && !is_awaited(&peer.id);
+        let (mut equal, mut different) = (0, Vec::new());
         for peer in members.iter().filter(has_joined) {
             let remote_peer_id = format!("{:x}", peer.id);
             match compare_with(&member, peer).await {
-                Ok(Verdict::Equal) => tracing::info!(remote_peer_id, "a peer has the same restored data"),
+                Ok(Verdict::Equal) => {
+                    tracing::info!(remote_peer_id, "a peer has the same restored data");
+                    equal += 1;
+                }
                 Ok(Verdict::Different) => {
                     tracing::error!(
                         remote_peer_id,
                         "a peer has other data: restore all members from one snapshot"
                     );
-                    return raise_alarm(&member, peer.id).await;
+                    different.push(peer.id);
                 }
                 Ok(Verdict::Unknown) => tracing::warn!(
                     remote_peer_id,
@@ -73,6 +78,22 @@ pub(in crate::start) async fn check(member: Arc<Member>, mut unchecked: Vec<u64>
                 Err(error) => tracing::warn!(remote_peer_id, %error, "cannot compare restored data with a peer"),
             }
         }
+        for id in minority(member.handle.member_id(), members.len(), equal, different) {
+            raise_alarm(&member, id).await;
+        }
+    }
+}
+
+/// The members for which to raise the alarm, given the peers whose data is equal to this member's or different. The id
+/// 0 stands for the cluster: there is a difference, but no majority yet.
+fn minority(own_id: u64, members: usize, equal: usize, different: Vec<u64>) -> Vec<u64> {
+    let majority = members / 2 + 1;
+    if different.is_empty() || equal + 1 >= majority {
+        different
+    } else if different.len() >= majority {
+        vec![own_id]
+    } else {
+        vec![0]
     }
 }
 
