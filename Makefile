@@ -230,9 +230,10 @@ soak: kube-tools test-images ## run three clusters under checked clients and ran
 life-model: explore ## the same with simulated members and stores (SEEDS=2000, SEED=)
 	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --workspace --test life -- --ignored --nocapture every_life
 
-overload: release ## more load than three members can serve, idle connections, and bursts of reads under a memory limit (needs root)
+overload: release ## more load than three members can serve, idle connections, and bursts and mixes of clients under a memory limit (needs root)
 	$(E2E) overload
 	$(E2E) bursts
+	$(E2E) mixes
 
 chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 	$(E2E) chaos

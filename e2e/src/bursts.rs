@@ -6,6 +6,7 @@
 
 mod bystander;
 mod data;
+pub mod mixes;
 mod requests;
 
 pub use self::data::Data;
@@ -53,7 +54,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         &options.requests
     };
 
-    // Each kind of response has its own share of the budget, so the first burst fills all shares at once.
+    // In the first burst, all kinds of responses compete for the account.
     let mut mixed = requests.to_vec();
     mixed.retain(|request| *request != Request::Deletion);
     let mut bursts: Vec<_> = requests.chunks(1).collect();

@@ -112,6 +112,8 @@ enum Suite {
     Overload(overload::Options),
     /// Many clients make the same large request to a member with a memory limit (needs root)
     Bursts(bursts::Options),
+    /// Seeded mixes of fast, slow and stopped clients, with ample memory and under a tight limit (needs root)
+    Mixes(bursts::mixes::Options),
     /// `kubectl quorate doctor` on etcd clusters that we do not manage, well and badly configured
     Doctor,
     /// Values of mixed sizes through hundreds of compactions: the database is about as small as etcd's
@@ -211,6 +213,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Kube(options) => kube::suite(&options).await,
         Suite::Overload(options) => overload::suite(&programs, &options).await,
         Suite::Bursts(options) => bursts::suite(&programs, &options).await,
+        Suite::Mixes(options) => bursts::mixes::suite(&programs, &options).await,
         Suite::KubernetesStore(options) => kubernetes_store::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,
         Suite::Chart { results } => bench_volumes::chart::print(&results),

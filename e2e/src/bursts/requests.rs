@@ -126,7 +126,7 @@ pub async fn refused_write(access: &Access) -> anyhow::Result<String> {
     Ok(status.message().to_owned())
 }
 
-fn kv(client: &Client) -> KvClient {
+pub(super) fn kv(client: &Client) -> KvClient {
     client.kv_client().max_decoding_message_size(usize::MAX)
 }
 

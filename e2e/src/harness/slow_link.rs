@@ -13,6 +13,8 @@ const PIECE_BYTES: u64 = 64 << 10;
 pub enum Speed {
     /// About 6 MB a second.
     Slow,
+    /// About 1 MB a second.
+    Crawling,
     /// The client takes only the start of its response.
     Stopped,
 }
@@ -50,6 +52,7 @@ async fn relay(mut client: TcpStream, member: String, speed: Speed) -> std::io::
         while tokio::io::copy(&mut (&mut responses).take(PIECE_BYTES), &mut to_client).await? > 0 {
             match speed {
                 Speed::Slow => tokio::time::sleep(Duration::from_millis(10)).await,
+                Speed::Crawling => tokio::time::sleep(Duration::from_millis(60)).await,
                 Speed::Stopped => std::future::pending().await,
             }
         }
