@@ -225,7 +225,7 @@ metrics! {
     memory_anonymous: Gauge "quorate_server_memory_anonymous_bytes" Gauge::default(),
         "The member's memory that the kernel cannot reclaim. Cached pages of the database are not part of it.";
     response_budget: Gauge "quorate_server_response_budget_bytes" Gauge::default(),
-        "The size of the account for responses, watch events, requests, buffers and the log that is kept for followers.";
+        "The size of the account for responses, watch events, requests, buffers and the log for followers.";
     response_reserved: Gauge "quorate_server_response_reserved_bytes" Gauge::default(),
         "The memory that is charged to that account.";
     responses_waiting: Gauge "quorate_server_responses_waiting" Gauge::default(),

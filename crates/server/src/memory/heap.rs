@@ -45,8 +45,8 @@ impl Meter {
         freed
     }
 
-    /// Reserved memory may not be in use yet, so the data lies between `occupied - charged` and `occupied`. The estimate
-    /// falls only slowly within that range, or a burst of reservations would make room for more of them.
+    /// Reserved memory may not be in use yet, so the data lies between `occupied - charged` and `occupied`. The
+    /// estimate falls only slowly within that range, or a burst of reservations would make room for more of them.
     pub(super) fn update_data(&mut self, occupied: u64, charged: u64) -> u64 {
         let least = occupied.saturating_sub(charged);
         let previous = self.data.clamp(least, occupied);

@@ -60,8 +60,8 @@ impl Queue {
         self.grant(account, bytes)
     }
 
-    /// Work may overdraw the account if little else from this queue runs. Otherwise it would wait forever if it is larger
-    /// than the account, or if other users fill that.
+    /// Work may overdraw the account if little else from this queue runs. Otherwise it would wait forever if it is
+    /// larger than the account, or if other users fill that.
     fn may_run_alone(&self, memory: &Memory, bytes: u64) -> bool {
         let (size, used) = (memory.account.size(), memory.account.used());
         // Work that was accepted must run at some point, even if the data has grown since.

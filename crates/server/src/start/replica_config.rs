@@ -37,8 +37,8 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
     let backlog_bytes = defaults.backlog_bytes.min(limit / 16);
     state.backend.batch_bytes_max = state.backend.batch_bytes_max.min(backlog_bytes as usize);
 
-    // The partitions of etcd's robustness suite only drop a follower's responses, for five seconds. It falls behind only
-    // if the window fills in that time, and batched appends fill the usual one too slowly.
+    // The partitions of etcd's robustness suite only drop a follower's responses, for five seconds. It falls behind
+    // only if the window fills in that time, and batched appends fill the usual one too slowly.
     let appends_in_flight = if mutant::failpoint::IS_ENABLED {
         32
     } else {

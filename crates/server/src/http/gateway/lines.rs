@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A frame of the body, and so an HTTP/1.1 chunk, is exactly one line. Clients such as etcd3gw decode each chunk.
-//! - A chunk starts with its length, so a large line is assembled in memory. It waits for its turn in the account first.
+//! - A chunk starts with its length, so a large line is assembled in memory. It waits for its turn first.
 //! - A line that could never be assembled is split, which still serves the clients that read lines.
 
 use std::sync::Arc;

@@ -230,8 +230,8 @@ fn try_deliver(
     true
 }
 
-/// The events for each watcher. `None` if the budget or the memory ends, or if a previous value cannot be read: the watchers then
-/// read it again when they catch up, where an error can be returned.
+/// The events for each watcher. `None` if the budget or the memory ends, or if a previous value cannot be read: the
+/// watchers then read it again when they catch up, where an error can be returned.
 fn match_events(
     watchers: &Watchers,
     changes: &Changes,
