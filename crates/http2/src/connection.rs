@@ -94,6 +94,8 @@ pub struct Connection {
     stream_send_window: i64,
     /// Streams with data that can be sent, in the order of their turns.
     scheduled: VecDeque<u32>,
+    /// The most that was ever added to the streams' windows. Data that uses it may still be on its way.
+    extra_window_max: u32,
     /// A response may be waiting for a window.
     has_shut_windows: bool,
     /// Queued data was sent since [`Connection::check_windows`].
@@ -166,6 +168,7 @@ impl Connection {
             send_window: i64::from(WINDOW_DEFAULT),
             stream_send_window: i64::from(WINDOW_DEFAULT),
             scheduled: VecDeque::new(),
+            extra_window_max: 0,
             has_shut_windows: false,
             has_sent: false,
             sent: Vec::new(),

@@ -39,6 +39,8 @@ const SIZE_MIN: u64 = 16 << 20;
 const SIZE_WITHOUT_LIMIT: u64 = 1 << 30;
 /// The memory of an idle connection with TLS and a watch. It is not charged, because the next measurement finds it.
 const CONNECTION_BYTES: u64 = 64 << 10;
+/// What a client may have sent by the time that it learns that it has to wait.
+const UNASKED_BYTES: u64 = 4 << 20;
 /// The task of a read that waits.
 const WAITING_READ_BYTES: u64 = 4 << 10;
 
@@ -51,7 +53,7 @@ pub struct Memory {
     pub account: Arc<Account>,
     requests: Queue,
     responses: Queue,
-    /// What work holds while it waits.
+    /// What work holds while it waits, and what clients may send without waiting.
     waiting: Arc<Account>,
     /// The most that fits beside the data.
     ceiling: AtomicU64,
@@ -128,6 +130,12 @@ impl Memory {
     pub fn hold_request(&self) -> Option<[Charge; 2]> {
         let charge = |account: &Arc<Account>| account.charge(SMALL_REQUEST_BYTES);
         (!self.has_too_many_waiting()).then(|| [charge(&self.waiting), charge(&self.account)])
+    }
+
+    /// Lets one more client send large requests without waiting for consent, while the result is kept.
+    pub fn trust_sender(&self) -> Option<Charge> {
+        let has_room = self.waiting.used() + UNASKED_BYTES <= self.account.size() / 8 && !self.account.is_short();
+        has_room.then(|| self.waiting.charge(UNASKED_BYTES))
     }
 
     fn has_too_many_waiting(&self) -> bool {

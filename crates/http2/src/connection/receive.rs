@@ -115,7 +115,7 @@ impl Connection {
 
         let error = if !stream.is_receiving {
             Some(ErrorCode::StreamClosed)
-        } else if stream.receive_window < 0 {
+        } else if stream.receive_window + i64::from(self.extra_window_max) < 0 {
             Some(ErrorCode::FlowControl)
         } else if !stream.count_content(data.len(), is_last) {
             // The body does not match its `content-length`.

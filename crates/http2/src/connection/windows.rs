@@ -1,6 +1,6 @@
 //! Flow control as a means to limit memory: requests that have to wait, and responses that a client does not take.
 
-use super::Connection;
+use super::{Connection, SETTING_WINDOW};
 use crate::frame;
 use crate::stream::Outgoing;
 
@@ -25,6 +25,14 @@ impl Connection {
         state.is_held = false;
         state.receive_window += i64::from(bytes);
         frame::write(&mut self.output, frame::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
+    }
+
+    /// Makes the window of every stream this much larger than configured, until the next call.
+    pub fn set_extra_window(&mut self, bytes: u32) {
+        self.extra_window_max = self.extra_window_max.max(bytes);
+        let window = self.config.stream_window + bytes;
+        let setting = [&SETTING_WINDOW.to_be_bytes()[..], &window.to_be_bytes()].concat();
+        frame::write(&mut self.output, frame::SETTINGS, 0, 0, &setting);
     }
 
     /// Whether a response may be waiting for a window. Only [`Connection::check_windows`] finds that none is.

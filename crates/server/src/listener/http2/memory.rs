@@ -1,7 +1,8 @@
 //! The memory of one connection: large requests, its output, and streams that make no progress.
 //!
 //! Invariants:
-//! - A client can send only the start of a large request until the account has room for it.
+//! - A client can send only the start of a large request until the account has room for it. That costs a round
+//!   trip, so a few clients that have just sent such a request get wider windows, until anything has to wait.
 //! - The requests of a connection wait one at a time, so connections take turns.
 //! - A stream is reset only while memory is short, and only if the socket is not what delays it.
 
@@ -10,7 +11,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use http2::Connection;
 
@@ -24,6 +25,10 @@ pub(super) const BUFFER_BYTES: usize = 16 * 1024;
 const REQUEST_COPIES: u64 = 2;
 /// The window for a body that is not gRPC, which its service limits. Go's HTTP server has the same.
 const BODY_WINDOW_BYTES: u32 = 1 << 20;
+/// Enough for a request of the default size.
+const EXTRA_WINDOW_BYTES: u32 = 2 << 20;
+/// How long after its last large request a client keeps that window.
+const TRUSTED_TIME: Duration = Duration::from_secs(60);
 
 pub(super) struct ConnectionMemory {
     memory: Arc<Memory>,
@@ -32,6 +37,8 @@ pub(super) struct ConnectionMemory {
     held: VecDeque<HeldRequest>,
     granted: Vec<GrantedRequest>,
     last_grant: Instant,
+    /// Set while the windows are wider.
+    trust: Option<Charge>,
     output: Charge,
     next_check: Option<Instant>,
 }
@@ -62,6 +69,7 @@ impl ConnectionMemory {
             held: VecDeque::new(),
             granted: Vec::new(),
             last_grant: Instant::now(),
+            trust: None,
             next_check: None,
         }
     }
@@ -116,6 +124,21 @@ impl ConnectionMemory {
             self.granted.push(GrantedRequest { stream, bytes, _grant });
             self.held.pop_front();
             self.last_grant = Instant::now();
+            if self.trust.is_none()
+                && let Some(trust) = self.memory.trust_sender()
+            {
+                self.trust = Some(trust);
+                http.set_extra_window(EXTRA_WINDOW_BYTES);
+            }
+        }
+        if !self.held.is_empty() {
+            self.distrust(http);
+        }
+    }
+
+    fn distrust(&mut self, http: &mut Connection) {
+        if self.trust.take().is_some() {
+            http.set_extra_window(0);
         }
     }
 
@@ -138,7 +161,7 @@ impl ConnectionMemory {
 
     /// When [`ConnectionMemory::stalled_streams`] has to be called.
     pub fn deadline(&mut self, http: &Connection) -> Option<Instant> {
-        if self.next_check.is_none() && (http.has_shut_windows() || !self.granted.is_empty()) {
+        if self.next_check.is_none() && (http.has_shut_windows() || !self.granted.is_empty() || self.trust.is_some()) {
             self.next_check = Some(Instant::now() + STALL_CHECK_INTERVAL);
         }
         self.next_check
@@ -146,8 +169,15 @@ impl ConnectionMemory {
 
     /// The streams to reset: their client takes no response, or has stopped in the middle of a large request.
     pub fn stalled_streams(&mut self, now: Instant, last_input: Instant, http: &mut Connection) -> Vec<u32> {
+        if self.next_check.take_if(|due| *due <= now).is_none() {
+            return Vec::new();
+        }
+        if self.memory.account.is_short() || now >= self.last_grant + TRUSTED_TIME {
+            self.distrust(http);
+        }
+
         // On a slow link, the client cannot open a window for data that is still in our buffers.
-        if self.next_check.take_if(|due| *due <= now).is_none() || self.output.bytes() > 0 {
+        if self.output.bytes() > 0 {
             return Vec::new();
         }
         let mut stalled = http.check_windows(STALLED_CHECKS);

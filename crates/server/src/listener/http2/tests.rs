@@ -234,4 +234,9 @@ async fn a_large_request_gets_its_window_once_there_is_room() {
     drop(others);
     while client.read().await.0 != WINDOW_UPDATE {}
     assert!(memory.account.used() >= 2 << 20);
+
+    // Its next request needs no consent, until something waits.
+    assert_eq!(client.read().await, (SETTINGS, 0));
+    let _waiting = memory.account.wait();
+    while client.read().await != (SETTINGS, 0) {}
 }
