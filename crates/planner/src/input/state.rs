@@ -111,6 +111,16 @@ pub struct LastWrite {
 }
 
 impl LeftVolumes {
+    /// Whether the newest volume has recorded this revision of this cluster as the last one that a client could write.
+    pub(crate) fn newest_ends_at(&self, cluster_id: ClusterId, revision: i64) -> bool {
+        let last_write = LastWrite {
+            revision,
+            is_final: true,
+        };
+        let newest = self.contents.first();
+        newest.is_some_and(|content| content.cluster_id == Some(cluster_id) && content.last_write == Some(last_write))
+    }
+
     /// Describes the writes that these volumes may have beyond a revision of a cluster.
     pub(crate) fn later_writes(&self, cluster_id: ClusterId, revision: i64) -> Option<String> {
         let known = |content: &LeftContent| Some(content.last_write?.revision).filter(|last| *last > revision);
@@ -693,5 +703,28 @@ mod tests {
         let serves = next(&starting, view(HealthStatus::Healthy, 3));
         assert_eq!(serves.since, Timestamp(3));
         assert_eq!(next(&serves, view(HealthStatus::Unknown, 4)).since, Timestamp(4));
+    }
+
+    #[test]
+    fn restore_is_complete_only_at_a_final_revision_of_its_cluster() {
+        let (own, other) = (ClusterId(1), ClusterId(2));
+        let left = |cluster_id, is_final| LeftVolumes {
+            names: vec!["a".to_owned()],
+            is_first_newest: true,
+            contents: vec![LeftContent {
+                volume: "a".to_owned(),
+                cluster_id: Some(cluster_id),
+                last_write: Some(LastWrite { revision: 9, is_final }),
+            }],
+        };
+        let judge = |left: LeftVolumes, revision| {
+            let lacks_writes = left.later_writes(own, revision).is_some();
+            (left.newest_ends_at(own, revision), lacks_writes)
+        };
+
+        assert_eq!(judge(left(own, true), 9), (true, false));
+        assert_eq!(judge(left(own, true), 8), (false, true));
+        assert_eq!(judge(left(own, false), 9), (false, true));
+        assert_eq!(judge(left(other, true), 9), (false, false));
     }
 }

@@ -655,18 +655,27 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
     let volumes = &view.state.predecessor.volumes;
     let restored = view.state.journal.provenance.as_ref().and_then(|restored| {
         let id = crate::ClusterId::parse(restored.cluster_id.as_deref()?)?;
-        volumes.later_writes(id, restored.revision)
+        Some((id, restored.revision))
     });
-    let message = || match &restored {
-        Some(later) => format!(
-            "{later}. Keep them until you have those writes, or delete this EtcdCluster and create it again. {}",
-            UseVolumes(volumes)
-        ),
-        None => format!(
+    let message = || {
+        if let Some(later) = restored.and_then(|(id, revision)| volumes.later_writes(id, revision)) {
+            return format!(
+                "{later}. Keep them until you have those writes, or delete this EtcdCluster and create it again. {}",
+                UseVolumes(volumes)
+            );
+        }
+        if restored.is_some_and(|(id, revision)| volumes.newest_ends_at(id, revision)) {
+            return format!(
+                "an earlier cluster of this name left the volumes {}. This one was restored up to its last write, and \
+                 does not use them: delete them when you no longer need them",
+                volumes.names.join(", ")
+            );
+        }
+        format!(
             "an earlier cluster of this name left volumes that this one does not use: delete them, or this \
              EtcdCluster and create it again. {}",
             UseVolumes(volumes)
-        ),
+        )
     };
     (!volumes.names.is_empty()).then(|| {
         Draft::new(
