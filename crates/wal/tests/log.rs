@@ -370,7 +370,13 @@ fn recreates_last_segment_without_header() {
     let len = fs::metadata(last).unwrap().len() as usize;
     fs::write(last, vec![0; len]).unwrap();
     let (mut wal, before) = Wal::open_or_repair(&RealDisk, dir.path(), &start()).unwrap();
-    let next = before.entries.last().map_or(1, |entry| entry.index + 1);
+    // A segment is named after its first index. The earlier segments keep all their entries.
+    let name = last.file_stem().unwrap().to_str().unwrap();
+    let next = u64::from_str_radix(name.split_once('-').unwrap().1, 16).unwrap();
+    let kept: Vec<u64> = before.entries.iter().map(|entry| entry.index).collect();
+    assert!(next > 1);
+    assert_eq!(kept, Vec::from_iter(1..next));
+
     wal.save(&before.hard_state, &[entry(next, 9, 10)]).unwrap();
     drop(wal);
     let after = wal::read(&RealDisk, dir.path(), &start()).unwrap();
