@@ -51,9 +51,6 @@ pub use state::{Pending, Previous, Requested, UpdateCause, Updates};
 pub use trial::{Trial, Tried};
 use urgency::Urgency;
 
-/// Its name in earlier releases.
-pub use self::UpdateCause as Cause;
-
 /// A member that has been unhealthy for this long is not just restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
 
