@@ -169,7 +169,7 @@ impl Bucket {
             // The transport detects stalls. The SDK's own limits would end slow transfers.
             .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
             .identity_cache(IdentityCache::lazy().load_timeout(STALL_TIMEOUT).build())
-            // Servers other than AWS do not support the checksums introduced in 2025; the manifest contains our own.
+            // Some servers other than AWS lack the checksums introduced in 2025; the manifest contains our own.
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired);
         if let Some(endpoint) = &location.endpoint {

@@ -114,8 +114,8 @@ pub struct ProbationRecord {
 
 impl From<Updates> for UpdatesRecord {
     fn from(updates: Updates) -> Self {
-        // Earlier releases do not read `settings`, so the target and the settings before it are also stored in the
-        // fields that they know.
+        // A reader that cannot decode `settings` falls back to the other fields, so they also have the target and the
+        // settings before it.
         let target = updates.target().clone();
         let being_replaced = Some(&updates.working).filter(|working| **working != target);
         let before = being_replaced.or(updates.previous.as_ref().map(|previous| &previous.settings));

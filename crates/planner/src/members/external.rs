@@ -44,7 +44,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         .unwrap_or(Next::Settled)
 }
 
-/// Without a quorum, only the owner can do something.
+/// Reports what only the owner can repair: members of different clusters, even with a quorum, or a lost quorum.
 fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let mut found: Vec<(String, crate::ClusterId)> = Vec::new();
     for (name, report) in view

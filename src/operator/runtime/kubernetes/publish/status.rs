@@ -241,7 +241,8 @@ impl Published {
         status.journal = None;
 
         let summary = Summary::of(&status);
-        // An idle cluster must cost no writes, so values that always change are published at a low rate.
+        // An idle cluster must cost no writes. So new timestamps alone are never published, and changing progress
+        // values only once in `PROGRESS_INTERVAL`.
         if let Some(last) = &self.last
             && !mutant::planted(Bug::WriteUnchangedStatus)
         {
