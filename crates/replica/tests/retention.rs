@@ -19,6 +19,8 @@ fn cluster(configure: fn(&mut Config)) -> (World, u64, u64) {
     let leader = world.elect();
     let behind = world.ids().into_iter().find(|id| *id != leader).unwrap();
     world.must_put(leader, "k", "seen by all");
+    // The leader keeps entries only for followers that have responded to its heartbeats.
+    world.ticks(2);
     world.cut.insert(behind);
     (world, leader, behind)
 }
