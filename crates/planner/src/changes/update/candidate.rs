@@ -221,18 +221,18 @@ impl Candidate {
         self.attempt.failure.is_some()
     }
 
-    /// Widens or fails the candidate according to this observation.
-    pub(super) fn judge(&mut self, view: &ClusterView<'_>, working: &MemberSettings) {
+    /// Records the scope and the crashes that this observation shows, and returns how the candidate has failed.
+    pub(super) fn judge(&mut self, view: &ClusterView<'_>, working: &MemberSettings) -> Option<CandidateFailure> {
         self.scope = self.scope.max(self.needed_scope(view, working));
         if mutant::planted(Bug::NeverGoBack) {
-            return;
+            return None;
         }
 
         let members: Vec<&Member> = listed_members(view)
             .filter(|member| !self.keeps(view, member))
             .collect();
         let crashed = self.attempt.note_crashes(view, &self.settings, &members);
-        self.attempt.failure = crashed.or_else(|| members.iter().find_map(|member| self.failure_of(view, member)));
+        crashed.or_else(|| members.iter().find_map(|member| self.failure_of(view, member)))
     }
 
     /// The starts for which the working settings do not work.

@@ -4,28 +4,72 @@
 
 use mutant::Bug;
 
-use super::{Scope, Updates, serves, voters};
+use super::{Candidate, Scope, Updates, serves, voters};
 use crate::input::settings::MemberSettings;
 use crate::input::state::{Member, Scheduling};
 use crate::input::view::ClusterView;
 use crate::report::reason::ReplacementCause;
 
+/// The situation in which a member starts during a rollout.
+enum Start {
+    /// The spec excludes the node that has this voter's volume. It starts there until it is replaced, because the quorum
+    /// may depend on it.
+    OnExcludedNode,
+    /// It has the candidate, or has joined with it, so that the working settings may not reach its volume.
+    WithCandidate,
+    Learner,
+    Other,
+}
+
+impl Start {
+    fn of(view: &ClusterView<'_>, candidate: &Candidate, member: &Member) -> Start {
+        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
+        let has_joined = candidate.given_to.contains(&member.name) && member.volume.created > candidate.attempt.since;
+
+        if !is_learner && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded {
+            Start::OnExcludedNode
+        } else if member.has(&candidate.settings) || has_joined {
+            Start::WithCandidate
+        } else if is_learner {
+            Start::Learner
+        } else {
+            Start::Other
+        }
+    }
+}
+
 impl Updates {
+    /// The settings for the next start of `member`.
+    pub(crate) fn settings_for(&self, view: &ClusterView<'_>, member: &Member) -> &MemberSettings {
+        // Admission may refuse a pod with either settings, so every fourth attempt uses those that are not the default.
+        let refusal = view.state.journal.start_failure(&member.name);
+        let tries_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
+
+        self.candidate_if(|candidate| match Start::of(view, candidate, member) {
+            Start::OnExcludedNode => false,
+            Start::WithCandidate => true,
+            Start::Learner if candidate.scope >= Scope::NewMembers || replaces_for_edit(view) => true,
+            Start::Learner | Start::Other => self.is_default(view, candidate) != tries_other,
+        })
+    }
+
     /// The settings of jobs, and of members that need nothing else.
     pub(crate) fn default_settings(&self, view: &ClusterView<'_>) -> &MemberSettings {
-        let Some(candidate) = self.active_candidate() else {
-            return &self.working;
-        };
+        self.candidate_if(|candidate| self.is_default(view, candidate))
+    }
+
+    fn candidate_if(&self, is_chosen: impl Fn(&Candidate) -> bool) -> &MemberSettings {
+        let chosen = self.active_candidate().filter(|candidate| is_chosen(candidate));
+        chosen.map_or(&self.working, |candidate| &candidate.settings)
+    }
+
+    fn is_default(&self, view: &ClusterView<'_>, candidate: &Candidate) -> bool {
         // etcd finishes a change of the minor version only if no member returns to the previous one.
         let changes_version = candidate.settings.program.minor_version() != self.working.program.minor_version()
             && voters(view).any(|member| member.has(&candidate.settings) && serves(member));
         // With `OnDelete`, deleting a pod is the way to apply an edit.
         let is_default = candidate.scope == Scope::Everything || !view.spec.update.rolling || changes_version;
-        if is_default || mutant::planted(Bug::StartLostPodsWithCandidate) {
-            &candidate.settings
-        } else {
-            &self.working
-        }
+        is_default || mutant::planted(Bug::StartLostPodsWithCandidate)
     }
 
     /// The settings with the quota of the candidate, if that is higher and the member has had it. Its data may have
@@ -40,48 +84,14 @@ impl Updates {
             None => settings.clone(),
         }
     }
+}
 
-    /// Chooses between the working settings and the candidate for the next start of `member`.
-    pub(crate) fn settings_for(&self, view: &ClusterView<'_>, member: &Member) -> &MemberSettings {
-        let Some(candidate) = self.active_candidate() else {
-            return &self.working;
-        };
-        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
-        // The spec excludes the node that has this voter's volume. It starts there with the working settings until it
-        // is replaced, because the quorum may depend on it.
-        if !is_learner && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded {
-            return &self.working;
-        }
-
-        let was_given = candidate.given_to.contains(&member.name);
-        // A member that has joined with the candidate may have a volume that the working settings cannot reach.
-        let keeps_candidate =
-            member.has(&candidate.settings) || (was_given && member.volume.created > candidate.attempt.since);
-        // A replacement that the edit itself needs takes the place of a restart.
-        let is_for_edit = view.replacements.current.as_ref().is_some_and(|record| {
-            matches!(
-                record.cause,
-                ReplacementCause::VolumeTooSmall
-                    | ReplacementCause::OtherStorageClass
-                    | ReplacementCause::NodeExcluded(_)
-                    | ReplacementCause::ZoneExcluded(_)
-            )
-        });
-        // The scope includes new members once the working settings have failed to start one, or if every start uses the
-        // candidate.
-        let joins_with_candidate = is_learner && (is_for_edit || candidate.scope >= Scope::NewMembers);
-        if keeps_candidate || joins_with_candidate {
-            return &candidate.settings;
-        }
-
-        // Kubernetes admission may refuse a pod with the working settings or with the candidate, so every fourth
-        // attempt to create the pod uses the settings that are not the default.
-        let refusal = view.state.journal.start_failure(&member.name);
-        let uses_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
-        match self.default_settings(view) {
-            default if !uses_other => default,
-            default if *default == self.working => &candidate.settings,
-            _ => &self.working,
-        }
-    }
+/// Whether the edit itself needs the current replacement, which then takes the place of a restart.
+fn replaces_for_edit(view: &ClusterView<'_>) -> bool {
+    use ReplacementCause::{NodeExcluded, OtherStorageClass, VolumeTooSmall, ZoneExcluded};
+    let cause = view.replacements.current.as_ref().map(|record| &record.cause);
+    matches!(
+        cause,
+        Some(VolumeTooSmall | OtherStorageClass | NodeExcluded(_) | ZoneExcluded(_))
+    )
 }

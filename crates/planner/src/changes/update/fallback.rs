@@ -1,12 +1,6 @@
 //! Judges the return to the working settings by its outcome, and retries a candidate that has failed. Settings that
 //! have worked can stop working: data outgrows a limit, and images and nodes disappear.
 //!
-//! Terms:
-//! - A swap is a return to the candidate because the working settings have failed too.
-//! - A failure is `Confirmed` if the member that crashed with the candidate serves with the working settings again.
-//! - A candidate's `scope` is which starts use it: the rollout's restarts, also new members, or all starts and jobs.
-//! - A candidate has an `origin` if it comes from an operator upgrade, and none if it is a user's edit.
-//!
 //! Invariants:
 //! - One member goes back at a time.
 //! - The fallback ends when a member fails with the working settings too. If both keep failing, they take turns, and
@@ -15,10 +9,10 @@
 
 use core::time::Duration;
 
+use super::admission::closed_window;
 use super::candidate::{STARTS_MAX, is_unplaced};
 use super::{
-    Attempt, Candidate, CandidateFailure, Evidence, Scope, awaits_its_node, closed_window, listed_members, serves,
-    urgency, voters,
+    Candidate, CandidateFailure, Evidence, Scope, Transition, awaits_its_node, listed_members, serves, urgency, voters,
 };
 use crate::input::settings::MemberSettings;
 use crate::input::state::{Data, Member, Process};
@@ -33,39 +27,29 @@ pub(super) const RETURN_TIME: Duration = Duration::from_secs(45);
 const RUNNING_TIME: Duration = Duration::from_secs(10);
 
 impl Candidate {
-    /// Makes a failed candidate active again if the working settings do no better, or if a retry is due, the
-    /// maintenance window is open and all voters serve.
-    pub(super) fn judge_fallback(&mut self, view: &ClusterView<'_>, working: &MemberSettings) {
-        let Some(mut failure) = self.attempt.failure.clone() else {
-            return;
-        };
+    /// Returns to a failed candidate if the working settings do no better, or if a retry is due, the maintenance window
+    /// is open and all voters serve.
+    pub(super) fn judge_fallback(
+        &mut self,
+        view: &ClusterView<'_>,
+        working: &MemberSettings,
+    ) -> Option<Transition<'static>> {
+        let failure = self.attempt.failure.as_mut()?;
         let has_recovered = view
             .member(&failure.member)
             .is_some_and(|member| member.has(working) && serves(member));
         if failure.evidence == Evidence::Crash && has_recovered {
             failure.evidence = Evidence::Confirmed;
-            self.attempt.failure = Some(failure.clone());
         }
 
-        let is_due = self
-            .retry_at(view)
-            .is_some_and(|at| view.now >= at && closed_window(view, at).is_none());
-        // Both branches clear the failure, which makes the candidate active again: a swap because the working settings
-        // fail too, and a retry because the failure may have had another cause.
-        if listed_members(view).any(|member| self.does_no_better(view, member, working, &failure)) {
-            self.swaps += 1;
-            self.scope = if view.quorate {
-                self.needed_scope(view, working)
-            } else {
-                Scope::Everything
-            };
-            self.attempt = Attempt::new(view.now);
-        } else if is_due && view.quorate && voters(view).all(serves) {
-            (self.retries, self.swaps, self.scope) = (self.retries + 1, 0, Scope::Restarts);
-            // The earlier crashes still count, so that one more fails the retry.
-            (self.attempt.since, self.attempt.failure) = (view.now, None);
-            self.attempt.lost_pods.clear();
+        let failure = self.attempt.failure.as_ref()?;
+        if listed_members(view).any(|member| self.does_no_better(view, member, working, failure)) {
+            let needed = view.quorate.then(|| self.needed_scope(view, working));
+            return Some(Transition::Swap(needed.unwrap_or(Scope::Everything)));
         }
+        let at = self.retry_at(view)?;
+        let is_due = view.now >= at && closed_window(view, at).is_none();
+        (is_due && view.quorate && voters(view).all(serves)).then_some(Transition::Retry)
     }
 
     /// Whether a member fails with the working settings, for a reason that other settings could remove.

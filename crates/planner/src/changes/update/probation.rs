@@ -1,7 +1,7 @@
 //! Watches a cluster after a change of the operator, to learn whether the change is safe for other clusters.
 //!
-//! This watch is the probation. The change is proven once all voters have stayed healthy with it for the soak time. A
-//! `template` is the hash of member settings.
+//! This watch is the probation. It begins with the trial. The change is proven once all voters have stayed healthy
+//! with it for the soak time. If it fails, it is halted: other clusters do not start it.
 //!
 //! Invariants:
 //! - Only a member with the new settings can fail the change. A node that is lost or reboots only delays the result.
@@ -11,7 +11,7 @@
 use crate::prelude::*;
 use core::time::Duration;
 
-use super::{CandidateFailure, Operator, Updates, is_complete, voters};
+use super::{CandidateFailure, Operator, Transition, Updates, is_complete, voters};
 use crate::Timestamp;
 use crate::changes::fleet::RolloutPhase;
 use crate::input::state::{Crash, Member, Process};
@@ -127,20 +127,18 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         .difference
         .as_ref()
         .filter(|found| found.since > probation.since);
-    let mut failure = updated.find_map(|member| probation.crash_of(view, member));
+    let crash = updated.find_map(|member| probation.crash_of(view, member));
+
     // The candidate and the probation share a failure, so that members return to the working settings and other
     // clusters halt. If that return has already done no better (`swaps > 0`), the same crash must not fail the
     // candidate again.
-    if let Some(candidate) = &mut updates.candidate
-        && candidate.settings.template == probation.template
-        && (candidate.swaps == 0 || candidate.has_failed())
-    {
-        failure = candidate.attempt.failure.take().or(failure);
-        candidate.attempt.failure.clone_from(&failure);
-    }
-
-    let failure = failure
-        .map(|failure| failure.why)
+    let candidate = updates.candidate.as_ref();
+    let candidate = candidate.filter(|candidate| candidate.settings.template == probation.template);
+    let fails_candidate = candidate.is_some_and(|candidate| candidate.swaps == 0 && !candidate.has_failed());
+    let failure = candidate
+        .and_then(|candidate| candidate.attempt.failure.as_ref())
+        .or(crash.as_ref())
+        .map(|failure| failure.why.clone())
         .or(differs.map(|_| "its members have different data".to_owned()));
     if let Some(why) = failure
         && probation.failure().is_none()
@@ -159,5 +157,8 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     if probation.verdict != Verdict::Proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
         probation.verdict = Verdict::Proven;
         probation.since = view.now;
+    }
+    if let Some(crash) = crash.filter(|_| fails_candidate) {
+        updates.apply(view, Transition::Fail(crash));
     }
 }

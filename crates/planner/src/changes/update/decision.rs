@@ -1,0 +1,219 @@
+//! What the state of the updates means for the deciders, the status and other clusters. Nothing here changes that state.
+
+use core::time::Duration;
+
+use super::admission::Progress;
+use super::{Candidate, Change, Hold, Probation, Updates, is_active, is_complete, is_managed, voters};
+use crate::Next;
+use crate::changes::fleet::{RolloutPhase, RolloutStatus};
+use crate::input::settings::MemberSettings;
+use crate::input::state::Member;
+use crate::input::view::ClusterView;
+use crate::prelude::*;
+use crate::report::reason::Reason;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Decision {
+    pub updates: Option<Updates>,
+    /// The candidate restarts no member, because a later edit waits or the window is closed.
+    is_suspended: bool,
+    /// The edit that some voter lacks.
+    pub unapplied: Option<UnappliedEdit>,
+    /// The target has the pod template of the spec, by which nodes are observed.
+    pub has_requested_placement: bool,
+    pub hold: Option<Hold>,
+    /// The cluster is as ready as its spec demands, although an update is pending.
+    pub is_deferred: bool,
+    /// The settings for the trial pod.
+    pub trial: Option<Box<MemberSettings>>,
+    /// What this cluster reports to the others, and how it requests a turn.
+    pub rollout_status: RolloutStatus,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct UnappliedEdit {
+    pub fields: String,
+    /// A member admits clients that the edit refuses.
+    pub admits_other_clients: bool,
+}
+
+impl Decision {
+    /// For a cluster whose members get the spec as it is.
+    pub(super) fn immediate() -> Decision {
+        Decision {
+            has_requested_placement: true,
+            ..Decision::default()
+        }
+    }
+
+    pub(super) fn new(view: &ClusterView<'_>, updates: Updates, change: &Change, progress: Progress) -> Decision {
+        let (hold, is_deferred) = match &progress {
+            Progress::Queued { hold, is_closed, .. } | Progress::OnTrial { hold, is_closed } => {
+                (Some(hold.clone()), *is_closed || !change.is_user_edit())
+            }
+            Progress::StartedEarly(hold) => (Some(hold.clone()), true),
+            Progress::PassedEarly => (None, true),
+            Progress::Inactive | Progress::Started => (None, false),
+        };
+        let is_suspended = match progress {
+            // No further member is restarted with a candidate that a later edit will replace.
+            Progress::Queued { .. } | Progress::OnTrial { .. } | Progress::PassedEarly => {
+                change.is_user_edit() && updates.active_candidate().is_some()
+            }
+            Progress::StartedEarly(_) => true,
+            Progress::Inactive | Progress::Started => false,
+        };
+
+        let failure = failed_candidate(view, &updates).filter(|_| is_active(view));
+        let is_deferred = is_deferred && failure.is_none();
+        // An idle hold waits for a window or for other clusters, possibly for days, and must not hide the failure.
+        let hold = hold.filter(|hold| failure.is_none() || !hold.is_idle()).or(failure);
+
+        Decision {
+            is_suspended,
+            is_deferred,
+            hold: hold.or_else(|| failed_upgrade(&updates).filter(|_| is_active(view))),
+            trial: matches!(progress, Progress::OnTrial { .. }).then(|| Box::new(change.settings.clone())),
+            rollout_status: rollout_status(view, &updates, change, &progress),
+            unapplied: unapplied_edit(view, &updates, change),
+            has_requested_placement: updates.target().pod.template == view.spec.pod.template,
+            updates: Some(updates),
+        }
+    }
+
+    /// Whether members may be restarted with the target settings.
+    pub fn allows_restarts(&self) -> bool {
+        !self.is_suspended
+    }
+
+    /// The candidate, if the member runs with it.
+    pub fn candidate_of(&self, member: &Member) -> Option<&Candidate> {
+        self.updates
+            .as_ref()?
+            .candidate
+            .as_ref()
+            .filter(|candidate| member.has(&candidate.settings))
+    }
+
+    /// Why the settings of the spec have failed.
+    pub fn failure(&self) -> Option<Reason> {
+        self.hold
+            .clone()
+            .filter(|hold| matches!(hold, Hold::Failed { .. } | Hold::Undone { .. }))
+            .map(Reason::UpdateHeld)
+    }
+
+    /// Why the operator's update is halted, as far as this cluster knows.
+    pub fn halt(&self) -> Option<Hold> {
+        let probation = self.updates.as_ref().and_then(|updates| updates.probation.as_ref());
+        if let Some(why) = probation.and_then(Probation::failure)
+            && matches!(self.rollout_status.change, Some((_, RolloutPhase::Failed)))
+        {
+            return Some(Hold::Failed { why: why.to_owned() });
+        }
+        self.hold.clone().filter(|hold| matches!(hold, Hold::Halted { .. }))
+    }
+
+    /// Reports the hold when the cluster has nothing else to do.
+    pub fn wait(&self) -> Option<Next> {
+        let hold = self.hold.clone()?;
+        let needs_action = matches!(hold, Hold::Unusable { .. } | Hold::Failed { .. } | Hold::Undone { .. });
+        let reason = Reason::UpdateHeld(hold);
+        Some(if needs_action {
+            Next::Blocked { reason }
+        } else {
+            Next::Wait {
+                reason,
+                requeue_after: Duration::from_secs(1),
+            }
+        })
+    }
+}
+
+/// Reports a failed candidate while the spec requests its settings, and not after a correction.
+fn failed_candidate(view: &ClusterView<'_>, updates: &Updates) -> Option<Hold> {
+    let failed = updates.failed_candidate()?;
+    let why = failed.attempt.failure.as_ref()?.why.clone();
+    (failed.settings.template == updates.requested.template).then(|| match failed.origin {
+        Some(_) => Hold::Failed { why },
+        None => Hold::Undone {
+            fields: failed.settings.differences(&updates.working),
+            why,
+            retry_at: failed.retry_at(view),
+        },
+    })
+}
+
+/// An operator upgrade can also fail after it has become the working settings.
+fn failed_upgrade(updates: &Updates) -> Option<Hold> {
+    let why = updates.probation_of(&updates.working)?.failure()?.to_owned();
+    updates.candidate.is_none().then_some(Hold::Failed { why })
+}
+
+fn rollout_status(view: &ClusterView<'_>, updates: &Updates, change: &Change, progress: &Progress) -> RolloutStatus {
+    let mut status = RolloutStatus::default();
+    if !is_active(view) {
+        // Hibernation does not end a halt.
+        let operator = view.state.operator.as_ref().filter(|_| is_managed(view));
+        let halting = updates.probation.as_ref().filter(|probation| {
+            probation.failure().is_some() && operator.is_some_and(|operator| probation.is_current(operator))
+        });
+        status.change = halting.map(|probation| (probation.origin.clone(), RolloutPhase::Failed));
+        return status;
+    }
+
+    // Only a few clusters may restart at once. A rollout that is overdue or has failed gives up its place.
+    let is_recent = view.now.since(updates.started_at) < view.spec.progress_deadline;
+    let is_rolling = updates.failed_candidate().is_none() && view.spec.update.rolling && !is_complete(view, updates);
+    let trial = match progress {
+        Progress::OnTrial { hold, .. } => Some(hold),
+        _ => None,
+    };
+    status.is_restarting = matches!(trial, Some(Hold::Trying { .. })) || (is_recent && is_rolling);
+    status.stage = view.spec.update.stage;
+    status.is_tolerant = view.voters().count() > 2;
+
+    // `has_edit` and `change` request a turn. While the window is closed, a turn would go unused and be withheld from
+    // other clusters. `Later` is never granted one, but an edit or a `Follower` could be, so they request none.
+    if let Progress::Queued { phase, is_closed, .. } = *progress {
+        status.has_edit = change.is_user_edit() && !is_closed;
+        let origin = change.origin.clone();
+        let can_use_turn = phase != RolloutPhase::Follower || !is_closed;
+        status.change = origin.filter(|_| can_use_turn).map(|origin| (origin, phase));
+    }
+
+    if let Some(probation) = &updates.probation {
+        // A cluster whose trial pod cannot run proves nothing. As `Exposed`, it would keep another one from starting.
+        let is_obstructed = matches!(trial, Some(Hold::Unusable { .. }));
+        let phase = probation.phase(view);
+        let phase = phase.filter(|phase| *phase == RolloutPhase::Failed || !is_obstructed);
+        // A failure halts other clusters, so it is reported even in place of a later change that waits for its turn.
+        if status.change.is_none() || phase == Some(RolloutPhase::Failed) {
+            status.change = phase.map(|phase| (probation.origin.clone(), phase));
+        }
+    }
+    status
+}
+
+fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> Option<UnappliedEdit> {
+    let is_waiting = change.is_user_edit() && !change.has_started(updates);
+    let edit = if is_waiting {
+        &change.settings
+    } else {
+        updates.started()
+    };
+    let is_edit = is_waiting || updates.candidate.as_ref().is_some_and(|started| started.is_user_edit());
+    let fields = match edit.differences(&updates.working) {
+        fields if is_edit && !fields.is_empty() => fields,
+        // After a revert, nothing else is known about the settings that are being replaced.
+        _ if updates.has_mixed_access => "tls.client.clientCertAuth".to_owned(),
+        _ => return None,
+    };
+
+    let lacks_it = |member: &Member| member.may_run() && !member.has(edit);
+    let admits_other_clients = updates.may_admit_more_than(edit);
+    voters(view).any(lacks_it).then_some(UnappliedEdit {
+        fields,
+        admits_other_clients,
+    })
+}
