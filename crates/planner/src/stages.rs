@@ -37,6 +37,7 @@ fn run_members(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     rollout::restart_stuck_member(view)
         .or_else(|| bootstrap::decide(view, journal))
         .or_else(|| processes::start(view, journal))
+        .or_else(|| processes::check_lost_data(view, journal))
         .or_else(|| rollout::expand_volumes(view, journal))
 }
 

@@ -267,8 +267,11 @@ async fn start_member<R: MemberRuntime>(runtime: &mut R, member: &MemberRef, sta
         }
         StartMode::Resume | StartMode::Fenced | StartMode::New { .. } | StartMode::Join { .. } => {}
     }
-    state.started = true;
+
+    // Only a response of the member shows that lost data has returned.
+    let was_lost = state.lost;
     state.invalidate_content();
+    (state.started, state.lost) = (true, was_lost);
     runtime.start_member(&member.name, start, state).await
 }
 

@@ -4,7 +4,7 @@
 //! Invariants:
 //! 1. `started` is stored before the first process can write to the volume.
 //! 2. Facts about the content (`copied`, `log`, `refused`, `salvage`, `lost`, `stopped`, `last_write`) are cleared
-//!    before the content can change.
+//!    before the content can change. A start keeps `lost`, because a member that resumes without data writes nothing.
 //! 3. The JSON form is released: fields are added with a default and never renamed.
 
 use crate::planner::backup::{Fingerprint, Provenance};

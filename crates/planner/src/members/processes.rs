@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - A process that exits with its data intact is restarted; its membership never changes because of that.
-//! - No process is started on foreign, corrupt or lost data, or for a member that was removed from the cluster.
+//! - No process is started on foreign or corrupt data, or for a member that was removed from the cluster. One is started
+//!   on lost data only to check whether the last copy has returned.
 
 use crate::prelude::*;
 use core::time::Duration;
@@ -70,9 +71,14 @@ pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMo
 
     // A process that has lost its files and does not respond cannot recover; while it runs, it only hides the loss.
     // One that keeps exiting holds room on its node and in a quota, which a voter may need to restore the quorum.
-    let lacks_node = view.voter_members().any(|member| member.awaits_node_since().is_some());
+    let is_checking = checks_lost_data(view);
+    let lacks_node = !is_checking && view.voter_members().any(|member| member.awaits_node_since().is_some());
     let needs_room = !view.quorate && (lacks_node || journal.shortage() == Some(Shortage::PodQuota));
     let is_in_the_way = |m: &Member| match m.process {
+        // It may be opening data that has returned.
+        Process::Running { since } if is_checking => {
+            view.now.since(m.last_start_progress(since)) >= view.spec.repair.after
+        }
         Process::Running { .. } => true,
         Process::Exited { .. } => needs_room,
         _ => false,
@@ -102,6 +108,36 @@ pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMo
     };
     let reason = down_reason(member);
     Some(Next::Take { step, reason })
+}
+
+/// Whether no voter has data, and only a running pod can show that a volume was merely missing for a while. The local
+/// runtime looks at the directories instead.
+fn checks_lost_data(view: &ClusterView<'_>) -> bool {
+    let has_data = |member: &Member| matches!(member.data, Data::Present | Data::Unknown);
+    view.state.operator.is_some() && !view.quorate && !view.voter_members().any(has_data)
+}
+
+/// Gives a voter with lost data a pod again, if it may have the last copy. The member only resumes, so it exits without
+/// writing if its volume is still empty.
+pub(crate) fn check_lost_data(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+    if !checks_lost_data(view) || journal.recovery.is_some() || journal.shortage() == Some(Shortage::PodQuota) {
+        return None;
+    }
+
+    let is_unchecked = |member: &&Member| {
+        let can_run = !member.volume.is_marked_for_deletion() && member.node.state == NodeState::Ready;
+        member.data == Data::Lost && member.process == Process::Absent && can_run
+    };
+    view.voter_members().filter(is_unchecked).find_map(|member| {
+        let step = Step::StartMember {
+            member: view.member_ref(member),
+            start: StartMode::Resume,
+        };
+        // A refused pod must not delay the plan for a restore.
+        let is_due = failure_backoff(&step, journal, view.now).is_none();
+        let reason = down_reason(member);
+        is_due.then_some(Next::Take { step, reason })
+    })
 }
 
 /// Retries a failed start when there is nothing else to do, so that the error is reported.
