@@ -179,7 +179,7 @@ pub trait MemberRuntime: Runtime {
     fn revoke_credentials(&mut self, token: &str) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Refuses when there is evidence that a running member could not be started again.
-    fn check_restart(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
+    fn check_restart(&mut self, member: &str, start: &StartMode) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Refuses when the recorded volume is not there any more, or is being deleted.
     fn check_volume(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;

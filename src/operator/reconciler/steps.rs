@@ -47,7 +47,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             volume(runtime, member)?;
             runtime.check_volume(&member.name).await?;
             runtime.check_program().await?;
-            runtime.check_restart(&member.name).await?;
+            runtime.check_restart(&member.name, &StartMode::Fenced).await?;
             runtime.stop_member(&member.name).await?;
             start_member(runtime, member, &StartMode::Fenced).await
         }
@@ -72,7 +72,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
 
             // A forced restart must end the process, so a resize cannot take its place.
             if *is_forced {
-                runtime.check_restart(&member.name).await?;
+                runtime.check_restart(&member.name, &StartMode::Resume).await?;
             } else if runtime.resize_in_place(&member.name).await? {
                 return Ok(());
             }

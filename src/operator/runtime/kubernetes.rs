@@ -458,12 +458,12 @@ impl MemberRuntime for KubernetesRuntime {
         Ok(self.credentials().revoke(token).await?)
     }
 
-    async fn check_restart(&mut self, member: &str) -> Result<(), Error> {
+    async fn check_restart(&mut self, member: &str, start: &StartMode) -> Result<(), Error> {
         let mut preflight = Preflight {
             observer: &mut self.observer,
             writer: &self.writer,
         };
-        Ok(preflight.check_successor(member).await?)
+        Ok(preflight.check_successor(member, start).await?)
     }
 
     async fn check_volume(&mut self, member: &str) -> Result<(), Error> {

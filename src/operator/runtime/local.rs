@@ -330,7 +330,7 @@ impl MemberRuntime for LocalRuntime {
     }
 
     /// A process needs only its binary, which [`MemberRuntime::check_program`] checks.
-    async fn check_restart(&mut self, _member: &str) -> Result<(), Error> {
+    async fn check_restart(&mut self, _member: &str, _start: &StartMode) -> Result<(), Error> {
         Ok(())
     }
 

@@ -111,14 +111,15 @@ pub struct LastWrite {
 }
 
 impl LeftVolumes {
-    /// Whether the newest volume has recorded this revision of this cluster as the last one that a client could write.
-    pub(crate) fn newest_ends_at(&self, cluster_id: ClusterId, revision: i64) -> bool {
-        let last_write = LastWrite {
-            revision,
-            is_final: true,
-        };
-        let newest = self.contents.first();
-        newest.is_some_and(|content| content.cluster_id == Some(cluster_id) && content.last_write == Some(last_write))
+    /// Whether this revision of a cluster includes the last write that the newest volume has recorded. Leases that
+    /// expire after that write add further revisions.
+    pub(crate) fn newest_ends_by(&self, cluster_id: ClusterId, revision: i64) -> bool {
+        let newest = self
+            .contents
+            .first()
+            .filter(|content| content.cluster_id == Some(cluster_id));
+        let last_write = newest.and_then(|content| content.last_write);
+        last_write.is_some_and(|last| last.is_final && last.revision <= revision)
     }
 
     /// Describes the writes that these volumes may have beyond a revision of a cluster.
@@ -719,10 +720,11 @@ mod tests {
         };
         let judge = |left: LeftVolumes, revision| {
             let lacks_writes = left.later_writes(own, revision).is_some();
-            (left.newest_ends_at(own, revision), lacks_writes)
+            (left.newest_ends_by(own, revision), lacks_writes)
         };
 
         assert_eq!(judge(left(own, true), 9), (true, false));
+        assert_eq!(judge(left(own, true), 10), (true, false));
         assert_eq!(judge(left(own, true), 8), (false, true));
         assert_eq!(judge(left(own, false), 9), (false, true));
         assert_eq!(judge(left(other, true), 9), (false, false));

@@ -54,6 +54,9 @@ pub(crate) fn reason_not_in_service(view: &ClusterView<'_>) -> Option<Reason> {
     let mut causes: Vec<String> = unready
         .map(|member| format!("node {} is not ready", member.node.name))
         .collect();
+    if members.iter().any(|member| member.is_fenced) {
+        causes.push("the cluster is being deleted".to_owned());
+    }
     causes.extend_from_slice(&view.state.problems);
     Some(Reason::NotInService { causes })
 }

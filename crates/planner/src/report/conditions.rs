@@ -664,7 +664,7 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
                 UseVolumes(volumes)
             );
         }
-        if restored.is_some_and(|(id, revision)| volumes.newest_ends_at(id, revision)) {
+        if restored.is_some_and(|(id, revision)| volumes.newest_ends_by(id, revision)) {
             return format!(
                 "an earlier cluster of this name left the volumes {}. This one was restored up to its last write, and \
                  does not use them: delete them when you no longer need them",

@@ -146,7 +146,7 @@ impl Members<'_> {
         // A resize that failed for the previous pod may be tried again for the new one.
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
 
-        let mut pod = self.observer.render.pod(member, start);
+        let mut pod = self.observer.next_pod(member, start).await?;
         if is_recovered && let Some(spec) = &mut pod.spec {
             let tolerations = self.observer.tolerations_for_recovery(member).await?;
             spec.tolerations.get_or_insert_default().extend(tolerations);

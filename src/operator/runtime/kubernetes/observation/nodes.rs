@@ -14,9 +14,10 @@ use crate::operator::runtime::kubernetes::objects::pods::{creation_time, timesta
 use crate::operator::runtime::kubernetes::objects::scheduling;
 use crate::planner::Timestamp;
 use crate::planner::state::{self, Member, NodeState, Scheduling, Topology};
+use crate::planner::step::StartMode;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::api::core::v1::{
-    Node, NodeCondition, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Toleration,
+    Node, NodeCondition, NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim, Pod, Toleration,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
@@ -160,6 +161,22 @@ impl KubernetesObserver {
         if !desired.disruption_budget || !desired.repair.leaves_cordoned_nodes {
             return Ok(Vec::new());
         }
+        self.tolerations_to_return(member).await
+    }
+
+    /// The next pod of a member. A fenced one may return to a node that was cordoned or tainted since: it runs only
+    /// until the deletion ends, and without it clients could write after the last backup.
+    pub(crate) async fn next_pod(&self, member: &str, start: &StartMode) -> Result<Pod, Failure> {
+        let mut pod = self.render.pod(member, start);
+        if let (StartMode::Fenced, Some(spec)) = (start, &mut pod.spec) {
+            let tolerations = self.tolerations_to_return(member).await?;
+            spec.tolerations.get_or_insert_default().extend(tolerations);
+        }
+        Ok(pod)
+    }
+
+    /// Nothing for a volume that is not bound to a node.
+    async fn tolerations_to_return(&self, member: &str) -> Result<Vec<Toleration>, Failure> {
         let claim = self.api::<PersistentVolumeClaim>().get_opt(member).await?;
         let volume = claim.and_then(|claim| claim.spec?.volume_name);
         let Some(host) = volume.and_then(|name| self.nodes.bindings.get(&name)?.host.clone()) else {

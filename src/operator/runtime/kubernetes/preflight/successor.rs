@@ -41,11 +41,11 @@ pub(crate) struct Preflight<'a> {
 
 impl Preflight<'_> {
     /// Checks that a running pod can be replaced.
-    pub(crate) async fn check_successor(&mut self, member: &str) -> Result<(), Failure> {
+    pub(crate) async fn check_successor(&mut self, member: &str, start: &StartMode) -> Result<(), Failure> {
         let Some(live) = self.observer.find::<Pod>(member).await? else {
             return Ok(());
         };
-        let next = self.observer.render.pod(member, &StartMode::Resume);
+        let next = self.observer.next_pod(member, start).await?;
         let admitted = self.admit_successor(&live, &next).await?;
         self.check_variables(&live, &next).await?;
         self.check_nodes(member, &live, &admitted).await?;
