@@ -19,12 +19,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 
 # The main job: install, create, lose a volume, scale, lose quorum, back up continuously to S3, restore.
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
-SUITES ?= ci simulate-operator simulate-accidents simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
+SUITES ?= ci simulate-operator simulate-accidents simulate-obstacles simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 \
   e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days clients ageing conformance robustness
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
-  help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
+  help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-obstacles simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo quick test lint \
   e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness
 
@@ -104,6 +104,9 @@ simulate-operator: explore ## run the operator simulator: every fault in every s
 
 simulate-accidents: explore ## run the operator simulator with combined accidents and little room (SEEDS=2000, SEED=)
 	target/explore/simulate-operator --accidents --from $(FIRST_SEED) --seeds $(SEEDS)
+
+simulate-obstacles: explore ## run the operator simulator with an obstacle that does not end, and an unrelated need (SEEDS=2000, SEED=)
+	target/explore/simulate-operator --obstacles --from $(FIRST_SEED) --seeds $(SEEDS)
 
 simulate-updates: ## run the operator simulator with old settings that stop working, beside an operator without a fallback (SEEDS=2000, SEED=)
 	cargo run --profile simulate -p simulator-operator --features mutants --target-dir target/mutants -- \

@@ -37,7 +37,6 @@ use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
-use crate::planner::journal::Shortage;
 use crate::planner::state::AlarmKind;
 use crate::planner::step::{CreateMode, RestoreData};
 use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Plan, Reason, Step, forecast, plan};
@@ -104,6 +103,7 @@ pub struct Memory {
     credentials: credentials::CredentialTracker,
     /// Crashes of members up to this time are reported.
     crashed: Option<Timestamp>,
+    secrets_fail_since: Option<Timestamp>,
 }
 
 /// The report of what fills a database, emitted once each time it is full.
@@ -148,6 +148,7 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
     complaints.extend(publish(runtime, &observed, &plan).await?);
     let secrets = apply_objects(runtime, memory, &plan, &mut complaints).await;
+    memory.secrets_fail_since = secrets.has_failed().then(|| memory.secrets_fail_since.unwrap_or(now));
     complaints.extend(start_background_tasks(runtime, memory, &plan).await);
     memory.complaints(runtime, complaints).await;
     memory.crashes(runtime, &observed).await;
@@ -156,10 +157,8 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     let requeue = match &plan.next {
         // A Secret could not be applied, so the step would start a member without its certificates or its token key.
         Next::Take { step, .. } if secrets.prevents(step, &observed, now) => {
-            // The step is not executed, so the planner learns of the exceeded quota only from this note.
-            if let Some(error) = secrets.exceeded_quota() {
-                let mut journal = plan.journal.clone();
-                journal.note_shortage(step, Shortage::SecretQuota, error, now);
+            let since = memory.secrets_fail_since.unwrap_or(now);
+            if let Some(journal) = secrets.journal_after(step, &plan.journal, since, now) {
                 runtime.persist(&journal).await?;
             }
             REQUEUE_SETTLED
@@ -464,15 +463,12 @@ fn restores_plain_file(step: &Step) -> bool {
 }
 
 fn out_of_space(next: &Next) -> bool {
-    let mut why = match next {
+    let why = match next {
         Next::Settled => return false,
-        Next::Take { reason: why, .. } | Next::Wait { reason: why, .. } | Next::Blocked { reason: why } => why,
+        Next::Take { reason, .. } | Next::Wait { reason, .. } | Next::Blocked { reason } => reason,
     };
-    while let Reason::StepFailed { goal, .. } | Reason::LeaderFirst { goal, .. } = why {
-        why = goal;
-    }
     matches!(
-        why,
+        why.goal(),
         Reason::NoSpace
             | Reason::NearlyFull { .. }
             | Reason::NoSpaceStillFull { .. }

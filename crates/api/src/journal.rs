@@ -768,7 +768,7 @@ mod tests {
     use super::*;
     use planner::ClusterSpec;
     use planner::spec::Engine;
-    use planner::update::{Pending, Previous, Probation, Requested, UpdateCause, Updates, Verdict};
+    use planner::update::{Pending, Previous, Probation, Requested, Updates, Verdict};
     use planner::verification::{Difference, DifferentKeys, LastComparison};
 
     #[test]
@@ -857,6 +857,7 @@ mod tests {
                 working: planner::MemberSettings::of(&planner::ClusterSpec::new("c", "u", 3)),
                 candidate: None,
                 has_mixed_access: true,
+                deferred_quota: Some(1 << 30),
                 previous: Some(Previous {
                     settings: Default::default(),
                     successor: Default::default(),
@@ -867,7 +868,7 @@ mod tests {
                 requested: Requested {
                     template: "c".into(),
                     release: "r".into(),
-                    cause: UpdateCause::Release,
+                    is_from_release: true,
                 },
                 pending: Pending::Admitted {
                     since: at,

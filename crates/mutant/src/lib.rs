@@ -167,7 +167,10 @@ bugs! {
         NeverGoBack
         CountRoutineWorkAsProgress
         ReportReadyWithDeletedVolumes
-        TakeDryRunErrorAsPermission;
+        TakeDryRunErrorAsPermission
+        WaitHoldsEverything
+        KeepPendingEditInOutage
+        JudgeNodesByTemplate;
 }
 
 impl Bug {

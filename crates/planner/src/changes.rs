@@ -2,7 +2,9 @@
 
 pub mod fleet;
 pub(crate) mod program;
+pub(crate) mod quota;
 pub mod requests;
 pub mod revocation;
 pub(crate) mod rollout;
 pub mod update;
+pub(crate) mod volumes;

@@ -64,7 +64,7 @@ pub use step::{MemberRef, Step};
 
 use alloc::borrow::Cow;
 use alloc::sync::Arc;
-use changes::program;
+use changes::{program, quota};
 use core::fmt;
 use core::time::Duration;
 use data::{recovery, restorable};
@@ -156,6 +156,18 @@ pub enum Next {
 }
 
 impl Next {
+    fn reason(&self) -> Option<&Reason> {
+        match self {
+            Next::Settled => None,
+            Next::Take { reason, .. } | Next::Wait { reason, .. } | Next::Blocked { reason } => Some(reason),
+        }
+    }
+
+    /// Whether it is a step that is not delayed after a failure.
+    fn is_due(&self, view: &view::ClusterView<'_>) -> bool {
+        matches!(self, Next::Take { step, .. } if failure_backoff(step, &view.state.journal, view.now).is_none())
+    }
+
     /// Whether the cluster has nothing to do, except for an update that may have to wait for days.
     pub fn is_idle(&self) -> bool {
         match self {
@@ -194,13 +206,19 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let requests = requests::Requests::of(&state.journal);
     let spec = &requests.remove_from(spec, state.journal.updates.as_ref());
 
-    // The deciders see an adjusted spec. It omits what would harm an adopted cluster, keeps the credentials that
-    // members still need, and has the member settings that the current update aims for.
+    // The deciders see an adjusted spec. It omits what would harm an adopted cluster and a quota that has to wait, keeps
+    // the credentials that members still need, and has the member settings that the current update aims for.
     let view = view::ClusterView::new(spec, state, now);
     let selection = program::select(&view);
     let restrained = migration::restrained(spec, &state.journal);
+    let view = view.with_spec(&restrained);
+    let deferred_quota = quota::deferred(&view, &selection.program);
+    let restrained = quota::spec_without(&view, deferred_quota);
     let mut view = view.with_spec(&restrained);
     view.update = update::decide(&view, &selection.program);
+    if let Some(updates) = &mut view.update.updates {
+        updates.deferred_quota = deferred_quota;
+    }
     let updates = view.update.updates.clone();
     let (target, base_spec) = match &updates {
         Some(updates) => (updates.target().clone(), updates.with_needed_credentials(&restrained)),

@@ -85,14 +85,19 @@ pub(super) fn reason_unsafe_to_promote(view: &ClusterView<'_>, learner: &Member)
     })
 }
 
-/// A planned disruption (restart, defragmentation) of `next` requires that all others have been healthy for a while and
-/// are caught up, and that no membership change is in progress.
+/// A planned disruption (restart, defragmentation) of `next` requires that all other voters have been healthy for a
+/// while and are caught up. A learner is no part of the quorum. It counts only in an external cluster, whose owner may be
+/// in the middle of a membership change.
 pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, settled_for: Duration) -> Option<Reason> {
     if mutant::planted(Bug::RollBeforeLastRecovered) {
         return None;
     }
 
-    for listed in &view.list {
+    for listed in view
+        .list
+        .iter()
+        .filter(|listed| !listed.learner || view.spec.is_external())
+    {
         let member = view.member_for(listed);
         if member.is_some_and(|m| m.name == next.name) {
             continue;

@@ -78,6 +78,8 @@ pub enum Invariant {
     SecretWorks,
     /// A cluster whose spec works is down no longer than without any fallback, plus one restart.
     FallbackIsHarmless,
+    /// An obstacle hardly delays unrelated work.
+    NeedIsMet,
     /// No more members are added than the script allows.
     MovesBounded,
     /// The only working member is not evicted from the node of its volume, and its pod holds a drain during a recovery.
@@ -132,6 +134,8 @@ pub struct Checks {
     pub violations: Vec<Violation>,
     pub repair: repair::RepairChecks,
     pub updates: updates::UpdateChecks,
+    /// How long the `timed` lines of the script took.
+    pub timed: Duration,
     /// How many more volumes the script allows.
     pub new_volumes_left: Option<u32>,
     /// Uid and version of each object as each caller last read them from the API server, not from a cache.
@@ -373,10 +377,16 @@ fn check_pod_delete(state: &mut State, key: &Key) {
     }
 }
 
-/// `operation` blocks the member for a while.
-pub fn check_disruption(state: &mut State, data: &DataDir, operation: &str) {
+/// A defragmentation blocks a member of upstream etcd, and slows down our server. That is acceptable for our server while
+/// writes are refused anyway.
+pub fn check_defragmentation(state: &mut State, data: &DataDir) {
     let owner = owner_of(state, data);
-    let operation = format!("{:x} {operation}", data.member_id);
+    let is_online = find_cluster(state, &owner)
+        .is_some_and(|cluster| cluster["spec"]["engine"] != "etcd" && !is_external(&cluster));
+    if is_online && data.alarms.iter().any(|(_, alarm)| *alarm == "nospace") {
+        return;
+    }
+    let operation = format!("{:x} is defragmented", data.member_id);
     check_one_disruption(state, &latest_data(state, data), &owner, data.member_id, &operation);
 }
 

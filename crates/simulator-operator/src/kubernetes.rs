@@ -17,7 +17,7 @@ mod surveys;
 pub mod zones;
 
 pub use controllers::delete_dependents;
-pub use kubelet::{container_exited, reboot};
+pub use kubelet::{container_exited, reboot, shut_down};
 
 use crate::api::admission::own_container;
 use crate::api::object::{field, uid};
@@ -111,6 +111,7 @@ pub fn tick(state: &mut State) {
         controllers::update_nodes(state);
         controllers::delete_orphaned_pods(state);
     }
+    controllers::expand_volumes(state);
     drain::evict(state);
     crate::api::quota::update(&mut state.store);
     if state.store.revision != state.kubernetes.scheduler_revision {

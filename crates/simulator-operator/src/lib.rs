@@ -24,6 +24,7 @@ pub mod fleet;
 pub mod kubernetes;
 pub mod logs;
 pub mod network;
+pub mod obstacles;
 pub mod operators;
 pub mod parallel;
 mod previews;

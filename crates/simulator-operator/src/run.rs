@@ -43,6 +43,8 @@ pub struct Outcome {
     pub simulated: Duration,
     /// For how long the cluster had no leader, in a script with one cluster.
     pub downtime: Duration,
+    /// How long the `timed` lines took.
+    pub timed: Duration,
 }
 
 /// How long the operator must stay idle at the end.
@@ -109,6 +111,7 @@ where
         fault_triggered: state.faults.triggered,
         simulated,
         downtime: state.checks.updates.downtime,
+        timed: state.checks.timed,
     }
 }
 

@@ -59,10 +59,15 @@
 //! within SECONDS LINE          the line must finish in this time, unless a fault was injected
 //! replaces-cas SECRET LINE     after the line, the Secret has none of the CAs that it had before
 //! unannotate PLURAL NAME KEY   removes an annotation
+//! until-ready COUNT [TEXT]     until that many members are ready, and contain the text        until-disarmed   no alarm is left
+//! timed LINE                   obstacle LINE             see `obstacles::run`
 //! preview NAME {spec} STEP ... END     the plan for a changed spec, which must write nothing
 //! ```
 //! Claims of storage class `local` are bound to one node, those of class `zonal` to one zone, and those of class `none` never.
-//! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader` and `pending` select members too.
+//! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader`, `follower` and `pending` select
+//! members too. The module `platform` has further commands.
+
+mod platform;
 
 use crate::api::object::{Key, secret_data, text, uid};
 use crate::api::resources::Kind;
@@ -142,12 +147,14 @@ fn select_pods(state: &State, selectors: &[&str]) -> Vec<(Key, Arc<Value>)> {
             leader.is_some_and(|leader| leader.member_id == data.member_id)
         })
     };
+    let follower = pods.iter().position(|(_, pod)| drain::is_ready(pod) && !is_leader(pod));
     let is_selected = |index: usize, pod: &Value| {
         selectors.iter().any(|selector| match *selector {
             "all" => true,
             "minority" => index < (count.max(1) - 1) / 2,
             "majority" => index < count / 2 + 1,
             "leader" => is_leader(pod),
+            "follower" => follower == Some(index),
             "pending" => text(pod, "/spec/nodeName").is_empty(),
             number => number.parse() == Ok(index + 1),
         })
@@ -190,6 +197,27 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
                     format!("{line}: took {elapsed:?}"),
                 ));
             }
+        }
+        ["obstacle", rest @ ..] => Box::pin(execute(&rest.join(" "), world, operators)).await?,
+        ["timed", rest @ ..] => {
+            let start = clock::now();
+            Box::pin(execute(&rest.join(" "), world, operators)).await?;
+            world.lock().checks.timed += clock::since(start);
+        }
+        ["until-ready", count, text @ ..] => {
+            let (count, text): (usize, _) = (parse(count).map_err(script_error)?, text.join(" "));
+            let counts = |(_, pod): &(Key, Arc<Value>)| {
+                drain::is_ready(pod) && kubernetes::container(pod).to_string().contains(&text)
+            };
+            let holds = |state: &State| select_pods(state, &["all"]).into_iter().filter(counts).count() >= count;
+            return wait_for(world, line, holds).await;
+        }
+        ["until-disarmed"] => {
+            let is_clear = |state: &State| {
+                let mut running = state.etcd.processes.values().filter_map(|one| state.etcd.data(one));
+                running.all(|data| data.alarms.is_empty())
+            };
+            return wait_for(world, line, is_clear).await;
         }
         ["replaces-cas", secret, rest @ ..] => {
             let before = ca_bundle(world, secret)?;
@@ -592,7 +620,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             let mib = parse(mib)?;
             for_each_member(state, &[member], |state, _, pod| fragment(state, pod, mib));
         }
-        _ => return Err("unknown command".to_owned()),
+        _ => platform::change_state(state, words)?,
     }
     Ok(())
 }

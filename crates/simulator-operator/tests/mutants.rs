@@ -43,6 +43,9 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::DeleteWhileClientsWrite, "delete-and-apply", ""),
     (Bug::DeleteSurvivorPod, "drain-during-recovery", ""),
     (Bug::AbandonChangedSurvivor, "survivor-after-backup-fails", ""),
+    (Bug::WaitHoldsEverything, "learner-blocks-nothing", ""),
+    (Bug::KeepPendingEditInOutage, "pending-edit-in-outage", ""),
+    (Bug::JudgeNodesByTemplate, "admitted-toleration", ""),
 ];
 
 fn env_number<T: std::str::FromStr>(name: &str) -> Option<T> {

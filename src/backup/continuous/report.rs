@@ -293,7 +293,7 @@ impl State {
 
             let late = (!window.is_timed && window.from < window.to).then(|| {
                 let reason = format!(
-                    "the recorder was behind: only the revisions {} to {} can be targets",
+                    "the cluster was stopped or the recorder was behind: only the revisions {} to {} can be targets",
                     window.first, window.last
                 );
                 (window.from, window.to, reason)

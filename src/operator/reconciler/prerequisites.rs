@@ -1,16 +1,22 @@
 //! Decides whether a member can start although some Secrets of its cluster could not be written.
 
 use super::runtime::Error;
-use crate::planner::Timestamp;
+use crate::planner::journal::Shortage;
 use crate::planner::resources::Ensure;
 use crate::planner::state::ClusterState;
 use crate::planner::step::Step;
+use crate::planner::{Journal, Timestamp};
+use std::time::Duration;
+
+/// An issuer of certificates gets this long before the steps that wait for it count as failed.
+const ISSUING_TIME: Duration = Duration::from_secs(30);
 
 /// Which Secrets have failed in this reconciliation. They are retried in the next one.
 #[derive(Debug, Default)]
 pub(super) struct SecretFailures {
     certificates_failed: bool,
     login_failed: bool,
+    error: Option<String>,
     exceeded_quota: Option<String>,
 }
 
@@ -21,9 +27,14 @@ impl SecretFailures {
             Ensure::Login(_) => self.login_failed = true,
             _ => return,
         }
+        self.error = Some(format!("cannot apply the {}: {error}", ensure.object()));
         if let Error::QuotaExceeded(message) = error {
             self.exceeded_quota = Some(message.clone());
         }
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.error.is_some()
     }
 
     /// Whether a step would start a process without its certificates or its token key.
@@ -41,8 +52,15 @@ impl SecretFailures {
         }
     }
 
-    /// The error, if a quota has rejected one of the Secrets.
-    pub fn exceeded_quota(&self) -> Option<&str> {
-        self.exceeded_quota.as_deref()
+    /// The journal with the failure of a step that is prevented, so that the planner continues with other work. `None`
+    /// while the Secrets may still be issued.
+    pub fn journal_after(&self, step: &Step, journal: &Journal, since: Timestamp, now: Timestamp) -> Option<Journal> {
+        let mut journal = journal.clone();
+        match (&self.exceeded_quota, &self.error) {
+            (Some(error), _) => journal.note_shortage(step, Shortage::SecretQuota, error, now),
+            (None, Some(error)) if now.since(since) >= ISSUING_TIME => journal.note_failed(step, error, now),
+            (None, _) => return None,
+        }
+        Some(journal)
     }
 }

@@ -61,6 +61,7 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
             member,
             template: planned,
             is_forced,
+            displaces,
             ..
         } => {
             volume(runtime, member)?;
@@ -77,6 +78,9 @@ pub async fn execute<R: MemberRuntime>(runtime: &mut R, step: &Step) -> Result<(
                 return Ok(());
             }
 
+            if let Some(learner) = displaces {
+                runtime.stop_member(learner).await?;
+            }
             runtime.stop_member(&member.name).await?;
             start_member(runtime, member, &StartMode::Resume).await
         }

@@ -136,6 +136,7 @@ impl VolumeState {
             topology: Topology::Anywhere,
             size_bytes: 0,
             requested_bytes: 0,
+            grows_at_start: false,
             classes: Vec::new(),
             deleted: false,
             is_terminating: false,

@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::resolver::{as_json, or_default};
 use super::{millis, moment};
 use planner::MemberSettings;
-use planner::update::{
-    Attempt, Candidate, Pending, Previous, Probation, Requested, Scope, UpdateCause, Updates, Verdict,
-};
+use planner::update::{Attempt, Candidate, Pending, Previous, Probation, Requested, Scope, Updates, Verdict};
 
 /// The state of a cluster's updates. Earlier releases read only the hashes, so those are written too.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -48,6 +46,8 @@ pub struct SettingsRecord {
     previous: Option<Previous>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_mixed_access: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deferred_quota: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -136,11 +136,12 @@ impl From<Updates> for UpdatesRecord {
                 working: updates.working,
                 candidate: updates.candidate.map(Into::into),
                 has_mixed_access: updates.has_mixed_access,
+                deferred_quota: updates.deferred_quota,
                 previous: updates.previous,
             }),
             requested: updates.requested.template,
             release: updates.requested.release,
-            is_inherited: updates.requested.cause == UpdateCause::Release,
+            is_inherited: updates.requested.is_from_release,
             pending_since: pending_since.map(millis),
             admitted,
             probation: updates.probation.map(|probation| ProbationRecord {
@@ -170,16 +171,13 @@ impl From<UpdatesRecord> for Updates {
             working: settings.working,
             candidate: settings.candidate.map(Into::into),
             has_mixed_access: settings.has_mixed_access,
+            deferred_quota: settings.deferred_quota,
             previous: settings.previous,
             started_at: moment(record.started_at),
             requested: Requested {
                 template: record.requested,
                 release: record.release,
-                cause: if record.is_inherited {
-                    UpdateCause::Release
-                } else {
-                    UpdateCause::Edit
-                },
+                is_from_release: record.is_inherited,
             },
             pending: match (record.pending_since.map(moment), record.admitted) {
                 (None, _) => Pending::Nothing,

@@ -201,6 +201,8 @@ pub enum Step {
         falls_back: bool,
         /// Its process must end, although its settings are up to date.
         is_forced: bool,
+        /// A learner that waits for a node, and would take the room that the restart frees. Its pod is deleted first.
+        displaces: Option<String>,
     },
     /// `MemberAddAsLearner`; records the new id on the volume. Done if a member with this URL is already listed.
     AddLearner {

@@ -218,7 +218,8 @@ impl SelectedProgram {
             });
         }
         let to = self.downgrade()?;
-        let is_ready = running.is_none() && missing_backup(view, journal).is_none() && unhealthy(view).is_none();
+        let is_complete = view.learners().next().is_none() && unhealthy(view).is_none();
+        let is_ready = running.is_none() && missing_backup(view, journal).is_none() && is_complete;
         is_ready.then_some(Next::Take {
             step: Step::EnableDowngrade { to },
             reason: Reason::Downgrade { to },

@@ -20,7 +20,7 @@ use crate::input::view::ClusterView;
 use crate::report::conditions::Draft;
 use crate::report::credentials::RevokedCas;
 use crate::report::status::values::{ConditionReason, ConditionType};
-use crate::{Journal, Next, Reason, Step, failure_backoff};
+use crate::{Journal, Next, Reason, Step};
 
 /// The last request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -81,7 +81,9 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
         return;
     };
 
-    let running = view.state.members.iter().filter(|member| member.may_run());
+    // A pod without a node has loaded no credentials yet.
+    let members = view.state.members.iter();
+    let running = members.filter(|member| member.may_run() && member.awaits_node_since().is_none());
     let running: BTreeSet<String> = running.map(|member| member.name.clone()).collect();
     revocation.restarts.retain(|name| running.contains(name));
 
@@ -122,16 +124,12 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     let reason = Reason::Revoking {
         detail: progress(view, journal, revocation)?,
     };
-    let next = if revocation.stage == Stage::Requested {
-        let token = revocation.token.clone();
-        let step = Step::RevokeCredentials { token };
-        Next::Take { step, reason }
-    } else {
-        rollout::force_restart(view, &revocation.restarts, reason)?
-    };
-    // A step that keeps failing must not hold up maintenance.
-    let is_delayed = matches!(&next, Next::Take { step, .. } if failure_backoff(step, journal, view.now).is_some());
-    (!is_delayed).then_some(next)
+    if revocation.stage != Stage::Requested {
+        return rollout::force_restart(view, &revocation.restarts, reason);
+    }
+    let token = revocation.token.clone();
+    let step = Step::RevokeCredentials { token };
+    Some(Next::Take { step, reason })
 }
 
 pub(crate) fn wait(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {

@@ -1,4 +1,4 @@
-//! Rolls out changed settings, images and volume sizes, one member at a time: unhealthy members first, then followers,
+//! Rolls out changed settings and images, one member at a time: unhealthy members first, then followers,
 //! the leader last after transferring leadership.
 //!
 //! A `template` is the hash of member settings. The target settings are those that the rollout gives to members.
@@ -14,44 +14,31 @@
 //!   settings keeps them.
 //! - After a failure, members return to the working settings one at a time. Those that serve return only after a
 //!   crash, and only if the quorum does not need them.
-//! - Volumes are expanded at any time. One that cannot be expanded blocks nothing but the restart of its member with a
-//!   quota that would not fit.
-//! - A member gets no quota that its database exceeds already.
+//! - A voter that has never started has no settings that worked for it, so it gets the target settings at once.
 
 use crate::prelude::*;
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use super::program;
 use super::update::{self, CandidateFailure, Evidence, Updates};
+use super::{program, quota};
 use crate::actions::resources;
 use crate::actions::step::Step;
 use crate::input::journal::Journal;
-use crate::input::state::{Data, ListedMember, Member, Process, Scheduling};
+use crate::input::state::{Data, Member, Process, Scheduling};
 use crate::input::view::ClusterView;
 use crate::members::membership;
 use crate::report::reason::{Reason, ReplacementCause};
-use crate::{Next, failure_backoff, safety};
+use crate::{Next, safety};
 
 /// A running member is down only if it has not been healthy for this long.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 
-/// Volumes are expanded in place, without a restart or a quorum: a recovery fails on a volume that is full.
-pub(crate) fn expand_volumes(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    expand(view, journal, false)
-}
-
-/// Retries a failed expansion when there is nothing else to do, so that the error is reported.
-pub(crate) fn retry_expansion(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    expand(view, journal, true)
-}
-
 /// Restarts a member that is down and cannot wait for its turn in the rollout: it has settings that have failed or were
-/// withdrawn, or the cluster has no quorum.
+/// withdrawn, it has never started, or the cluster has no quorum.
 pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
-    let (journal, template) = (&view.state.journal, resources::template(view.spec));
+    let journal = &view.state.journal;
     let is_stuck = |member: &&Member| {
-        let is_outdated = member.template.as_ref().is_some_and(|own| *own != template) && !member.volume.deleted;
         let candidate = view.update.updates.as_ref().and_then(Updates::active_candidate);
         // The member was returned to the working settings, but those have failed too (`swaps` counts how often), so it
         // needs the candidate again.
@@ -59,30 +46,38 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
         // With `OnDelete`, the operator restarts a member only to replace settings that have failed.
         let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some() || went_back_in_vain;
         let has_failed = went_back_in_vain || !has_working_settings(view, member);
-        let is_urgent = !view.quorate || (has_failed && is_voter(view, member));
+        let is_urgent = !view.quorate || ((has_failed || member.is_new()) && view.is_voter(member));
 
         // During a recovery, only the member with the recovered or restored data may be restarted.
         let may_run = journal.recovery.as_ref().is_none_or(|recovery| {
             member.volume.recovered.as_ref() == Some(&recovery.hash)
                 || recovery.from.replacement().is_some_and(|new| new.member == member.name)
         });
-        is_outdated && is_allowed && is_urgent && may_run && is_down(view, member)
+        is_outdated(view, member)
+            && !member.volume.deleted
+            && is_allowed
+            && is_urgent
+            && may_run
+            && is_down(view, member)
     };
 
     view.state.members.iter().filter(is_stuck).find_map(|member| {
         let step = match member.data {
             Data::Present => restart(view, member),
-            // The bootstrap starts the member again.
-            Data::Fresh | Data::Unknown if !view.quorate && member.may_run() => Step::StopMember {
+            // The bootstrap starts the member again, or it joins the cluster that has formed without it.
+            Data::Fresh | Data::Unknown if member.may_run() => Step::StopMember {
                 member: view.member_ref(member),
             },
             _ => return None,
         };
         let reason = outdated(view, journal, member);
-        failure_backoff(&step, journal, view.now)
-            .is_none()
-            .then_some(Next::Take { step, reason })
+        Some(Next::Take { step, reason }).filter(|next| next.is_due(view))
     })
+}
+
+pub(super) fn is_outdated(view: &ClusterView<'_>, member: &Member) -> bool {
+    let template = member.template.as_ref();
+    template.is_some_and(|own| *own != resources::template(view.spec))
 }
 
 fn restart(view: &ClusterView<'_>, member: &Member) -> Step {
@@ -93,11 +88,8 @@ fn restart(view: &ClusterView<'_>, member: &Member) -> Step {
         in_place: member.is_resizable && !falls_back,
         falls_back,
         is_forced: false,
+        displaces: membership::waiting_learner(view).map(|learner| learner.name.clone()),
     }
-}
-
-fn is_voter(view: &ClusterView<'_>, member: &Member) -> bool {
-    view.listed_for(member).is_some_and(|listed| !listed.learner)
 }
 
 fn has_working_settings(view: &ClusterView<'_>, member: &Member) -> bool {
@@ -122,89 +114,10 @@ fn outdated(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> Reaso
     }
 }
 
-fn expand(view: &ClusterView<'_>, journal: &Journal, held_back: bool) -> Option<Next> {
-    if !view.spec.storage.expands_in_place {
-        return None;
-    }
-    let bytes = view.spec.storage.size_bytes;
-    let member = view.state.members.iter().find(|m| {
-        let stays = !m.volume.deleted && view.spec.storage.accepts(&m.volume.classes);
-        is_small(view, m) && m.volume.requested_bytes != bytes && stays && m.data == Data::Present
-    })?;
-    let step = Step::ExpandVolume {
-        member: view.member_ref(member),
-        bytes,
-    };
-    let reason = Reason::VolumeTooSmall {
-        member: member.name.clone(),
-    };
-    (failure_backoff(&step, journal, view.now).is_some() == held_back).then_some(Next::Take { step, reason })
-}
-
-/// The next voter to get a larger volume or another storage class by replacement: unhealthy ones first, the leader
-/// last. Unlike stopping a member until its detached volume has grown, this never leaves the cluster without a spare
-/// voter for long.
-pub(crate) fn voter_with_outdated_volume<'a>(
-    view: &'a ClusterView<'_>,
-) -> Option<(&'a ListedMember, ReplacementCause)> {
-    let storage = &view.spec.storage;
-    let cause = |member: &Member| {
-        let is_too_small = !storage.expands_in_place && is_small(view, member);
-        let other_class = (!storage.accepts(&member.volume.classes)).then_some(ReplacementCause::OtherStorageClass);
-        other_class.or(is_too_small.then_some(ReplacementCause::VolumeTooSmall))
-    };
-    let (listed, member) = view
-        .voters()
-        .filter_map(|listed| Some((listed, view.member_for(listed)?)))
-        .filter(|(_, member)| cause(member).is_some())
-        .min_by_key(|(listed, member)| (member.healthy(), view.leader == Some(listed.id), &member.name))?;
-    Some((listed, cause(member)?))
-}
-
-fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {
-    let size = member.volume.size_bytes;
-    size > 0 && size < view.spec.storage.size_bytes
-}
-
-/// Why the quota does not suit a healthy member: its volume has not grown, and the quota that comes with the desired
-/// size could fill it; or its database is larger. The default quota is smaller with upstream etcd.
-fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
-    let quota = view.spec.options.quota_bytes;
-    // A member that goes back keeps a higher quota anyway.
-    if !member.healthy() || failure_of(view, member).is_some() {
-        return None;
-    }
-    if is_small(view, member) && quota > member.volume.size_bytes / 3 * 2 {
-        return Some(Reason::VolumeNotGrown {
-            member: member.name.clone(),
-            size: member.volume.size_bytes,
-            quota,
-        });
-    }
-    let report = member.report.as_ref()?;
-    (quota < report.quota_bytes && report.db_bytes >= quota).then(|| Reason::QuotaTooSmall {
-        member: member.name.clone(),
-        size: report.db_bytes,
-        quota,
-    })
-}
-
-/// Why a member cannot have its new settings because of their quota.
-pub(crate) fn quota_obstacle(view: &ClusterView<'_>) -> Option<Reason> {
-    let template = resources::template(view.spec);
-    let is_outdated = |m: &&Member| view.spec.update.rolling && m.template.as_ref().is_some_and(|t| *t != template);
-    view.state
-        .members
-        .iter()
-        .filter(is_outdated)
-        .find_map(|m| reason_to_keep_quota(view, m))
-}
-
-pub(crate) fn wait_for_quota(view: &ClusterView<'_>) -> Option<Next> {
-    Some(Next::Wait {
-        reason: quota_obstacle(view)?,
-        requeue_after: Duration::from_secs(5),
-    })
+/// Why a member is not restarted with the target quota. One that goes back keeps a higher quota anyway.
+pub(super) fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
+    let is_protected = member.healthy() && failure_of(view, member).is_none();
+    quota::obstacle_of(view, member, view.spec.options.quota_bytes).filter(|_| is_protected)
 }
 
 /// Whether a member may keep settings that have failed elsewhere. Those that only keep a pod from starting do not harm
@@ -220,12 +133,9 @@ fn may_keep_failed_settings(view: &ClusterView<'_>, member: &Member) -> bool {
 
 /// Members that are to be restarted with the current settings.
 pub(crate) fn outdated_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
-    let template = resources::template(view.spec);
     view.state.members.iter().filter(move |m| {
         view.spec.update.rolling
-            && m.template
-                .as_ref()
-                .is_some_and(|t| *t != template)
+            && is_outdated(view, m)
             && !may_keep_failed_settings(view, m)
             && m.data == Data::Present
             // Its volume would vanish with its pod.
@@ -273,7 +183,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
         return is_idle && had_its_chance && !failed.awaits_outcome(view);
     }
     // The remaining checks protect only members whose settings are known to work.
-    if !has_working_settings(view, member) {
+    if !has_working_settings(view, member) || member.is_new() {
         return is_idle;
     }
 
@@ -281,7 +191,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
     let is_excluded = member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded;
     is_idle
         && !is_excluded
-        && view.update.allows_restarts()
+        && !view.update.is_suspended
         && update::has_missed_its_start(view, member)
         // While there is a quorum to lose, a bad change must stop at the first voter that does not serve with it.
         && (!view.quorate || unproven_member(view).is_none())
@@ -297,7 +207,7 @@ pub(crate) fn unproven_member<'a>(view: &ClusterView<'a>) -> Option<&'a Member> 
     view.state
         .members
         .iter()
-        .find(|member| is_on_trial(member) && is_voter(view, member) && !update::serves(member))
+        .find(|member| is_on_trial(member) && view.is_voter(member) && !update::serves(member))
 }
 
 /// The next member to restart, or `None` if all are up to date.
@@ -311,11 +221,23 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
             !is_down(view, m),
             update::serves(m),
             leads,
-            is_voter(view, m),
+            view.is_voter(m),
             m.name.clone(),
         )
     };
-    let member = outdated_members(view).min_by_key(rank)?;
+    // The target settings cannot reach the volume of such a member, so it serves until it is replaced.
+    let is_excluded = |member: &&Member| {
+        let cause = view
+            .listed_for(member)
+            .and_then(|listed| membership::cause(view, listed));
+        matches!(
+            cause,
+            Some(ReplacementCause::NodeExcluded(_) | ReplacementCause::ZoneExcluded(_))
+        )
+    };
+    let member = outdated_members(view)
+        .filter(|member| !is_excluded(member))
+        .min_by_key(rank)?;
     let reason = outdated(view, journal, member);
     let step = restart(view, member);
     if is_down(view, member) {
@@ -344,6 +266,7 @@ pub(crate) fn force_restart(view: &ClusterView<'_>, members: &BTreeSet<String>, 
         in_place: false,
         falls_back: false,
         is_forced: true,
+        displaces: membership::waiting_learner(view).map(|learner| learner.name.clone()),
     };
     let all_serve = view.voter_members().all(update::serves) || !view.voter_members().any(update::serves);
     disrupt(view, member, step, reason).filter(|next| all_serve && matches!(next, Next::Take { .. }))
@@ -351,7 +274,7 @@ pub(crate) fn force_restart(view: &ClusterView<'_>, members: &BTreeSet<String>, 
 
 /// Takes a step that stops a healthy member, once that is safe and the member does not lead.
 fn disrupt(view: &ClusterView<'_>, member: &Member, step: Step, reason: Reason) -> Option<Next> {
-    if !view.update.allows_restarts() || !member.healthy() {
+    if view.update.is_suspended || !member.healthy() {
         return None;
     }
 

@@ -37,9 +37,9 @@ pub(crate) use decision::Decision;
 pub use hold::Hold;
 pub use probation::{Probation, Verdict};
 use request::Change;
-pub use state::{Pending, Previous, Requested, UpdateCause, Updates};
+pub use state::{Pending, Previous, Requested, Updates};
 use transition::Transition;
-pub use trial::{Trial, Tried};
+pub use trial::Trial;
 
 /// A member that has been unhealthy for this long is not just restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
@@ -72,7 +72,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     let has_joined = migration::adoption(view).is_none() || own_members(view).any(|m| m.data == Data::Present);
     // The first members of a cluster have nothing to lose.
     if view.spec.is_external() || view.state.journal.cluster_id.is_none() || !has_joined {
-        return Decision::immediate();
+        return Decision::default();
     }
 
     let mut updates = request::stored(view, selected);
@@ -111,12 +111,18 @@ fn listed_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Mem
     own_members(view).filter(|member| member.id().is_none() || view.listed_for(member).is_some())
 }
 
+/// Learners, and initial members that have not started yet.
+fn new_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
+    view.learner_members()
+        .chain(voters(view).filter(|voter| voter.is_new()))
+}
+
 fn own_members<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a Member> {
     view.state.members.iter().filter(|member| member.external_url.is_none())
 }
 
 fn voters<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
-    own_members(view).filter(|member| view.listed_for(member).is_some_and(|listed| !listed.learner))
+    own_members(view).filter(|member| view.is_voter(member))
 }
 
 /// Whether all voters are healthy with the settings that have started.

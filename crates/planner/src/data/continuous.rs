@@ -214,8 +214,8 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
 
     let why = match (untimed, before, after) {
         (Some(window), ..) => format!(
-            "the recorder was behind then, so the writes have no timestamps. Each revision from {} to {} can be \
-             restored",
+            "the cluster was stopped or the recorder was behind then, so the writes have no timestamps. Each revision \
+             from {} to {} can be restored",
             window.first, window.last
         ),
         (None, None, None) => "there is no backup".to_owned(),

@@ -3,8 +3,8 @@
 //! schedule or request. Leadership is transferred on request.
 //!
 //! Invariants:
-//! - One member at a time, followers first, the leader last; only if all members are healthy, and (as the last decider)
-//!   never during a membership change or a rollout.
+//! - One member at a time, followers first, the leader last; only if all voters are healthy. NOSPACE is the exception
+//!   for our server, which keeps serving meanwhile.
 //! - An alarm is disarmed only when its cause is gone: every member is below the threshold, or the corrupt member was
 //!   removed.
 
@@ -13,7 +13,7 @@ use core::time::Duration;
 
 use super::verification;
 use crate::actions::step::Step;
-use crate::changes::rollout;
+use crate::changes::quota;
 use crate::input::journal::{DatabaseContent, Defragmentation, Journal};
 use crate::input::spec::{AutoCompaction, ClusterSpec, Engine};
 use crate::input::state::{AlarmKind, Member, MemberReport};
@@ -50,18 +50,12 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         .or_else(|| nearly_full(view, journal))
         .or_else(|| compact_regularly(view, journal))
         .or_else(|| defragment(view, journal))
-        .or_else(|| requested_leader(view, journal))
 }
 
-/// While members have different data, only NOSPACE is handled. A restarted member could receive the database of a
-/// damaged leader.
+/// While members have different data, only NOSPACE is handled.
 pub(crate) fn while_members_differ(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    if !view.quorate {
-        return None;
-    }
-    let reason = verification::difference(view)?;
-    let remedy = nospace(view, journal).filter(|next| matches!(next, Next::Take { .. }));
-    remedy.or(Some(Next::Blocked { reason }))
+    verification::wait_for_agreement(view)?;
+    nospace(view, journal).filter(|next| matches!(next, Next::Take { .. }))
 }
 
 /// Disarms the alarm of a removed member; corrupt members are replaced by the membership decider.
@@ -171,7 +165,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         member: fullest.name.clone(),
         percent: used,
         external: view.spec.is_external(),
-        obstacle: rollout::quota_obstacle(view).map(Box::new),
+        obstacle: quota::obstacle(view).map(Box::new),
     };
     Some(Next::Wait {
         reason,
@@ -357,8 +351,8 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
 }
 
 /// Transfers leadership to the requested member, once per request.
-fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
-    let request = view.spec.move_leader.as_ref()?;
+pub(crate) fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let request = view.spec.move_leader.as_ref().filter(|_| view.quorate)?;
     if journal.leader_moved.as_ref() == Some(request) {
         return None;
     }
@@ -412,7 +406,10 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
         member: member.name.clone(),
         detail: member.health.message.clone(),
     });
-    if let Some(veto) = unhealthy.or_else(|| safety::reason_unsafe_to_disrupt(view, member, settled_for)) {
+    // Writes are refused until it is done, and a member that keeps serving does not endanger the quorum.
+    let is_urgent = reason == Reason::NoSpace && !blocks_while_defragmented(view, member);
+    let risk = safety::reason_unsafe_to_disrupt(view, member, settled_for).filter(|_| !is_urgent);
+    if let Some(veto) = unhealthy.or(risk) {
         return Next::Wait {
             reason: veto,
             requeue_after: Duration::from_secs(5),

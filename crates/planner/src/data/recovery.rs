@@ -276,10 +276,15 @@ impl<'a> QuorumLoss<'a> {
     }
 
     fn lost(&self, view: &ClusterView<'_>) -> Reason {
+        // A voter that could be started is not available yet.
+        let runs = |member: &&Member| member.report.is_some() || matches!(member.process, Process::Running { .. });
+        let (running, stopped): (Vec<_>, Vec<_>) = self.alive.iter().map(|(_, member)| *member).partition(runs);
+        let mut missing = self.missing(view);
+        missing.extend(stopped.iter().map(|member| member.name.clone()));
         Reason::QuorumLost {
-            alive: self.alive.len(),
+            alive: running.len(),
             quorum: view.quorum(),
-            missing: self.missing(view),
+            missing,
         }
     }
 }

@@ -49,6 +49,9 @@ use graph::{Graph, Node, Share};
 /// Its name in earlier releases.
 pub use self::RefusalCause as Cause;
 
+/// The start of a plan's warning if the user has named an earlier state than the store has.
+pub(crate) const NEWER_DATA: &str = "the store has newer data:";
+
 /// How far a recovered or restored key space starts above the highest revision that was seen of it. Clients may have
 /// seen later revisions from members that are lost, or after the backup was taken. Revisions have 63 bits, so the
 /// margin costs nothing, and etcd's own advice is the same.
@@ -704,7 +707,7 @@ impl<'a> Resolver<'a> {
         is_newer.then(|| {
             let time: Timestamp = node.end_time();
             format!(
-                "the store has newer data: revision {revision} of cluster id {}, as of {}",
+                "{NEWER_DATA} revision {revision} of cluster id {}, as of {}",
                 node.id,
                 time.exact()
             )

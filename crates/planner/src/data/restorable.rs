@@ -10,6 +10,7 @@ use super::resolver::{
 use super::survey::{Inquiry, Outcome, Purpose, Schedule};
 use crate::actions::resources::short_hash;
 use crate::input::journal::Journal;
+use crate::input::spec::Bootstrap;
 use crate::input::view::ClusterView;
 use crate::prelude::*;
 use alloc::borrow::Cow;
@@ -211,7 +212,7 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
         .current_link()
         .filter(is_recent)
         .and(journal.provenance.as_ref());
-    let warning = restored.and_then(|restored| restored.warning.as_ref());
+    let warning = restored.and_then(|restored| unapproved_part(view, journal, restored.warning.as_ref()?));
     let mut warnings = Vec::from_iter(warning.map(|warning| format!("at the last restore, {warning}")));
 
     let latest = match resolver::resolve(&inquiry.subject, &sources, None, &Request::LATEST) {
@@ -235,6 +236,16 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
     // If another cluster has written to the same directory, a bootstrap could not tell which one to restore.
     warnings.extend(fork(&sources));
     Some(Assessment { latest, warnings })
+}
+
+/// The warning of a restore, without what the user has approved. A running cluster goes back to an earlier state only after
+/// its plan has named the writes that are discarded. The manifest of a new cluster may just be outdated.
+fn unapproved_part<'a>(view: &ClusterView<'_>, journal: &Journal, warning: &'a str) -> Option<&'a str> {
+    let is_bootstrap = matches!(view.spec.bootstrap, Bootstrap::Restore(_)) && journal.links.len() == 1;
+    if is_bootstrap || !warning.starts_with(resolver::NEWER_DATA) {
+        return Some(warning);
+    }
+    warning.split_once("; ").map(|(_, rest)| rest)
 }
 
 /// Whether every snapshot of the plan's branch was deleted, in all stores.

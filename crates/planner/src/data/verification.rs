@@ -247,6 +247,12 @@ fn started_gibibytes(view: &ClusterView<'_>) -> u32 {
     u32::try_from(bytes.div_ceil(1 << 30)).unwrap_or(u32::MAX).max(1)
 }
 
+/// Reports members with different data.
+pub(crate) fn wait_for_agreement(view: &ClusterView<'_>) -> Option<Next> {
+    let reason = difference(view).filter(|_| view.quorate)?;
+    Some(Next::Blocked { reason })
+}
+
 /// Describes the difference between the members, with the remedy.
 pub(crate) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
     let found = view.verification.difference.as_ref()?;

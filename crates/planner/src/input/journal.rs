@@ -493,9 +493,9 @@ impl Journal {
         }
     }
 
-    /// The quota that has rejected the last step that failed, if nothing has succeeded since.
+    /// The quota that has last rejected a step, if nothing has succeeded since.
     pub fn shortage(&self) -> Option<Shortage> {
-        self.failures.last()?.shortage
+        self.failures.iter().rev().find_map(|failure| failure.shortage)
     }
 
     pub(crate) fn note_progress(&mut self, now: Timestamp) {

@@ -55,7 +55,7 @@ impl MemberSettings {
         spec
     }
 
-    fn quota(&self) -> Option<u64> {
+    pub(crate) fn quota(&self) -> Option<u64> {
         self.flags.iter().find(|(flag, _)| flag == QUOTA_FLAG)?.1.parse().ok()
     }
 

@@ -169,6 +169,8 @@ pub struct Member {
     pub is_fenced: bool,
     /// It has no process, but [`Step::SuspendMember`](crate::Step::SuspendMember) has kept its pod.
     pub is_suspended: bool,
+    /// It has a pod in which its process has not run yet.
+    pub has_unstarted_pod: bool,
     pub data: Data,
     /// Its disk has no free space: it writes nothing, or exits.
     pub disk_full: bool,
@@ -226,6 +228,8 @@ pub struct Volume {
     pub size_bytes: u64,
     /// The size that was asked for, which it may never reach; 0 if unknown.
     pub requested_bytes: u64,
+    /// Only its file system lacks that size. It grows at the latest when the member gets a new pod.
+    pub grows_at_start: bool,
     /// Its storage class, and the one that was requested for it, which admission may have changed. Empty if unknown.
     pub classes: Vec<String>,
     /// The volume is being deleted or gone, but a process may still use it.
@@ -587,6 +591,7 @@ impl Member {
                 topology: Topology::Anywhere,
                 size_bytes: 0,
                 requested_bytes: 0,
+                grows_at_start: false,
                 classes: Vec::new(),
                 deleted: false,
                 is_terminating: false,
@@ -600,6 +605,7 @@ impl Member {
             in_service: false,
             is_fenced: false,
             is_suspended: false,
+            has_unstarted_pod: false,
             data: Data::Fresh,
             disk_full: false,
             access_denied: None,
@@ -634,8 +640,41 @@ impl Member {
         self.template.as_ref() == Some(&settings.template)
     }
 
+    /// Whether it has never been seen with data.
+    pub fn is_new(&self) -> bool {
+        matches!(self.data, Data::Fresh | Data::Unknown) && self.report.is_none()
+    }
+
     pub fn healthy(&self) -> bool {
         self.health.status == HealthStatus::Healthy
+    }
+
+    /// `None` unless its process runs.
+    pub fn running_for(&self, now: Timestamp) -> Option<Duration> {
+        match self.process {
+            Process::Running { since } => Some(now.since(since)),
+            _ => None,
+        }
+    }
+
+    /// How its process has last exited, whether it runs again or not.
+    pub fn last_exit(&self) -> Option<Crash> {
+        let Process::Exited {
+            at,
+            restarts,
+            message,
+            was_killed,
+            ..
+        } = self.process.clone()
+        else {
+            return self.last_crash.clone();
+        };
+        Some(Crash {
+            at,
+            count: restarts,
+            message,
+            was_killed,
+        })
     }
 
     /// Time since the member became healthy or stopped being healthy.

@@ -200,6 +200,14 @@ impl<'a> ClusterView<'a> {
         }
     }
 
+    pub fn is_learner(&self, member: &Member) -> bool {
+        self.listed_for(member).is_some_and(|listed| listed.learner)
+    }
+
+    pub fn is_voter(&self, member: &Member) -> bool {
+        self.listed_for(member).is_some_and(|listed| !listed.learner)
+    }
+
     pub fn member(&self, name: &str) -> Option<&'a Member> {
         self.state.members.iter().find(|m| m.name == name)
     }
@@ -270,9 +278,10 @@ impl<'a> ClusterView<'a> {
                 journal.members = self.known_members();
             }
             // A cluster that rejects the operator may still serve its clients, so it does not count as without quorum.
-            if self.denying_members().next().is_some() {
+            // Hibernation ends an outage: the members get their full time to start when the cluster wakes.
+            if self.denying_members().next().is_some() || self.spec.replicas == 0 {
                 journal.quorum_lost_since = None;
-            } else if self.cluster_id().is_some() && self.spec.replicas > 0 {
+            } else if self.cluster_id().is_some() {
                 journal.quorum_lost_since.get_or_insert(self.now);
             }
             return journal;

@@ -12,7 +12,7 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::{migration, processes};
-use crate::actions::step::Step;
+use crate::actions::step::{StartMode, Step};
 use crate::data::backup::{self, Phase, Policy, Request, Run};
 use crate::input::journal::{Fence, Journal};
 use crate::input::spec::DeletionPolicy;
@@ -98,7 +98,7 @@ fn wait_for_final_backup(view: &ClusterView<'_>, journal: &Journal) -> Option<Ne
     let start = if is_fenced {
         fence::start(view, journal)
     } else {
-        fence::lift(view).or_else(|| processes::start(view, journal))
+        fence::lift(view).or_else(|| start_member(view, journal, &StartMode::Resume))
     };
     // Only a verified backup counts as the final one, so the wait would never end without a policy that verifies.
     let no_destination = !view.spec.backups.iter().any(|policy| policy.verifies);
@@ -111,6 +111,11 @@ fn wait_for_final_backup(view: &ClusterView<'_>, journal: &Journal) -> Option<Ne
             requeue_after: Duration::from_secs(5),
         }
     }))
+}
+
+/// With a quorum, the deletion does not wait for a member that cannot start.
+fn start_member(view: &ClusterView<'_>, journal: &Journal, mode: &StartMode) -> Option<Next> {
+    processes::start_as(view, journal, mode).filter(|start| !view.quorate || start.is_due(view))
 }
 
 /// The continuous policies from whose stores this revision cannot be restored.

@@ -8,7 +8,7 @@ use core::time::Duration;
 use super::{denied, processes};
 use crate::Next;
 use crate::actions::step::Step;
-use crate::data::maintenance;
+use crate::data::{maintenance, verification};
 use crate::input::journal::Journal;
 use crate::input::state::Member;
 use crate::input::view::ClusterView;
@@ -31,7 +31,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         .or_else(|| denied::decide(view, journal))
         .or_else(|| unreachable(view, journal))
         .or_else(|| maintenance::while_members_differ(view, journal))
-        .or_else(|| match maintenance::decide(view, journal) {
+        .or_else(|| verification::wait_for_agreement(view))
+        .or_else(|| match maintain(view, journal) {
             // Its owner has to repair it, and maintenance follows.
             Some(
                 waiting @ Next::Wait {
@@ -42,6 +43,18 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
             decided => decided.or_else(|| unhealthy(view)),
         })
         .unwrap_or(Next::Settled)
+}
+
+/// A leader transfer does not wait for maintenance that has no step.
+fn maintain(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let results = [
+        maintenance::decide(view, journal),
+        maintenance::requested_leader(view, journal),
+    ];
+    results.into_iter().flatten().min_by_key(|next| {
+        let is_between_members = matches!(next.reason(), Some(Reason::Settle | Reason::SettlingDown { .. }));
+        !next.is_due(view) && !is_between_members
+    })
 }
 
 /// Reports what only the owner can repair: members of different clusters, even with a quorum, or a lost quorum.

@@ -30,7 +30,7 @@ use super::replacement::{self, Stage};
 use super::{bootstrap, migration, placement, processes};
 use crate::actions::resources;
 use crate::actions::step::{CreateMode, StartMode, Step};
-use crate::changes::rollout;
+use crate::changes::volumes;
 use crate::data::verification;
 use crate::input::journal::Journal;
 use crate::input::spec::Engine;
@@ -41,11 +41,14 @@ use crate::report::reason::{Reason, ReplacementCause, rounded};
 use crate::{Next, backoff, safety};
 pub(crate) use causes::cause;
 use causes::unreachable_for;
+pub(crate) use room::waiting_learner;
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
 /// A new member that has not responded yet is reported as starting for this long.
 const START_TIME: Duration = Duration::from_secs(60);
+/// A learner whose process does not run after this long may be stuck.
+const LAUNCH_TIME: Duration = Duration::from_secs(30);
 /// Minimum snapshot rate: a learner reports no progress while it receives a snapshot, so a slower one is considered
 /// stuck.
 const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
@@ -96,7 +99,7 @@ pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a L
     let migrates = migration::active(view).is_some();
     // Also with one voter too many: a single voter leaves after its successor was promoted.
     if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
-        to_replace.extend(rollout::voter_with_outdated_volume(view));
+        to_replace.extend(volumes::voter_to_replace(view));
     }
     to_replace
 }
@@ -189,7 +192,9 @@ impl<'a> VoterSet<'a> {
 /// before the cluster had formed. Its volume is empty, so it has never voted.
 fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
     // A learner whose pod is rejected would otherwise be retried after its purpose has ended.
-    let is_useful = |m: &Member| voter_set.needs_member() && view.spec.storage.accepts(&m.volume.classes);
+    let is_useful = |m: &Member| {
+        voter_set.needs_member() && view.spec.storage.accepts(&m.volume.classes) && !room::yields_to_voter(view, m)
+    };
     let listed = view.list.iter();
     let mut useful = listed.filter_map(|l| view.member_for(l).filter(|m| !l.learner || is_useful(m)));
     let member = useful.find(|m| {
@@ -360,6 +365,24 @@ fn stays_until_promotion(
 /// How long a snapshot of the largest database may take to reach a member.
 fn transfer_time(view: &ClusterView<'_>) -> Duration {
     Duration::from_secs(estimate::largest_database(view.state) / SNAPSHOT_BYTES_PER_SECOND_MIN)
+}
+
+/// Whether a learner has just been started, or may be receiving its data.
+pub(crate) fn is_learner_advancing(view: &ClusterView<'_>, journal: &Journal) -> bool {
+    view.learner_members().any(|learner| match learner.process {
+        Process::Running { since } => {
+            let progress = journal
+                .learner_progress
+                .iter()
+                .filter(|known| known.member == learner.name);
+            let last = progress
+                .map(|known| known.at)
+                .fold(learner.last_start_progress(since), Ord::max);
+            view.now.since(last) < START_TIME + transfer_time(view)
+        }
+        Process::Pending { .. } | Process::Exited { .. } => view.now.since(learner.volume.created) < LAUNCH_TIME,
+        Process::Absent | Process::Unknown { .. } => false,
+    })
 }
 
 /// How long the learner has made no progress, if that is too long. Its successor may fare no better, so every failed

@@ -35,7 +35,7 @@ use crate::input::spec::{AutoCompaction, ClusterSpec, Goal, Migration, Mode};
 use crate::input::state::{ListedMember, Member, Process, Route};
 use crate::input::view::ClusterView;
 use crate::report::reason::Reason;
-use crate::{Next, failure_backoff, safety};
+use crate::{Next, safety};
 pub use checks::{Check, Outcome};
 
 /// A learner that has run for this long without a leader is probably not reached by the old members.
@@ -238,8 +238,7 @@ pub(crate) fn point_service(view: &ClusterView<'_>, journal: &Journal) -> Option
         name: service.name.clone(),
         to_new_members,
     };
-    // After the adoption, a failure must not delay repairs.
-    (is_adopting || failure_backoff(&step, journal, view.now).is_none()).then_some(Next::Take { step, reason })
+    Some(Next::Take { step, reason })
 }
 
 /// Waits for a quorum. The members of the other side may run although they do not respond, so a recovery from the

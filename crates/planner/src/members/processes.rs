@@ -13,7 +13,7 @@ use crate::input::journal::{Journal, Shortage};
 use crate::input::state::{Data, Member, NodeState, Process};
 use crate::input::view::ClusterView;
 use crate::report::reason::{Reason, ReplacementCause};
-use crate::{Next, backoff, failure_backoff};
+use crate::{Next, backoff};
 
 /// A paused cluster is left alone, unless it is being deleted.
 pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
@@ -100,17 +100,19 @@ pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMo
         });
     }
 
-    let (due, in_backoff): (Vec<_>, Vec<_>) =
-        startable(view, mode).partition(|(step, _)| failure_backoff(step, journal, view.now).is_none());
-    // With quorum, a member that cannot start (for example because its port is in use) does not delay other work.
-    // Without quorum, its step is returned even during its backoff, so that the plan waits and reports the error.
-    let (step, member) = if view.quorate {
-        due.into_iter().next()?
-    } else {
-        due.into_iter().chain(in_backoff).next()?
-    };
-    let reason = down_reason(member);
-    Some(Next::Take { step, reason })
+    // A member that cannot start, for example because its port is in use, does not delay the others.
+    let starts = startable(view).map(|member| start_step(view, member, mode));
+    starts.min_by_key(|start| !start.is_due(view))
+}
+
+fn start_step(view: &ClusterView<'_>, member: &Member, mode: &StartMode) -> Next {
+    Next::Take {
+        step: Step::StartMember {
+            member: view.member_ref(member),
+            start: mode.clone(),
+        },
+        reason: down_reason(member),
+    }
 }
 
 /// Whether no voter has data, and only a running pod can show that a volume was merely missing for a while. The local
@@ -131,38 +133,20 @@ pub(crate) fn check_lost_data(view: &ClusterView<'_>, journal: &Journal) -> Opti
         let can_run = !member.volume.is_marked_for_deletion() && member.node.state == NodeState::Ready;
         member.data == Data::Lost && member.process == Process::Absent && can_run
     };
-    view.voter_members().filter(is_unchecked).find_map(|member| {
-        let step = Step::StartMember {
-            member: view.member_ref(member),
-            start: StartMode::Resume,
-        };
-        // A refused pod must not delay the plan for a restore.
-        let is_due = failure_backoff(&step, journal, view.now).is_none();
-        let reason = down_reason(member);
-        is_due.then_some(Next::Take { step, reason })
-    })
+    let starts = view
+        .voter_members()
+        .filter(is_unchecked)
+        .map(|member| start_step(view, member, &StartMode::Resume));
+    starts.min_by_key(|start| !start.is_due(view))
 }
 
-/// Retries a failed start when there is nothing else to do, so that the error is reported.
-pub(crate) fn retry_start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    let (step, member) =
-        startable(view, &StartMode::Resume).find(|(step, _)| failure_backoff(step, journal, view.now).is_some())?;
-    let reason = down_reason(member);
-    Some(Next::Take { step, reason })
-}
-
-/// Stopped members that should run, with the step that starts each.
-fn startable<'a>(view: &'a ClusterView<'_>, mode: &StartMode) -> impl Iterator<Item = (Step, &'a Member)> {
-    let members = view.state.members.iter().filter(|m| {
+/// Stopped members that should run.
+fn startable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
+    view.state.members.iter().filter(|m| {
         m.data == Data::Present
             && !m.volume.deleted
             && may_be_listed(view, m)
             && start_backoff(m, view).is_some_and(|p| p.is_zero())
-    });
-    members.map(|m| {
-        let member = view.member_ref(m);
-        let start = mode.clone();
-        (Step::StartMember { member, start }, m)
     })
 }
 

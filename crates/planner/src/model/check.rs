@@ -2,8 +2,8 @@
 
 use crate::actions::step::{CreateMode, MemberRef, StartMode, Step};
 use crate::input::journal::RecoverySource;
-use crate::input::spec::ClusterSpec;
-use crate::input::state::{ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
+use crate::input::spec::{ClusterSpec, Engine};
+use crate::input::state::{AlarmKind, ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
 use crate::prelude::*;
 use crate::report::status::values::ConditionStatus;
 use crate::report::status::values::ConditionType;
@@ -318,8 +318,15 @@ impl<'a> Facts<'a> {
             | Step::CancelDowngrade { .. }
             | Step::RevokeCredentials { .. } => must(quorate, "no quorum"),
             Step::Defragment { member, .. } => {
-                must(self.voters().all(|l| self.healthy(l)), "a voter is not healthy");
-                must(self.learners() == 0, "a member is joining");
+                // Our server keeps serving meanwhile, and writes are refused until it is done.
+                let mut alarms = self.confirmed.iter().flat_map(|report| &report.alarms);
+                let is_urgent = self.spec.engine == Engine::Quorate && alarms.any(|one| one.kind == AlarmKind::NoSpace);
+                must(
+                    is_urgent || self.voters().all(|l| self.healthy(l)),
+                    "a voter is not healthy",
+                );
+                let is_joining = |m: &Member| self.listed(m).is_some_and(|l| l.learner) && m.healthy();
+                must(!self.state.members.iter().any(is_joining), "a member is joining");
                 must(self.member(member).is_some(), "there is no such member");
             }
             Step::PointService { to_new_members, .. } => {

@@ -112,6 +112,7 @@ impl World {
             last_crash: None,
             template: m.template.clone(),
             is_resizable: false,
+            has_unstarted_pod: m.pending.is_some(),
             resized: None,
             certificate: None,
             external_url: None,

@@ -7,7 +7,7 @@ use super::reason::{Reason, ReplacementCause, UseVolumes};
 use super::status::Condition;
 use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::{credentials, edits, progress};
-use crate::changes::{revocation, rollout};
+use crate::changes::{quota, revocation, rollout, volumes};
 use crate::data::recovery::stall;
 use crate::data::resolver::Caveat;
 use crate::data::restorable::{self, Assessment, Latest};
@@ -85,11 +85,11 @@ pub(crate) fn conditions(
     let planned = planned_reason(journal, next);
     let planned = planned.as_ref();
     let upgrading = upgrading(view, planned);
-    let is_rolling = view.update.allows_restarts() && rollout::outdated_members(view).next().is_some();
+    let is_rolling = !view.update.is_suspended && rollout::outdated_members(view).next().is_some();
     // An update that is deferred, for example to a maintenance window, leaves the cluster ready until members restart.
     let is_deferred = view.update.is_deferred && !is_rolling;
     let changes_class = matches!(
-        rollout::voter_with_outdated_volume(view),
+        volumes::voter_to_replace(view),
         Some((_, ReplacementCause::OtherStorageClass))
     );
     let ready = is_ready(view)
@@ -98,12 +98,14 @@ pub(crate) fn conditions(
         && (upgrading.on == Some(false) || is_deferred)
         && journal.recovery.is_none();
 
-    let matches_spec = ready && membership::required_replacements(view).is_empty();
+    let has_obstacle = has_obstacle(view, planned);
+    let matches_spec = ready && !has_obstacle && membership::required_replacements(view).is_empty();
     let is_overdue = progress::is_overdue(view, journal, next, matches_spec);
     let advice = stall::advice(view, journal).filter(|_| in_progress(next));
     // A cluster is stalled if a user must act, if it has not reached its spec by the deadline, or if `stall` has found
     // work that is stuck. Overdue maintenance of a cluster that matches its spec does not count.
     let is_stalled = needs_action(next) || (is_overdue && !matches_spec) || advice.is_some();
+    let ready = ready && !(has_obstacle && is_stalled);
 
     let available = available(view, planned);
     let started = started(view, available.on == Some(true));
@@ -211,6 +213,17 @@ fn optional_conditions(view: &ClusterView<'_>, journal: &Journal, planned: Optio
     drafts.extend(hibernation::volumes_protected(view));
     drafts.extend(within_limits(view));
     drafts
+}
+
+/// Whether a part of the spec is not in effect, although no member is being restarted or added for it.
+fn has_obstacle(view: &ClusterView<'_>, planned: Option<&Reason>) -> bool {
+    let is_program_held = matches!(
+        planned,
+        Some(Reason::DowngradeBackup { .. } | Reason::VersionTooFar { .. })
+    );
+    let is_storage_outdated = volumes::wait(view).is_some() || volumes::voter_to_replace(view).is_some();
+    let is_active = !view.spec.paused && view.spec.replicas > 0;
+    is_active && (is_program_held || is_storage_outdated || quota::obstacle(view).is_some())
 }
 
 /// Why the plan does what it does. While a step is retried, that is still its last failure.

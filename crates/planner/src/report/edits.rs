@@ -6,6 +6,7 @@ use super::cause;
 use super::conditions::Draft;
 use super::reason::Reason;
 use super::status::values::{ConditionReason, ConditionType};
+use crate::changes::quota;
 use crate::changes::update::Hold;
 use crate::input::state::{Member, Process};
 use crate::input::view::ClusterView;
@@ -16,7 +17,15 @@ const RECENT: Duration = Duration::from_secs(24 * 3600);
 
 /// Only while a voter runs without the last edit.
 pub(super) fn spec_applied(view: &ClusterView<'_>, planned: Option<&Reason>) -> Option<Draft> {
-    let edit = view.update.unapplied.as_ref()?;
+    let kind = ConditionType::SpecApplied;
+    let Some(edit) = &view.update.unapplied else {
+        return Some(Draft::new(
+            kind,
+            false,
+            ConditionReason::EditNotInEffect,
+            quota::obstacle(view)?.to_string(),
+        ));
+    };
     let lacking = format!("the change of {} is not in effect on all members", edit.fields);
     let message = match (&view.update.hold, planned) {
         (Some(hold @ (Hold::Window { .. } | Hold::Others { .. } | Hold::Undone { .. })), _) => hold.to_string(),
@@ -26,7 +35,6 @@ pub(super) fn spec_applied(view: &ClusterView<'_>, planned: Option<&Reason>) -> 
         (None, None) => lacking,
     };
 
-    let kind = ConditionType::SpecApplied;
     Some(if edit.admits_other_clients {
         let message = format!("members still admit clients that the spec refuses, because {message}");
         Draft::new(kind, false, ConditionReason::AdmitsOtherClients, message)

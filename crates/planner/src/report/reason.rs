@@ -356,7 +356,15 @@ pub enum Reason {
     DiskFull {
         member: String,
     },
-    /// The volume was expanded, but has not grown.
+    /// The expansion of a volume was requested.
+    VolumeGrowing {
+        member: String,
+        /// In bytes.
+        size: u64,
+        /// See [`Volume::grows_at_start`](crate::state::Volume::grows_at_start).
+        grows_at_start: bool,
+    },
+    /// The volume has not grown, and the new quota could fill it.
     VolumeNotGrown {
         member: String,
         /// In bytes.
@@ -609,6 +617,14 @@ impl Reason {
         }
     }
 
+    /// What a leader transfer or a step that has failed is for.
+    pub fn goal(&self) -> &Reason {
+        match self {
+            Reason::StepFailed { goal, .. } | Reason::LeaderFirst { goal, .. } => goal.goal(),
+            reason => reason,
+        }
+    }
+
     /// The CamelCase name in conditions, events and metrics.
     pub fn name(&self) -> &'static str {
         self.code().name()
@@ -682,7 +698,7 @@ impl Reason {
             Reason::VolumeTooSmall { .. } => ConditionReason::VolumeTooSmall,
             Reason::WritesStalled { .. } => ConditionReason::WritesStalled,
             Reason::DiskFull { .. } => ConditionReason::DiskFull,
-            Reason::VolumeNotGrown { .. } => ConditionReason::VolumeNotGrown,
+            Reason::VolumeGrowing { .. } | Reason::VolumeNotGrown { .. } => ConditionReason::VolumeNotGrown,
             Reason::QuotaTooSmall { .. } => ConditionReason::QuotaTooSmall,
             Reason::NoSpace => ConditionReason::NoSpace,
             Reason::NearlyFull { .. } => ConditionReason::NearlyFull,
@@ -703,6 +719,9 @@ impl Reason {
         }
     }
 }
+
+const IF_VOLUME_STAYS: &str =
+    "If it cannot grow while in use, set storage.expansion: Replace, or set storage.size back to status.volumeSize";
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -871,11 +890,17 @@ impl fmt::Display for Reason {
                  then name a correct one in the annotation quorate.dev/trust=MEMBER@{token}"
             ),
             Reason::DataDamaged { difference, remedy } => write!(f, "{difference}: {remedy}"),
-            Reason::QuorumLost { alive, quorum, missing } => write!(
-                f,
-                "quorum is lost: {alive} of {quorum} required voters are available; missing: {}",
-                missing.join(", ")
-            ),
+            Reason::QuorumLost { alive, quorum, missing } => {
+                if alive < quorum {
+                    write!(f, "quorum is lost: {alive} of {quorum} required voters are available")?;
+                } else {
+                    write!(f, "quorum is lost: {alive} voters are running, but have no leader")?;
+                }
+                if !missing.is_empty() {
+                    write!(f, "; missing: {}", missing.join(", "))?;
+                }
+                Ok(())
+            }
             Reason::AccessDenied {
                 rejected,
                 members,
@@ -1000,17 +1025,33 @@ impl fmt::Display for Reason {
                 "the disk of {member} is full, so it cannot write: raise spec.storage.size, or delete other files on \
                  that disk; {member} then resumes automatically"
             ),
+            Reason::VolumeGrowing {
+                member,
+                size,
+                grows_at_start,
+            } => {
+                let remedy = if *grows_at_start {
+                    "If its file system does not grow while in use, run kubectl quorate restart"
+                } else {
+                    IF_VOLUME_STAYS
+                };
+                let size = in_units(*size);
+                write!(
+                    f,
+                    "the volume of {member} still has {size}, and kubectl describe pvc {member} shows its expansion. \
+                     {remedy}"
+                )
+            }
             Reason::VolumeNotGrown { member, size, quota } => write!(
                 f,
-                "{member} keeps its previous settings: its volume expansion was requested, but it still has {}, too \
-                 little for a quota of {}. kubectl describe pvc {member} shows why. If it cannot grow while in use, \
-                 set storage.expansion: Replace, or set storage.size back to status.volumeSize",
+                "{member} keeps its previous quota: its volume still has {}, too little for a quota of {}. kubectl \
+                 describe pvc {member} shows why. {IF_VOLUME_STAYS}",
                 in_units(*size),
                 in_units(*quota)
             ),
             Reason::QuotaTooSmall { member, size, quota } => write!(
                 f,
-                "{member} keeps its previous settings: its database has {}, and writes would be refused with a quota \
+                "{member} keeps its previous quota: its database has {}, and writes would be refused with a quota \
                  of {}. Raise options.quotaBackendBytes (and storage.size), or delete keys and run kubectl \
                  quorate defrag",
                 in_units(*size),

@@ -1,14 +1,34 @@
-//! Admission of pods, as service meshes, quotas and OpenShift configure it.
+//! Admission of pods and claims, as service meshes, quotas, StorageClasses, GKE and OpenShift configure it.
 
 use super::object::{field, text};
 use super::store::ApiError;
+use quorate::api::quantity::Quantity;
 use serde_json::{Value, json};
 
 /// Name of the injected container. It never exits.
 pub const SIDECAR: &str = "proxy";
 
+/// What happens when a claim requests more storage.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Expansion {
+    #[default]
+    Online,
+    Refused,
+    /// The request is accepted, and has no effect.
+    Hangs,
+    /// The file system grows when a pod mounts it.
+    Offline,
+}
+
 #[derive(Debug, Default)]
 pub struct Admission {
+    pub expansion: Expansion,
+    /// Every new pod tolerates the taint with this key.
+    pub toleration: Option<String>,
+    /// Every new pod selects the nodes on which this label is `true`.
+    pub selector: Option<String>,
+    /// The resource and the quantity of a limit that every container gets unless it has one.
+    pub default_limit: Option<(String, String)>,
     /// Every new pod gets a sidecar as its first container.
     pub injects_sidecars: bool,
     /// A validating webhook for pods does not respond.
@@ -49,6 +69,47 @@ impl Admission {
         {
             let sidecar = json!({"name": SIDECAR, "image": "proxy:v1", "args": ["proxy"], "resources": {"requests": {"cpu": "10m"}}});
             containers.insert(0, sidecar);
+        }
+        self.add_placement(&mut pod["spec"]);
+        self.add_limits(&mut pod["spec"])
+    }
+
+    fn add_placement(&self, spec: &mut Value) {
+        if let Some(key) = &self.toleration {
+            let own = spec["tolerations"].as_array().into_iter().flatten().cloned();
+            spec["tolerations"] = own.chain([json!({"key": key, "operator": "Exists"})]).collect();
+        }
+        if let Some(key) = &self.selector {
+            spec["nodeSelector"][key] = json!("true");
+        }
+    }
+
+    /// The API server validates a pod after it has added the defaults.
+    fn add_limits(&self, spec: &mut Value) -> Result<(), ApiError> {
+        let Some((resource, default)) = &self.default_limit else {
+            return Ok(());
+        };
+        let bytes = |quantity: &Value| Quantity::from(quantity.as_str()?).bytes().ok();
+        for container in spec["containers"].as_array_mut().into_iter().flatten() {
+            let resources = &mut container["resources"];
+            if resources["limits"][resource].is_null() {
+                resources["limits"][resource] = json!(default);
+            }
+            if bytes(&resources["requests"][resource]) > bytes(&resources["limits"][resource]) {
+                let message =
+                    format!("resources.requests: must be less than or equal to {resource} limit of {default}");
+                return Err(ApiError::new(422, "Invalid", message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Rejects a patch of a claim that requests an expansion, if the StorageClass forbids that.
+    pub fn admit_claim_patch(&self, patch: &Value) -> Result<(), ApiError> {
+        if self.expansion == Expansion::Refused && field(patch, "/spec/resources").is_some() {
+            let message = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc \
+                must support resize";
+            return Err(ApiError::new(403, "Forbidden", message));
         }
         Ok(())
     }

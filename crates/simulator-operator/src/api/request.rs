@@ -125,6 +125,10 @@ impl ApiRequest {
                 }
                 store.patch(kind, &key, &patch, manager, subresource)?
             }
+            (&Method::PATCH, Some(_)) if kind.plural == "persistentvolumeclaims" => {
+                store.admission.admit_claim_patch(body)?;
+                store.patch(kind, &key, body, manager, subresource)?
+            }
             (&Method::PATCH, Some(_)) => store.patch(kind, &key, body, manager, subresource)?,
             _ => {
                 let message = "the server does not allow this method";

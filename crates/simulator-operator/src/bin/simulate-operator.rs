@@ -7,7 +7,7 @@ use simulator_operator::checks::Violation;
 use simulator_operator::faults::Fault;
 use simulator_operator::run::{IdleCheck, Outcome};
 use simulator_operator::script::Script;
-use simulator_operator::{accidents, fleet, report, updates};
+use simulator_operator::{accidents, fleet, obstacles, report, updates};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -33,6 +33,9 @@ struct Arguments {
     /// Let seeds generate updates whose old settings stop working
     #[arg(long, conflicts_with_all = ["faults", "accidents"])]
     updates: bool,
+    /// Let seeds combine an obstacle that does not end with an unrelated need
+    #[arg(long, conflicts_with_all = ["faults", "accidents", "updates"])]
+    obstacles: bool,
     /// First seed
     #[arg(long, default_value_t = 1)]
     from: u64,
@@ -48,6 +51,18 @@ struct Arguments {
     /// With --seed: print only the script and the result
     #[arg(long)]
     quiet: bool,
+}
+
+impl Arguments {
+    /// The function that generates the script of a seed, unless seeds select scenarios.
+    fn generator(&self) -> Option<fn(u64) -> Script> {
+        match self {
+            Arguments { accidents: true, .. } => Some(accidents::script),
+            Arguments { updates: true, .. } => Some(updates::script),
+            Arguments { obstacles: true, .. } => Some(obstacles::script),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -163,20 +178,18 @@ fn run_named(name: &str, fault: Fault) -> bool {
 }
 
 fn select(runs: &RandomRuns, seed: u64, arguments: &Arguments) -> Option<(Script, Fault)> {
-    if arguments.accidents {
-        return Some((accidents::script(seed), Fault::None));
+    match arguments.generator() {
+        Some(generate) => Some((generate(seed), Fault::None)),
+        None => runs.select(seed, &arguments.faults),
     }
-    if arguments.updates {
-        return Some((updates::script(seed), Fault::None));
-    }
-    runs.select(seed, &arguments.faults)
 }
 
 fn run(script: &Script, seed: u64, fault: Fault, idle_check: IdleCheck) -> Outcome {
-    if script.name == updates::NAME {
-        return updates::run(script);
+    match script.name.as_str() {
+        updates::NAME => updates::run(script),
+        obstacles::NAME => obstacles::run(script),
+        _ => simulator_operator::run::run(script, seed, fault, idle_check),
     }
-    simulator_operator::run::run(script, seed, fault, idle_check)
 }
 
 fn run_seed(seed: u64, arguments: &Arguments) -> bool {
@@ -248,7 +261,7 @@ fn run_seeds(arguments: &Arguments, threads: usize) -> bool {
         stats.failed_seeds
     );
     // A sample in which no fault occurred has tested nothing.
-    stats.failed_seeds.is_empty() && (stats.triggered > 0 || arguments.accidents || arguments.updates)
+    stats.failed_seeds.is_empty() && (stats.triggered > 0 || arguments.generator().is_some())
 }
 
 fn run_script(script: &Script, fault: Fault, verbose: bool) -> bool {

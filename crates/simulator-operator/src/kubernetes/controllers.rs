@@ -1,6 +1,7 @@
-//! Namespace deletion, garbage collection, claim protection and node lifecycle.
+//! Namespace deletion, garbage collection, claim protection, volume expansion and node lifecycle.
 
 use super::claim_of;
+use crate::api::admission::Expansion;
 use crate::api::object::{Key, is_deleting, text, timestamp, uid};
 use crate::api::resources::KINDS;
 use crate::api::store::DeleteOptions;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Time without a heartbeat until a node is NotReady.
-const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
+pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
 /// Time until the pods of a missing node are deleted.
 const ORPHANED_POD_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
@@ -88,6 +89,31 @@ pub fn release_claims(state: &mut State) {
         });
         let volume = text(&claim, "/spec/volumeName");
         state.store.remove(&Key::new("persistentvolumes", "", volume));
+    }
+}
+
+/// Expands the volumes of bound claims that request more than they have.
+pub fn expand_volumes(state: &mut State) {
+    for (key, claim) in state.store.list("persistentvolumeclaims", None) {
+        let (status, requested) = (&claim["status"], &claim["spec"]["resources"]["requests"]);
+        if status["phase"] != "Bound" || status["capacity"] == *requested {
+            continue;
+        }
+        let is_mounted = state
+            .etcd
+            .processes
+            .values()
+            .any(|process| process.volume == uid(&claim));
+        let mut status = json!({"phase": "Bound", "capacity": requested});
+        match state.store.admission.expansion {
+            Expansion::Refused | Expansion::Hangs => continue,
+            Expansion::Offline if is_mounted => {
+                status["capacity"] = claim["status"]["capacity"].clone();
+                status["conditions"] = json!([{"type": "FileSystemResizePending", "status": "True"}]);
+            }
+            Expansion::Offline | Expansion::Online => {}
+        }
+        state.store.edit(&key, |claim| claim["status"] = status);
     }
 }
 

@@ -353,6 +353,27 @@ pub fn reboot(state: &mut State, node: &str) {
     }
 }
 
+/// Ends the members on a node and reports that, as a kubelet does before its node shuts down. The node then stays silent.
+pub fn shut_down(state: &mut State, node: &str) {
+    let now = timestamp(state.store.now());
+    for (key, pod) in state.store.list("pods", None) {
+        if text(&pod, "/spec/nodeName") != node || state.etcd.processes.remove(uid(&pod)).is_none() {
+            continue;
+        }
+        state.store.edit(&key, |pod| {
+            let mut status = container_status(pod).clone();
+            status["state"] = json!({"terminated": {"exitCode": 0, "reason": "Completed", "finishedAt": now}});
+            pod["status"] = json!({"phase": "Succeeded", "reason": "Terminated"});
+            set_container_status(pod, status);
+        });
+    }
+
+    state.etcd.partitioned_nodes.insert(node.to_owned());
+    let since = clock::now() - super::controllers::NODE_MONITOR_GRACE_PERIOD;
+    state.kubernetes.silent_nodes.insert(node.to_owned(), since);
+    super::controllers::update_nodes(state);
+}
+
 /// Reports the termination message of a pod that ran to completion.
 fn report_finished(state: &mut State, key: &Key, result: &Result<String, String>) {
     let now = timestamp(state.store.now());

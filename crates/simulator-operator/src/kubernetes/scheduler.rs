@@ -93,6 +93,10 @@ pub fn allows_node(pod: &Value, node: &Value) -> bool {
     has_labels(&pod["spec"]["nodeSelector"], node) && meets_affinity(affinity, node)
 }
 
+fn tolerates_taints(pod: &Value, node: &Value) -> bool {
+    items(&node["spec"]["taints"]).all(|taint| items(&pod["spec"]["tolerations"]).any(|one| one["key"] == taint["key"]))
+}
+
 /// Whether a node has the CPU for a pod beside its other ones. A node without a size has no limit.
 pub(super) fn has_room(state: &State, node: &str, pod: &Value) -> bool {
     let found = state.store.get(&Key::new("nodes", "", node)).unwrap_or_default();
@@ -136,7 +140,7 @@ fn find_node(state: &State, pod: &Value, claim: Option<&Key>, load: &Load) -> Re
     let tolerates_cordon =
         items(&pod["spec"]["tolerations"]).any(|one| one["key"] == "node.kubernetes.io/unschedulable");
     let nodes = load.keys().map(|name| (name, node_of(name)));
-    let nodes = nodes.filter(|(_, node)| tolerates_cordon || is_schedulable(node));
+    let nodes = nodes.filter(|(_, node)| (tolerates_cordon || is_schedulable(node)) && tolerates_taints(pod, node));
     let possible = nodes.filter(|(name, node)| {
         meets_affinity(&volume["spec"]["nodeAffinity"]["required"], node) && has_room(state, name, pod)
     });

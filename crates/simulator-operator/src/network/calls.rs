@@ -318,7 +318,7 @@ fn move_leader(Context { state, data, .. }: &mut Context<'_>, request: pb::MoveL
 }
 
 fn defragment(Context { state, data, process }: &mut Context<'_>, _: pb::DefragmentRequest) -> Result<(), Status> {
-    checks::check_disruption(state, data, "is defragmented");
+    checks::check_defragmentation(state, data);
     if let Some(data) = state.etcd.volume_data_mut(&process.volume) {
         data.database.total = data.database.in_use;
     }

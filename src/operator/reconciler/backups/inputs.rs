@@ -18,6 +18,7 @@ pub struct JobInputs {
     pub voters: Vec<String>,
     /// The cluster is being deleted, and waits for its last writes to be stored.
     pub is_deleting: bool,
+    pub is_hibernating: bool,
     /// Those of `voters` that listen on the fence's port. Only the runtime knows them.
     pub fenced: Vec<String>,
 }
@@ -38,6 +39,7 @@ impl JobInputs {
             undecided: undecided.collect(),
             voters: voters.map(|member| member.name.clone()).collect(),
             is_deleting: status.phase == Some(ClusterPhase::Deleting.to_string()),
+            is_hibernating: status.phase() == Some(ClusterPhase::Hibernating),
             fenced: Vec::new(),
         }
     }

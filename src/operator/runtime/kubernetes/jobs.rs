@@ -19,6 +19,7 @@ pub use super::observation::progress::{JobFailure, Progress, is_outdated, progre
 
 use crate::operator::runtime::kubernetes::api_client::{admission, apply};
 use crate::operator::runtime::kubernetes::failure::Failure;
+use crate::operator::runtime::kubernetes::manifests::job::with_scratch_limit;
 use crate::operator::runtime::kubernetes::names::MEMBER;
 use crate::operator::runtime::kubernetes::objects::{containers, pods};
 use crate::operator::runtime::kubernetes::observation::progress::deadline;
@@ -48,7 +49,14 @@ async fn submit(client: &Client, params: &PostParams, pod: &Pod) -> kube::Result
         Err(kube::Error::Api(status)) if status.code == 403 => {}
         result => result?,
     }
-    admission::create_pod(client, params, pod).await
+
+    // A LimitRange adds its default limit, and a pod that requests more than its limit is invalid.
+    let result = admission::create_pod(client, params, pod).await;
+    let is_invalid = matches!(&result, Err(kube::Error::Api(status)) if status.code == 422);
+    match is_invalid.then(|| with_scratch_limit(pod)).flatten() {
+        Some(limited) => admission::create_pod(client, params, &limited).await,
+        None => result,
+    }
 }
 
 /// Deletes this version of a job's pod. Call it until the pod is gone, because the kubelet of a failed node never

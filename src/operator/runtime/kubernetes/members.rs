@@ -66,11 +66,10 @@ impl Members<'_> {
         let state = VolumeState::created(create);
         let claim = self.observer.render.claim(member, &state);
         let api: Api<PersistentVolumeClaim> = self.writer.api();
-        let created = match api.create(&apply::post(), &claim).await {
-            Ok(created) => created,
-            Err(kube::Error::Api(status)) if status.code == 409 => {
-                // A restore that was interrupted continues on its own claim.
-                let live = api.get(member).await?;
+        // A restore continues on its own claim. Creating that again could fail for a quota that it has filled.
+        let created = match api.get_opt(member).await? {
+            None => api.create(&apply::post(), &claim).await.map_err(creation_error)?,
+            Some(live) => {
                 let is_ours_and_unused = live.annotations().get(CLUSTER_UID) == Some(&self.observer.render.desired.uid)
                     && state_of(&live).is_some_and(|state| !state.started);
                 if !is_ours_and_unused || !matches!(create, CreateMode::Restored { .. }) {
@@ -83,7 +82,6 @@ impl Members<'_> {
                 }
                 live
             }
-            Err(error) => return Err(creation_error(error)),
         };
 
         let mut volume = VolumeRecord {
@@ -138,7 +136,6 @@ impl Members<'_> {
             self.wait_until_gone(&pod, REPORT_DELAY * 2).await?;
         }
 
-        let is_recovered = state.recovering.is_some();
         self.save_volume(member, state).await?;
         if let Some(pod) = kept {
             return self.resume(&pod).await;
@@ -147,10 +144,6 @@ impl Members<'_> {
         self.abandoned_resize.take_if(|(resized, _)| resized == member);
 
         let mut pod = self.observer.next_pod(member, start).await?;
-        if is_recovered && let Some(spec) = &mut pod.spec {
-            let tolerations = self.observer.tolerations_for_recovery(member).await?;
-            spec.tolerations.get_or_insert_default().extend(tolerations);
-        }
         // `apart_from` (the members whose nodes to avoid) is set only for a move. If the new pod tolerates the taints
         // of a drain, it could be scheduled on the very node that is being drained.
         if matches!(start, StartMode::Join { placement, .. } if !placement.apart_from.is_empty())

@@ -1,5 +1,6 @@
 //! Reads a cluster. Nothing here can write.
 
+mod admitted;
 pub(super) mod adopted_services;
 pub(super) mod blocked;
 pub(super) mod chores;

@@ -174,6 +174,7 @@ impl LocalObserver {
             salvage: state.salvage.as_ref().map(Into::into),
             last_crash: None,
             is_resizable: false,
+            has_unstarted_pod: false,
             resized: None,
             template: (found.is_some() || record.desired).then(|| record.template.clone()),
             certificate: secure::certificate_of(&self.layout, name),

@@ -39,11 +39,8 @@ impl Updates {
     pub(crate) fn with_needed_credentials<'a>(&self, spec: &'a ClusterSpec) -> Cow<'a, ClusterSpec> {
         let differs = self.has_mixed_access || self.working.client_cert_auth != spec.tls.client_cert_auth;
         // With a provided certificate, clients have passwords and no certificates of their own in either case.
-        let can_issue = spec
-            .tls
-            .client
-            .as_ref()
-            .is_some_and(|side| !matches!(side.issuer, Issuer::Secret { .. }));
+        let issuer = spec.tls.client.as_ref().map(|side| &side.issuer);
+        let can_issue = !matches!(issuer, None | Some(Issuer::Secret { .. }));
         if !differs || !can_issue || spec.auth != Some(true) || mutant::planted(Bug::PublishSecretsOfSpec) {
             return Cow::Borrowed(spec);
         }
@@ -57,11 +54,8 @@ impl Updates {
         });
         passwords.with_certificates = true;
         // Only clients whose Secret has the plain format may have a password.
-        for client in spec
-            .clients
-            .iter_mut()
-            .filter(|client| client.secret.format == SecretFormat::Plain)
-        {
+        let clients = spec.clients.iter_mut();
+        for client in clients.filter(|client| client.secret.format == SecretFormat::Plain) {
             // A password is generated only if the client's Secret has none.
             client.password.get_or_insert(PasswordSource::Generated);
             // A certificate that names its user logs in without a password. If the spec has dropped `clientCertAuth`, a

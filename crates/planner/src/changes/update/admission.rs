@@ -9,27 +9,23 @@ use crate::Timestamp;
 use crate::changes::fleet::{RolloutPhase, Turn};
 use crate::input::spec::Window;
 use crate::input::view::ClusterView;
-use crate::prelude::*;
 
 /// How far the requested change has come. `is_closed` means that it has to wait for the window.
 pub(super) enum Progress {
-    /// The cluster is paused, hibernates or is being deleted.
-    Inactive,
+    /// It has started, or the cluster is paused, hibernates or is being deleted.
+    NotWaiting,
     /// It waits for the window or for its turn.
     Queued {
         hold: Hold,
         phase: RolloutPhase,
         is_closed: bool,
     },
-    OnTrial {
-        hold: Hold,
-        is_closed: bool,
-    },
+    /// It waits for the result of its trial, or for a better one.
+    OnTrial { hold: Hold, is_closed: bool },
     /// A retry of its trial has passed outside the window.
     PassedEarly,
     /// It has started because a new member needs it. The other members wait for the window.
     StartedEarly(Hold),
-    Started,
 }
 
 /// Moves the change as far as it can go now.
@@ -38,7 +34,7 @@ pub(super) fn advance(view: &ClusterView<'_>, updates: &mut Updates, change: &Ch
         return continue_started(view, updates, change);
     }
     if !is_active(view) {
-        return Progress::Inactive;
+        return Progress::NotWaiting;
     }
     if starts_at_once(view, updates, change) {
         updates.apply(view, Transition::Start(change, Scope::Restarts));
@@ -57,7 +53,7 @@ pub(super) fn advance(view: &ClusterView<'_>, updates: &mut Updates, change: &Ch
     if !is_retried && (is_closed || !updates.pending.admits(&change.settings.template)) {
         updates.apply(view, Transition::Withdraw);
         let phase = phase(view, updates, is_closed);
-        let hold = hold(view, change.describe(updates), change, phase, closed);
+        let hold = hold(view, change, phase, closed);
         // If only a new member needs the change, the cluster still works, so only a user's edit skips its turn.
         let skips_turn = urgency == Urgency::AllMembers || (urgency == Urgency::NewMember && change.is_user_edit());
         if let Some(hold) = hold.filter(|_| !skips_turn) {
@@ -107,11 +103,11 @@ fn continue_started(view: &ClusterView<'_>, updates: &mut Updates, change: &Chan
         && urgency::of(view, updates, candidate.is_user_edit()) != Urgency::AllMembers
         && !is_revoking
     {
-        let (what, next) = (change.describe(updates), window.next);
+        let (what, next) = (change.description.clone(), window.next);
         return Progress::StartedEarly(Hold::Window { what, next });
     }
     updates.apply(view, Transition::EndWait);
-    Progress::Started
+    Progress::NotWaiting
 }
 
 /// The phase of a cluster whose change has not started. It is `Follower` (not the Raft role) if the cluster cannot test
@@ -137,13 +133,8 @@ pub(super) fn closed_window<'a>(view: &ClusterView<'a>, waiting_since: Timestamp
 }
 
 /// The halt, the window or the turn that a change waits for, in this order.
-fn hold(
-    view: &ClusterView<'_>,
-    what: String,
-    change: &Change,
-    phase: RolloutPhase,
-    closed: Option<&Window>,
-) -> Option<Hold> {
+fn hold(view: &ClusterView<'_>, change: &Change, phase: RolloutPhase, closed: Option<&Window>) -> Option<Hold> {
+    let what = change.description.clone();
     let turn = view.state.operator.as_ref().map(|operator| &operator.turn);
     if let (Some(Turn::Halted(cluster)), Some(_)) = (turn, &change.origin) {
         let cluster = cluster.clone();

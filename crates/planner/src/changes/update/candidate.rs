@@ -11,9 +11,9 @@ use mutant::Bug;
 use serde::{Deserialize, Serialize};
 
 use super::fallback::RETURN_TIME;
-use super::{listed_members, urgency, voters};
+use super::{listed_members, new_members, urgency, voters};
 use crate::input::settings::MemberSettings;
-use crate::input::state::{Data, Member, NodeState, Process, Scheduling, Topology};
+use crate::input::state::{Crash, Data, Member, NodeState, Process, Scheduling, Topology};
 use crate::input::view::ClusterView;
 use crate::members::bootstrap;
 use crate::report::cause;
@@ -28,6 +28,8 @@ const OPEN_TIME_MIN: Duration = Duration::from_secs(120);
 const OPEN_BYTES_PER_SECOND_MIN: u64 = 8 << 20;
 /// A member that has not started after this long may need other settings.
 const START_TIME: Duration = Duration::from_secs(30);
+/// An election ends sooner than this.
+const ELECTION_TIME: Duration = Duration::from_secs(10);
 /// An operator upgrade that has failed counts as finished once all voters have run with it for this long.
 const RECOVERED_TIME: Duration = Duration::from_secs(300);
 
@@ -126,10 +128,8 @@ pub(super) fn is_stuck_without_running(view: &ClusterView<'_>, member: &Member) 
 /// Whether the scheduler has found no node for a member, and might find one with the other settings.
 pub(super) fn is_unplaced(view: &ClusterView<'_>, member: &Member) -> bool {
     let operator = view.state.operator.as_ref();
-    operator.is_none_or(|operator| operator.changes_placement)
-        && member
-            .awaits_node_since()
-            .is_some_and(|since| view.now.since(since) >= START_TIME)
+    let waited = member.awaits_node_since().map(|since| view.now.since(since));
+    operator.is_none_or(|operator| operator.changes_placement) && waited >= Some(START_TIME)
 }
 
 impl Attempt {
@@ -142,34 +142,23 @@ impl Attempt {
 
     /// Counts the crashes of the members that were restarted with `settings`. Returns a failure if there are too many.
     /// New members do not count, because they exit until their peers accept them.
-    pub(super) fn note_crashes(
+    pub(super) fn note_crashes<'a>(
         &mut self,
         view: &ClusterView<'_>,
         settings: &MemberSettings,
-        members: &[&Member],
+        members: impl Iterator<Item = &'a Member>,
     ) -> Option<CandidateFailure> {
         let since = self.since;
         let is_suspect =
             |m: &&Member| m.has(settings) && m.volume.created <= since && m.data == Data::Present && !m.disk_full;
-        let votes = |m: &&Member| view.listed_for(m).is_some_and(|listed| !listed.learner);
 
-        for member in members.iter().copied().filter(votes).filter(is_suspect) {
+        for member in members.filter(|member| view.is_voter(member)).filter(is_suspect) {
             // A kill by a signal from outside is no evidence against the settings.
-            let (at, message) = match (&member.process, &member.last_crash) {
-                (
-                    Process::Exited {
-                        at,
-                        message,
-                        was_killed: false,
-                        ..
-                    },
-                    _,
-                ) => (*at, message),
-                (_, Some(crash)) if !crash.was_killed => (crash.at, &crash.message),
-                _ => continue,
+            let Some(Crash { at, message, .. }) = member.last_exit().filter(|exit| !exit.was_killed) else {
+                continue;
             };
             if at >= since && self.crashes.insert((member.name.clone(), at)) && self.crashes.len() >= CRASHES_MAX {
-                return Some(CandidateFailure::crash(view, member, message));
+                return Some(CandidateFailure::crash(view, member, &message));
             }
         }
         None
@@ -187,12 +176,8 @@ impl CandidateFailure {
     }
 
     pub(super) fn crash(view: &ClusterView<'_>, member: &Member, message: &str) -> CandidateFailure {
-        Self::new(
-            view,
-            member,
-            Evidence::Crash,
-            &format!("has crashed ({})", cause::short(message)),
-        )
+        let what = format!("has crashed ({})", cause::short(message));
+        Self::new(view, member, Evidence::Crash, &what)
     }
 }
 
@@ -228,23 +213,21 @@ impl Candidate {
             return None;
         }
 
-        let members: Vec<&Member> = listed_members(view)
-            .filter(|member| !self.keeps(view, member))
-            .collect();
-        let crashed = self.attempt.note_crashes(view, &self.settings, &members);
+        let members = Vec::from_iter(listed_members(view).filter(|member| !self.keeps(view, member)));
+        let crashed = self.attempt.note_crashes(view, &self.settings, members.iter().copied());
         crashed.or_else(|| members.iter().find_map(|member| self.failure_of(view, member)))
     }
 
     /// The starts for which the working settings do not work.
     pub(super) fn needed_scope(&self, view: &ClusterView<'_>, working: &MemberSettings) -> Scope {
         let fails = |member: &Member| member.has(working) && is_stuck_without_running(view, member);
-        let blocks_learner = |member: &Member| fails(member) || (member.has(working) && is_unplaced(view, member));
+        let cannot_join = |member: &Member| fails(member) || (member.has(working) && is_unplaced(view, member));
         // An edit may also be what the jobs of a recovery need.
         let is_obstructed = !view.state.journal.failures.is_empty() || !view.state.problems.is_empty();
 
         if urgency::is_down(view) && (listed_members(view).any(fails) || (is_obstructed && self.is_user_edit())) {
             Scope::Everything
-        } else if view.learner_members().any(blocks_learner) {
+        } else if new_members(view).any(cannot_join) {
             Scope::NewMembers
         } else {
             Scope::Restarts
@@ -262,6 +245,7 @@ impl Candidate {
         let is_doubtful = self.retries > 0 || (member.volume.topology == Topology::Zone && is_unplaced(view, member));
         let patience = match self.retries {
             _ if is_waking && is_doubtful => RETURN_TIME,
+            _ if self.swaps == 0 && keeps_quorum_down(view, member) => START_TIME,
             0 => view.spec.repair.after,
             // A retry allows for a slower node or registry.
             _ => view.spec.repair.after.saturating_mul(2),
@@ -284,13 +268,12 @@ impl Candidate {
 
         let timeout = |what: &str| Some(CandidateFailure::new(view, member, Evidence::Timeout, what));
         let waited = |since: Timestamp| view.now.since(since.max(member.health.since).max(start));
-        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
         match &member.process {
             Process::Exited {
                 restarts, message, at, ..
             } => {
                 // A new member exits until its peers accept it, so a learner is judged by time and not by its exits.
-                let is_final = if is_learner {
+                let is_final = if view.is_learner(member) {
                     waited(member.volume.created) >= patience
                 } else {
                     *restarts >= STARTS_MAX && *at >= start
@@ -320,20 +303,12 @@ impl Candidate {
     /// of them went back.
     pub(super) fn is_proven(&self, view: &ClusterView<'_>) -> bool {
         let min_ready = view.spec.update.min_ready;
-        let recovered_time = if self.origin.is_some() {
-            RECOVERED_TIME
-        } else {
-            min_ready
-        };
-        let has_recovered = |member: &Member| match member.process {
-            Process::Running { since } => view.now.since(since) >= recovered_time,
-            _ => false,
-        };
+        let recovered_time = if self.is_user_edit() { min_ready } else { RECOVERED_TIME };
         let has_settled = |member: &Member| {
             member.has(&self.settings)
                 && serves(member)
                 && safety::has_settled(view, member, min_ready)
-                && (!self.has_failed() || has_recovered(member))
+                && (!self.has_failed() || member.running_for(view.now) >= Some(recovered_time))
         };
         view.quorate && voters(view).next().is_some() && voters(view).all(has_settled)
     }
@@ -352,9 +327,18 @@ impl Candidate {
     }
 }
 
+/// Whether other voters have failed while a member waited for its new pod. A single member, a waking cluster and a pod that
+/// was created during the outage get their full time, because the working settings may be the cause of that outage.
+fn keeps_quorum_down(view: &ClusterView<'_>, member: &Member) -> bool {
+    let lost_since = view.state.journal.quorum_lost_since;
+    let was_waiting = matches!(member.process, Process::Pending { since, .. } if Some(since) <= lost_since);
+    let is_outage = view.voters().count() > 1 && urgency::is_down_for(view, ELECTION_TIME) && !urgency::is_asleep(view);
+    member.has_unstarted_pod && was_waiting && is_outage && !mutant::planted(Bug::KeepPendingEditInOutage)
+}
+
 /// A running member cannot serve while too few others run.
 fn could_form_quorum(view: &ClusterView<'_>) -> bool {
     view.quorate
         || view.state.journal.recovery.is_some()
-        || voters(view).all(|member| matches!(member.process, Process::Running { .. }))
+        || voters(view).all(|member| member.running_for(view.now).is_some())
 }

@@ -10,34 +10,6 @@ use crate::input::state::{Member, Scheduling};
 use crate::input::view::ClusterView;
 use crate::report::reason::ReplacementCause;
 
-/// The situation in which a member starts during a rollout.
-enum Start {
-    /// The spec excludes the node that has this voter's volume. It starts there until it is replaced, because the quorum
-    /// may depend on it.
-    OnExcludedNode,
-    /// It has the candidate, or has joined with it, so that the working settings may not reach its volume.
-    WithCandidate,
-    Learner,
-    Other,
-}
-
-impl Start {
-    fn of(view: &ClusterView<'_>, candidate: &Candidate, member: &Member) -> Start {
-        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
-        let has_joined = candidate.given_to.contains(&member.name) && member.volume.created > candidate.attempt.since;
-
-        if !is_learner && member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded {
-            Start::OnExcludedNode
-        } else if member.has(&candidate.settings) || has_joined {
-            Start::WithCandidate
-        } else if is_learner {
-            Start::Learner
-        } else {
-            Start::Other
-        }
-    }
-}
-
 impl Updates {
     /// The settings for the next start of `member`.
     pub(crate) fn settings_for(&self, view: &ClusterView<'_>, member: &Member) -> &MemberSettings {
@@ -45,22 +17,15 @@ impl Updates {
         let refusal = view.state.journal.start_failure(&member.name);
         let tries_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
 
-        self.candidate_if(|candidate| match Start::of(view, candidate, member) {
-            Start::OnExcludedNode => false,
-            Start::WithCandidate => true,
-            Start::Learner if candidate.scope >= Scope::NewMembers || replaces_for_edit(view) => true,
-            Start::Learner | Start::Other => self.is_default(view, candidate) != tries_other,
-        })
+        self.settings_of(self.active_candidate().filter(|candidate| {
+            let is_needed = needs_candidate(view, candidate, member);
+            is_needed.unwrap_or_else(|| self.is_default(view, candidate) != tries_other)
+        }))
     }
 
     /// The settings of jobs, and of members that need nothing else.
     pub(crate) fn default_settings(&self, view: &ClusterView<'_>) -> &MemberSettings {
-        self.candidate_if(|candidate| self.is_default(view, candidate))
-    }
-
-    fn candidate_if(&self, is_chosen: impl Fn(&Candidate) -> bool) -> &MemberSettings {
-        let chosen = self.active_candidate().filter(|candidate| is_chosen(candidate));
-        chosen.map_or(&self.working, |candidate| &candidate.settings)
+        self.settings_of(self.active_candidate().filter(|one| self.is_default(view, one)))
     }
 
     fn is_default(&self, view: &ClusterView<'_>, candidate: &Candidate) -> bool {
@@ -75,15 +40,25 @@ impl Updates {
     /// The settings with the quota of the candidate, if that is higher and the member has had it. Its data may have
     /// outgrown the working quota, and a member that is down does not report its size.
     pub(crate) fn keeping_quota(&self, member: &str, settings: &MemberSettings) -> MemberSettings {
-        match self
-            .candidate
-            .as_ref()
-            .filter(|candidate| candidate.given_to.contains(member))
-        {
-            Some(candidate) => settings.with_quota_at_least(&candidate.settings),
-            None => settings.clone(),
-        }
+        let had = self.candidate.as_ref().filter(|one| one.given_to.contains(member));
+        settings.with_quota_at_least(had.map_or(settings, |candidate| &candidate.settings))
     }
+}
+
+/// Whether a member starts with the candidate or with the working settings. `None` if it could start with either.
+fn needs_candidate(view: &ClusterView<'_>, candidate: &Candidate, member: &Member) -> Option<bool> {
+    // The working settings may not reach the volume of a member that has joined with the candidate.
+    let has_joined = candidate.given_to.contains(&member.name) && member.volume.created > candidate.attempt.since;
+    let has_candidate = member.has(&candidate.settings) || has_joined;
+    if view.is_learner(member) {
+        return (has_candidate || candidate.scope >= Scope::NewMembers || replaces_for_edit(view)).then_some(true);
+    }
+
+    // A voter returns to a node that the spec excludes until it is replaced, because the quorum may depend on it.
+    if member.volume.is_bound_to_node() && member.node.scheduling == Scheduling::Excluded && !member.is_new() {
+        return Some(false);
+    }
+    (has_candidate || member.is_new()).then_some(true)
 }
 
 /// Whether the edit itself needs the current replacement, which then takes the place of a restart.

@@ -12,15 +12,16 @@ use crate::input::view::ClusterView;
 use crate::prelude::*;
 use crate::report::reason::Reason;
 
+/// The default is for a cluster whose members get the spec as it is.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decision {
     pub updates: Option<Updates>,
     /// The candidate restarts no member, because a later edit waits or the window is closed.
-    is_suspended: bool,
+    pub is_suspended: bool,
     /// The edit that some voter lacks.
     pub unapplied: Option<UnappliedEdit>,
-    /// The target has the pod template of the spec, by which nodes are observed.
-    pub has_requested_placement: bool,
+    /// The target lacks the pod template of the spec, by which nodes are observed.
+    pub has_other_placement: bool,
     pub hold: Option<Hold>,
     /// The cluster is as ready as its spec demands, although an update is pending.
     pub is_deferred: bool,
@@ -38,30 +39,16 @@ pub(crate) struct UnappliedEdit {
 }
 
 impl Decision {
-    /// For a cluster whose members get the spec as it is.
-    pub(super) fn immediate() -> Decision {
-        Decision {
-            has_requested_placement: true,
-            ..Decision::default()
-        }
-    }
-
     pub(super) fn new(view: &ClusterView<'_>, updates: Updates, change: &Change, progress: Progress) -> Decision {
-        let (hold, is_deferred) = match &progress {
+        // No further member is restarted with a candidate that a later edit will replace.
+        let is_superseded = change.is_user_edit() && updates.active_candidate().is_some();
+        let (hold, is_deferred, is_suspended) = match &progress {
             Progress::Queued { hold, is_closed, .. } | Progress::OnTrial { hold, is_closed } => {
-                (Some(hold.clone()), *is_closed || !change.is_user_edit())
+                (Some(hold.clone()), *is_closed || !change.is_user_edit(), is_superseded)
             }
-            Progress::StartedEarly(hold) => (Some(hold.clone()), true),
-            Progress::PassedEarly => (None, true),
-            Progress::Inactive | Progress::Started => (None, false),
-        };
-        let is_suspended = match progress {
-            // No further member is restarted with a candidate that a later edit will replace.
-            Progress::Queued { .. } | Progress::OnTrial { .. } | Progress::PassedEarly => {
-                change.is_user_edit() && updates.active_candidate().is_some()
-            }
-            Progress::StartedEarly(_) => true,
-            Progress::Inactive | Progress::Started => false,
+            Progress::PassedEarly => (None, true, is_superseded),
+            Progress::StartedEarly(hold) => (Some(hold.clone()), true, true),
+            Progress::NotWaiting => (None, false, false),
         };
 
         let failure = failed_candidate(view, &updates).filter(|_| is_active(view));
@@ -76,31 +63,20 @@ impl Decision {
             trial: matches!(progress, Progress::OnTrial { .. }).then(|| Box::new(change.settings.clone())),
             rollout_status: rollout_status(view, &updates, change, &progress),
             unapplied: unapplied_edit(view, &updates, change),
-            has_requested_placement: updates.target().pod.template == view.spec.pod.template,
+            has_other_placement: updates.target().pod.template != view.spec.pod.template,
             updates: Some(updates),
         }
     }
 
-    /// Whether members may be restarted with the target settings.
-    pub fn allows_restarts(&self) -> bool {
-        !self.is_suspended
-    }
-
     /// The candidate, if the member runs with it.
     pub fn candidate_of(&self, member: &Member) -> Option<&Candidate> {
-        self.updates
-            .as_ref()?
-            .candidate
-            .as_ref()
-            .filter(|candidate| member.has(&candidate.settings))
+        let candidate = self.updates.as_ref()?.candidate.as_ref();
+        candidate.filter(|candidate| member.has(&candidate.settings))
     }
 
     /// Why the settings of the spec have failed.
     pub fn failure(&self) -> Option<Reason> {
-        self.hold
-            .clone()
-            .filter(|hold| matches!(hold, Hold::Failed { .. } | Hold::Undone { .. }))
-            .map(Reason::UpdateHeld)
+        self.hold.clone().filter(Hold::is_failure).map(Reason::UpdateHeld)
     }
 
     /// Why the operator's update is halted, as far as this cluster knows.
@@ -117,16 +93,12 @@ impl Decision {
     /// Reports the hold when the cluster has nothing else to do.
     pub fn wait(&self) -> Option<Next> {
         let hold = self.hold.clone()?;
-        let needs_action = matches!(hold, Hold::Unusable { .. } | Hold::Failed { .. } | Hold::Undone { .. });
-        let reason = Reason::UpdateHeld(hold);
-        Some(if needs_action {
-            Next::Blocked { reason }
-        } else {
-            Next::Wait {
-                reason,
-                requeue_after: Duration::from_secs(1),
-            }
-        })
+        let needs_action = hold.is_failure() || matches!(hold, Hold::Unusable { .. });
+        let (reason, requeue_after) = (Reason::UpdateHeld(hold), Duration::from_secs(1));
+        if needs_action {
+            return Some(Next::Blocked { reason });
+        }
+        Some(Next::Wait { reason, requeue_after })
     }
 }
 
@@ -134,11 +106,11 @@ impl Decision {
 fn failed_candidate(view: &ClusterView<'_>, updates: &Updates) -> Option<Hold> {
     let failed = updates.failed_candidate()?;
     let why = failed.attempt.failure.as_ref()?.why.clone();
+    let fields = failed.settings.differences(&updates.working);
     (failed.settings.template == updates.requested.template).then(|| match failed.origin {
         Some(_) => Hold::Failed { why },
         None => Hold::Undone {
-            fields: failed.settings.differences(&updates.working),
-            why,
+            failure: format!("the change of {fields} is not in effect, because {why}"),
             retry_at: failed.retry_at(view),
         },
     })
@@ -196,13 +168,9 @@ fn rollout_status(view: &ClusterView<'_>, updates: &Updates, change: &Change, pr
 }
 
 fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> Option<UnappliedEdit> {
-    let is_waiting = change.is_user_edit() && !change.has_started(updates);
-    let edit = if is_waiting {
-        &change.settings
-    } else {
-        updates.started()
-    };
-    let is_edit = is_waiting || updates.candidate.as_ref().is_some_and(|started| started.is_user_edit());
+    let waiting = (change.is_user_edit() && !change.has_started(updates)).then_some(&change.settings);
+    let edit = waiting.unwrap_or(updates.started());
+    let is_edit = waiting.is_some() || updates.candidate.as_ref().is_some_and(Candidate::is_user_edit);
     let fields = match edit.differences(&updates.working) {
         fields if is_edit && !fields.is_empty() => fields,
         // After a revert, nothing else is known about the settings that are being replaced.
@@ -211,9 +179,8 @@ fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) ->
     };
 
     let lacks_it = |member: &Member| member.may_run() && !member.has(edit);
-    let admits_other_clients = updates.may_admit_more_than(edit);
-    voters(view).any(lacks_it).then_some(UnappliedEdit {
+    voters(view).any(lacks_it).then(|| UnappliedEdit {
         fields,
-        admits_other_clients,
+        admits_other_clients: updates.may_admit_more_than(edit),
     })
 }

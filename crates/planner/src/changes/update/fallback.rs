@@ -35,10 +35,8 @@ impl Candidate {
         working: &MemberSettings,
     ) -> Option<Transition<'static>> {
         let failure = self.attempt.failure.as_mut()?;
-        let has_recovered = view
-            .member(&failure.member)
-            .is_some_and(|member| member.has(working) && serves(member));
-        if failure.evidence == Evidence::Crash && has_recovered {
+        let has_recovered = |member: &Member| member.has(working) && serves(member);
+        if failure.evidence == Evidence::Crash && view.member(&failure.member).is_some_and(has_recovered) {
             failure.evidence = Evidence::Confirmed;
         }
 
@@ -67,7 +65,7 @@ impl Candidate {
 
         // Where the working settings have proven better, one voter's trouble does not bring the candidate back. A
         // halted operator upgrade returns only to a cluster that stays down without it.
-        let is_learner = view.listed_for(member).is_some_and(|listed| listed.learner);
+        let is_learner = view.is_learner(member);
         let is_needed = match self.origin {
             Some(_) => urgency::is_down_for(view, view.spec.repair.after),
             None => is_learner || !view.quorate,

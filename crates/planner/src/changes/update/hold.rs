@@ -2,7 +2,6 @@
 
 use core::fmt;
 
-use super::Tried;
 use crate::Timestamp;
 use crate::prelude::*;
 use crate::report::status::values::ConditionReason;
@@ -11,32 +10,20 @@ use crate::report::status::values::ConditionReason;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Hold {
     /// `what` names the update, and the fields of an edit.
-    Window {
-        what: String,
-        next: Option<Timestamp>,
-    },
-    Others {
-        what: String,
-        stage: Option<u32>,
-    },
-    Halted {
-        cluster: String,
-    },
-    Trying {
-        tried: Tried,
-    },
-    Unusable {
-        tried: Tried,
-        why: String,
-    },
+    Window { what: String, next: Option<Timestamp> },
+    /// Other clusters go first, such as those of an earlier stage.
+    Others { what: String, stage: Option<u32> },
+    /// The operator's change has failed in that cluster.
+    Halted { cluster: String },
+    /// The trial pod has no result yet.
+    Trying { tried: String },
+    /// The trial pod has not passed.
+    Unusable { tried: String, why: String },
     /// An operator upgrade has failed.
-    Failed {
-        why: String,
-    },
-    /// An edit of these fields has failed.
+    Failed { why: String },
+    /// An edit has failed. `failure` names its fields and the cause.
     Undone {
-        fields: String,
-        why: String,
+        failure: String,
         retry_at: Option<Timestamp>,
     },
 }
@@ -53,6 +40,10 @@ impl Hold {
         }
     }
 
+    pub(super) fn is_failure(&self) -> bool {
+        matches!(self, Hold::Failed { .. } | Hold::Undone { .. })
+    }
+
     /// The cluster has nothing to do meanwhile, possibly for days.
     pub fn is_idle(&self) -> bool {
         matches!(self, Hold::Window { .. } | Hold::Others { .. } | Hold::Halted { .. })
@@ -66,11 +57,10 @@ impl fmt::Display for Hold {
                 write!(f, "{what} waits for the next window of updateStrategy.schedule")?;
                 next.map_or(Ok(()), |next| write!(f, ", at {next}"))
             }
-            Hold::Others { what, stage: None } => write!(f, "{what} waits for its turn among the operator's clusters"),
-            Hold::Others {
-                what,
-                stage: Some(stage),
-            } => write!(f, "{what} waits for the clusters of stage {stage}"),
+            Hold::Others { what, stage } => match stage {
+                None => write!(f, "{what} waits for its turn among the operator's clusters"),
+                Some(stage) => write!(f, "{what} waits for the clusters of stage {stage}"),
+            },
             Hold::Halted { cluster } => write!(
                 f,
                 "the operator's update is halted, because it failed in EtcdCluster {cluster}"
@@ -80,12 +70,8 @@ impl fmt::Display for Hold {
                 f,
                 "no member is restarted with {tried}. Correct it, or what keeps a pod from running: its trial pod {why}"
             ),
-            Hold::Undone { fields, why, retry_at } => {
-                write!(
-                    f,
-                    "the change of {fields} is not in effect, because {why}. Members start with the last settings \
-                     that worked. "
-                )?;
+            Hold::Undone { failure, retry_at } => {
+                write!(f, "{failure}. Members start with the last settings that worked. ")?;
                 retry_at.map_or(Ok(()), |at| write!(f, "The next attempt is at {at}. "))?;
                 f.write_str("Correct the spec, or try again with a new value of the annotation quorate.dev/restart")
             }

@@ -65,11 +65,8 @@ impl Probation {
     /// `None` if problems of its own have kept the cluster from a result, so that another one has to take its place.
     pub(super) fn phase(&self, view: &ClusterView<'_>) -> Option<RolloutPhase> {
         let soak = view.state.operator.as_ref()?.soak;
-        let allowed = view
-            .spec
-            .progress_deadline
-            .saturating_mul(view.spec.replicas + 1)
-            .saturating_add(soak);
+        let rollout_time = view.spec.progress_deadline.saturating_mul(view.spec.replicas + 1);
+        let allowed = rollout_time.saturating_add(soak);
         match self.verdict {
             Verdict::Failed(_) => Some(RolloutPhase::Failed),
             Verdict::Proven => Some(RolloutPhase::Proven),
@@ -79,22 +76,12 @@ impl Probation {
 
     /// Other clusters do not wait for a second crash.
     fn crash_of(&self, view: &ClusterView<'_>, member: &Member) -> Option<CandidateFailure> {
-        let counts = |crash: &&Crash| crash.at > self.since && is_evidence(crash);
-        let message = match (&member.process, member.last_crash.as_ref().filter(counts)) {
-            (_, Some(crash)) => &crash.message,
+        let crash = member.last_exit().filter(|crash| match member.process {
             // A single exit is judged as a crash once the member runs again.
-            (
-                Process::Exited {
-                    message,
-                    restarts: 2..,
-                    restarts_automatically: true,
-                    ..
-                },
-                _,
-            ) => message,
-            _ => return None,
-        };
-        Some(CandidateFailure::crash(view, member, message))
+            Process::Exited { .. } => crash.count > 1,
+            _ => crash.at > self.since && is_evidence(crash),
+        })?;
+        Some(CandidateFailure::crash(view, member, &crash.message))
     }
 }
 
@@ -122,11 +109,8 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     }
 
     let mut updated = voters(view).filter(|m| m.template.as_ref() == Some(&probation.template));
-    let differs = view
-        .verification
-        .difference
-        .as_ref()
-        .filter(|found| found.since > probation.since);
+    let difference = view.verification.difference.as_ref();
+    let differs = difference.filter(|found| found.since > probation.since);
     let crash = updated.find_map(|member| probation.crash_of(view, member));
 
     // The candidate and the probation share a failure, so that members return to the working settings and other
@@ -147,13 +131,9 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         probation.verdict = Verdict::Failed(why);
     }
 
-    let needed = operator
-        .soak
-        .saturating_mul(if probation.failure().is_some() { 2 } else { 1 });
-    let has_soaked = |member: &Member| match member.process {
-        Process::Running { since } => view.now.since(since.max(member.health.since)) >= needed,
-        _ => false,
-    };
+    let times = if probation.failure().is_some() { 2 } else { 1 };
+    let needed = operator.soak.saturating_mul(times);
+    let has_soaked = |m: &Member| m.running_for(view.now) >= Some(needed) && m.health_for(view.now) >= needed;
     if probation.verdict != Verdict::Proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
         probation.verdict = Verdict::Proven;
         probation.since = view.now;

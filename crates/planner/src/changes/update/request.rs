@@ -1,6 +1,6 @@
 //! Determines which settings are requested, and whether the user or the operator has changed them.
 
-use super::{Candidate, CandidateFailure, Evidence, Probation, UpdateCause, Updates, own_members, urgency};
+use super::{Candidate, CandidateFailure, Evidence, Probation, Updates, own_members, urgency};
 use crate::input::settings::MemberSettings;
 use crate::input::spec::Program;
 use crate::input::view::ClusterView;
@@ -11,6 +11,8 @@ pub(super) struct Change {
     pub settings: MemberSettings,
     /// The default image or the release that caused it, which identifies it across clusters; `None` for an edit.
     pub origin: Option<String>,
+    /// Names it in messages.
+    pub description: String,
 }
 
 impl Change {
@@ -20,14 +22,6 @@ impl Change {
 
     pub fn has_started(&self, updates: &Updates) -> bool {
         self.settings.template == updates.started().template
-    }
-
-    /// Names the change in messages.
-    pub fn describe(&self, updates: &Updates) -> String {
-        match self.origin {
-            Some(_) => "an update".to_owned(),
-            None => format!("the change of {}", self.settings.differences(&updates.working)),
-        }
     }
 }
 
@@ -41,22 +35,15 @@ pub(super) fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, se
     };
     // Only the operator's default image has changed. That is a separate change, so `edited` keeps the current image,
     // while `desired` has both the edit and the new image.
-    let has_new_default = view
-        .state
-        .operator
-        .as_ref()
-        .is_some_and(|operator| operator.is_image_default)
+    let operator = view.state.operator.as_ref();
+    let has_new_default = operator.is_some_and(|operator| operator.is_image_default)
         && (selected.engine, &selected.version) == (current.engine, &current.version)
         && selected.image != current.image;
     let desired = settings(selected);
-    let edited = if has_new_default {
-        settings(current)
-    } else {
-        desired.clone()
-    };
+    let edited = settings(if has_new_default { current } else { selected });
     note_request(view, updates, &edited.template);
 
-    let is_from_release = updates.requested.cause == UpdateCause::Release;
+    let is_from_release = updates.requested.is_from_release;
     let is_new_edit = edited.template != updates.started().template && !is_from_release;
     // An operator upgrade would carry a failed edit to the members again.
     let has_failed_edit = updates
@@ -65,17 +52,19 @@ pub(super) fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, se
     // If the current image is gone, the edit cannot pass its trial with it.
     let needs_new_image = has_new_default && urgency::lacks_quorum_from_failed_starts(view);
     // A revert is not split into an edit and an image change, because the desired settings have worked as a whole.
-    if (is_new_edit || has_failed_edit) && !updates.reverts_to(&desired) && !needs_new_image {
-        return Change {
-            settings: edited,
-            origin: None,
-        };
-    }
+    let is_split = (is_new_edit || has_failed_edit) && !updates.reverts_to(&desired) && !needs_new_image;
 
     let image = selected.image.clone().filter(|_| has_new_default);
+    let origin = image.or(is_from_release.then(|| updates.requested.release.clone()));
+    let (settings, origin) = if is_split { (edited, None) } else { (desired, origin) };
+    let description = match origin {
+        Some(_) => "an update".to_owned(),
+        None => format!("the change of {}", settings.differences(&updates.working)),
+    };
     Change {
-        settings: desired,
-        origin: image.or(is_from_release.then(|| updates.requested.release.clone())),
+        settings,
+        origin,
+        description,
     }
 }
 
@@ -84,14 +73,10 @@ fn note_request(view: &ClusterView<'_>, updates: &mut Updates, requested: &str) 
     let release = view.state.operator.as_ref().map(|operator| &operator.release);
     if updates.requested.template != requested {
         let is_new_release = release.is_some_and(|release| *release != updates.requested.release);
-        let is_edit_waiting =
-            updates.requested.cause == UpdateCause::Edit && updates.requested.template != updates.started().template;
-        let has_edit = is_edit_waiting || updates.started().restart_token != view.spec.restart_token;
-        updates.requested.cause = if is_new_release && !has_edit {
-            UpdateCause::Release
-        } else {
-            UpdateCause::Edit
-        };
+        let is_waiting = updates.requested.template != updates.started().template;
+        let has_edit = (is_waiting && !updates.requested.is_from_release)
+            || updates.started().restart_token != view.spec.restart_token;
+        updates.requested.is_from_release = is_new_release && !has_edit;
         updates.requested.template = requested.to_owned();
     }
     if let Some(release) = release {

@@ -22,6 +22,8 @@ pub struct Updates {
     pub probation: Option<Probation>,
     /// Some members may demand client certificates while others do not.
     pub has_mixed_access: bool,
+    /// The quota of the spec, while the requested settings leave it out.
+    pub deferred_quota: Option<u64>,
 }
 
 /// The settings that worked before the current ones.
@@ -42,15 +44,8 @@ pub struct Previous {
 pub struct Requested {
     pub template: String,
     pub release: String,
-    pub cause: UpdateCause,
-}
-
-/// What last changed the requested settings.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum UpdateCause {
-    #[default]
-    Edit,
-    Release,
+    /// That release has last changed them, and not an edit.
+    pub is_from_release: bool,
 }
 
 /// A change that has not started.
@@ -85,15 +80,16 @@ impl Updates {
 
     /// The settings of the last change that has started, even if they have failed.
     pub fn started(&self) -> &MemberSettings {
-        self.candidate
-            .as_ref()
-            .map_or(&self.working, |candidate| &candidate.settings)
+        self.settings_of(self.candidate.as_ref())
     }
 
     /// The settings that all members should get.
     pub fn target(&self) -> &MemberSettings {
-        self.active_candidate()
-            .map_or(&self.working, |candidate| &candidate.settings)
+        self.settings_of(self.active_candidate())
+    }
+
+    pub(super) fn settings_of<'a>(&'a self, candidate: Option<&'a Candidate>) -> &'a MemberSettings {
+        candidate.map_or(&self.working, |candidate| &candidate.settings)
     }
 
     pub(crate) fn active_candidate(&self) -> Option<&Candidate> {
@@ -137,22 +133,15 @@ impl Updates {
 
     /// Call it before a step that starts a member with `settings`.
     pub(crate) fn note_planned(&mut self, member: &str, settings: &MemberSettings) {
-        if let Some(candidate) = self
-            .candidate
-            .as_mut()
-            .filter(|candidate| candidate.settings == *settings)
-        {
+        if let Some(candidate) = self.candidate.as_mut().filter(|one| one.settings == *settings) {
             candidate.given_to.insert(member.to_owned());
         }
     }
 
     /// Call it after a member was started outside of the rollout.
     pub(crate) fn note_started(&mut self, member: &str) {
-        if let Some(candidate) = self
-            .candidate
-            .as_mut()
-            .filter(|candidate| !candidate.has_failed() && candidate.given_to.contains(member))
-        {
+        let active = self.candidate.as_mut().filter(|candidate| !candidate.has_failed());
+        if let Some(candidate) = active.filter(|candidate| candidate.given_to.contains(member)) {
             *candidate.attempt.lost_pods.entry(member.to_owned()).or_default() += 1;
         }
     }

@@ -18,10 +18,7 @@
 use core::time::Duration;
 use mutant::Bug;
 
-use super::{
-    Attempt, Candidate, CandidateFailure, Change, Pending, Previous, Probation, Scope, UpdateCause, Updates, Verdict,
-    voters,
-};
+use super::{Attempt, Candidate, CandidateFailure, Change, Pending, Previous, Probation, Scope, Updates, Verdict};
 use crate::Timestamp;
 use crate::changes::fleet::RolloutPhase;
 use crate::input::view::ClusterView;
@@ -45,6 +42,8 @@ pub(super) enum Transition<'a> {
     Admit(&'a Change, RolloutPhase),
     /// The admitted change needs a new turn, or is no longer requested.
     Withdraw,
+    /// The trial of the operator's change has failed for this reason, which stops it in other clusters too.
+    Halt(&'a Change, String),
     /// A failed trial has passed now. Other clusters may continue, while this one still waits for its window.
     EndHalt,
     Start(&'a Change, Scope),
@@ -86,9 +85,7 @@ impl Updates {
                 let watched = previous
                     .filter(|previous| previous.origin.is_some() || mutant::planted(Bug::UndoFinishedEdit))
                     .filter(|previous| view.now < previous.usable_until)?;
-                let failure = watched
-                    .successor
-                    .note_crashes(view, working, &Vec::from_iter(voters(view)));
+                let failure = watched.successor.note_crashes(view, working, super::voters(view));
                 failure.map(Transition::Undo)
             }
         }
@@ -100,6 +97,12 @@ impl Updates {
             (Transition::Request, _) if self.pending == Pending::Nothing => self.pending = Pending::Waiting { since },
             (Transition::Admit(change, phase), _) => self.admit(view, change, phase, since),
             (Transition::Withdraw, _) => self.withdraw(),
+            (Transition::Halt(change, why), _) => {
+                let tried = &change.settings.template;
+                if let Some(probation) = self.probation.as_mut().filter(|one| one.template == *tried) {
+                    probation.verdict = Verdict::Failed(why);
+                }
+            }
             (Transition::EndHalt, _) => (self.probation, self.pending) = (None, Pending::Waiting { since }),
             (Transition::Start(change, scope), _) => self.start(view, change, scope, since),
             (Transition::EndWait, _) => self.pending = Pending::Nothing,
@@ -175,7 +178,7 @@ impl Updates {
 
         self.started_at = view.now;
         self.requested.template.clone_from(template);
-        self.requested.cause = UpdateCause::Edit;
+        self.requested.is_from_release = false;
         self.pending = match scope {
             Scope::NewMembers => Pending::Waiting { since },
             Scope::Restarts | Scope::Everything => Pending::Nothing,
@@ -203,12 +206,8 @@ impl Updates {
     fn undo(&mut self, view: &ClusterView<'_>, failure: CandidateFailure) {
         let Some(previous) = self.previous.take() else { return };
         let failed = core::mem::replace(&mut self.working, previous.settings);
-        self.candidate = Some(Candidate {
-            attempt: Attempt {
-                failure: Some(failure),
-                ..previous.successor
-            },
-            ..Candidate::new(view, failed, previous.origin)
-        });
+        let candidate = self.candidate.insert(Candidate::new(view, failed, previous.origin));
+        candidate.attempt = previous.successor;
+        candidate.attempt.failure = Some(failure);
     }
 }

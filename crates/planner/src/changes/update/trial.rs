@@ -6,9 +6,8 @@
 //! clusters.
 
 use crate::prelude::*;
-use core::fmt;
 
-use super::{Change, Hold, Updates, Verdict};
+use super::{Change, Hold, Transition, Updates};
 use crate::input::view::ClusterView;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -21,25 +20,6 @@ pub enum Trial {
     Rejected(String),
 }
 
-/// What a trial is about.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Tried {
-    Image(String),
-    /// The fields and flags that change.
-    Settings(String),
-    ImageAndSettings(String),
-}
-
-impl fmt::Display for Tried {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Tried::Image(image) => write!(f, "the image {image}"),
-            Tried::Settings(fields) => write!(f, "the change of {fields}"),
-            Tried::ImageAndSettings(image) => write!(f, "the image {image} and the new spec"),
-        }
-    }
-}
-
 /// Returns the hold while the change has not passed a trial that it needs. A failed trial of the operator's image is
 /// remembered until one passes.
 pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Change) -> Option<Hold> {
@@ -50,17 +30,15 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
     let has_new_image = new.program.image != working.program.image;
     let is_rolling_edit = change.is_user_edit() && view.spec.update.rolling;
     // Only extra arguments need a trial, because all other flags are validated with the spec.
-    let has_new_flags = new
-        .flags
-        .iter()
-        .any(|flag| view.spec.extra_args.contains_key(&flag.0) && !working.flags.contains(flag));
+    let mut new_flags = new.flags.iter().filter(|flag| !working.flags.contains(flag));
+    let has_new_flags = new_flags.any(|(flag, _)| view.spec.extra_args.contains_key(flag));
     // `operator.needs_trial` means that the edit needs support from the node, such as a new RuntimeClass or sysctl.
     let needs_trial = is_rolling_edit && (operator.needs_trial || has_new_flags);
     let tried = match (has_new_image, needs_trial) {
         (false, false) => return None,
-        (true, false) => Tried::Image(image.clone()),
-        (false, true) => Tried::Settings(new.differences(working)),
-        (true, true) => Tried::ImageAndSettings(image.clone()),
+        (true, false) => format!("the image {image}"),
+        (false, true) => format!("the change of {}", new.differences(working)),
+        (true, true) => format!("the image {image} and the new spec"),
     };
 
     let result = operator.trial.as_ref().filter(|(other, _)| *other == new.template);
@@ -74,20 +52,14 @@ pub(super) fn wait(view: &ClusterView<'_>, updates: &mut Updates, change: &Chang
         // Only flags have changed. A wrong flag costs just the seconds until the member returns to the working
         // settings.
         Some(Trial::NoRoom(_) | Trial::Rejected(_)) if !has_new_image && !operator.needs_trial => return None,
-        Some(Trial::NoRoom(why) | Trial::Rejected(why)) => why,
+        Some(Trial::NoRoom(why) | Trial::Rejected(why)) => why.clone(),
         Some(Trial::Failed(why)) => {
-            if let Some(probation) = updates
-                .probation
-                .as_mut()
-                .filter(|probation| probation.template == new.template)
-            {
-                probation.verdict = Verdict::Failed(format!("the trial pod of {image} {why}"));
-            }
-            why
+            updates.apply(
+                view,
+                Transition::Halt(change, format!("the trial pod of {image} {why}")),
+            );
+            why.clone()
         }
     };
-    Some(Hold::Unusable {
-        tried,
-        why: why.clone(),
-    })
+    Some(Hold::Unusable { tried, why })
 }

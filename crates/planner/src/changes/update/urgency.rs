@@ -5,7 +5,7 @@
 use core::time::Duration;
 
 use super::candidate::{awaits_its_node, is_stuck_without_running, is_unplaced};
-use super::{BROKEN_AFTER, Updates, own_members, probation};
+use super::{BROKEN_AFTER, Updates, new_members, own_members, probation};
 use crate::changes::fleet::Turn;
 use crate::data::maintenance;
 use crate::input::state::{Data, Member, Process};
@@ -30,12 +30,11 @@ pub(super) fn of(view: &ClusterView<'_>, updates: &Updates, is_edit: bool) -> Ur
     } else {
         updates.has_failed_upgrade() || lacks_quorum_from_failed_starts(view)
     };
-    let is_stuck =
-        |learner: &Member| is_stuck_without_running(view, learner) || (is_edit && is_unplaced(view, learner));
+    let is_stuck = |new: &Member| is_stuck_without_running(view, new) || (is_edit && is_unplaced(view, new));
 
     if is_urgent {
         Urgency::AllMembers
-    } else if view.learner_members().any(is_stuck) {
+    } else if new_members(view).any(is_stuck) {
         Urgency::NewMember
     } else {
         Urgency::CanWait
@@ -84,9 +83,9 @@ pub(super) fn lacks_quorum_from_failed_starts(view: &ClusterView<'_>) -> bool {
 fn is_in_trouble(view: &ClusterView<'_>) -> bool {
     let has_problem = |member: &Member| {
         let cannot_run = match member.process {
-            Process::Exited {
-                restarts, was_killed, ..
-            } => restarts > 1 && !was_killed,
+            Process::Exited { .. } => member
+                .last_exit()
+                .is_some_and(|exit| exit.count > 1 && !exit.was_killed),
             Process::Pending { .. } => is_stuck_without_running(view, member),
             Process::Absent => {
                 view.state.journal.start_failure(&member.name).is_some() && member.health_for(view.now) >= BROKEN_AFTER

@@ -8,7 +8,7 @@ use crate::data::resolver::{Choice, RestorePlan};
 use crate::data::survey::Answer;
 use crate::input::journal::{Journal, RecoveryDecision, RecoverySource};
 use crate::input::spec::Bootstrap;
-use crate::input::state::{Member, Process};
+use crate::input::state::{Crash, Member};
 use crate::input::view::ClusterView;
 use crate::prelude::*;
 use crate::report::cause;
@@ -30,12 +30,8 @@ fn crash_loop(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
         decision.is_none_or(|decision| member.volume.recovering.as_ref() == Some(&decision.hash))
     };
     view.state.members.iter().filter(has_new_data).find_map(|member| {
-        let (count, message) = match (&member.process, &member.last_crash) {
-            (Process::Exited { restarts, message, .. }, _) => (*restarts, message),
-            (_, Some(crash)) => (crash.count, &crash.message),
-            (_, None) => return None,
-        };
-        (count >= FAILURES_MAX).then(|| format!("{} keeps exiting ({})", member.name, cause::short(message)))
+        let Crash { count, message, .. } = member.last_exit()?;
+        (count >= FAILURES_MAX).then(|| format!("{} keeps exiting ({})", member.name, cause::short(&message)))
     })
 }
 

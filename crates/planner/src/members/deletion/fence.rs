@@ -14,7 +14,7 @@ use crate::actions::step::{StartMode, Step};
 use crate::input::journal::{Fence, Journal};
 use crate::input::state::{Data, LastWrite, ListedMember, Member, Process};
 use crate::input::view::ClusterView;
-use crate::members::processes;
+use crate::members::membership;
 use crate::report::reason::Reason;
 use crate::{Next, Timestamp};
 
@@ -113,6 +113,12 @@ fn restart_next(view: &ClusterView<'_>, journal: &Journal) -> Option<Step> {
     if !view.quorate || view.voter_members().any(is_starting) {
         return None;
     }
+    // The learner would take the room that the restart frees.
+    if let Some(learner) = membership::waiting_learner(view) {
+        let member = view.member_ref(learner);
+        return Some(Step::StopMember { member });
+    }
+
     let step = |member| Step::FenceMember {
         member: view.member_ref(member),
     };
@@ -137,7 +143,7 @@ fn last_write(view: &ClusterView<'_>, closed: Timestamp) -> Option<LastWrite> {
 
 /// Starts a stopped member behind the fence.
 pub(super) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    processes::start_as(view, journal, &StartMode::Fenced)
+    super::start_member(view, journal, &StartMode::Fenced)
 }
 
 /// Stops a fenced member that does not respond, so that it starts as before. A firewall may block the fence's port.

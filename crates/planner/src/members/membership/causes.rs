@@ -146,7 +146,7 @@ fn joins_before_the_edit(view: &ClusterView<'_>, member: &Member) -> bool {
 /// Why no pod with the current spec could use the member's volume.
 fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<ReplacementCause> {
     let node = Some(&member.node)
-        .filter(|node| node.scheduling == Scheduling::Excluded && view.update.has_requested_placement)?;
+        .filter(|node| node.scheduling == Scheduling::Excluded && !view.update.has_other_placement)?;
     match member.volume.topology {
         Topology::Node => Some(ReplacementCause::NodeExcluded(node.name.clone())),
         Topology::Zone => {
@@ -161,8 +161,9 @@ fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<Replacemen
     }
 }
 
+/// A member without a pod gets one first, because only that shows what admission adds to it.
 fn needs_new_pod(view: &ClusterView<'_>, member: &Member) -> bool {
     let is_due_to_restart =
-        view.update.allows_restarts() && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
-    is_due_to_restart || matches!(member.process, Process::Absent | Process::Pending { .. })
+        !view.update.is_suspended && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
+    is_due_to_restart || matches!(member.process, Process::Pending { .. })
 }

@@ -1,6 +1,8 @@
 //! Makes room for a new member that a quota rejects or that finds no node.
 //!
-//! Invariant: only a voter that is down, and is to be replaced anyway, leaves early. The others keep their quorum.
+//! Invariants:
+//! - Only a voter that is down, and is to be replaced anyway, leaves early. The others keep their quorum.
+//! - A learner does not take the room of a voter that the operator restarts.
 
 use core::time::Duration;
 use mutant::Bug;
@@ -15,6 +17,23 @@ use crate::report::reason::Reason;
 
 /// The scheduler, and a provisioner that binds volumes at once, get this long.
 const SCHEDULING_MIN: Duration = Duration::from_secs(20);
+/// A voter that has been down for longer than this is not just being restarted.
+const RESTART_TIME: Duration = Duration::from_secs(60);
+
+/// The learner whose pod waits for a node.
+pub(crate) fn waiting_learner<'a>(view: &ClusterView<'a>) -> Option<&'a Member> {
+    let mut learners = view.learner_members();
+    learners.find(|learner| learner.is_new() && learner.awaits_node_since().is_some())
+}
+
+/// Whether a learner that has found no room before lets a voter get its next pod first.
+pub(super) fn yields_to_voter(view: &ClusterView<'_>, learner: &Member) -> bool {
+    let needs_room = |voter: &Member| {
+        let lacks_pod = voter.process == Process::Absent || voter.has_unstarted_pod;
+        voter.data == Data::Present && lacks_pod && voter.health_for(view.now) < RESTART_TIME
+    };
+    learner.volume.started && view.voter_members().any(needs_room)
+}
 
 /// Removes and retires a voter that holds what its successor lacks.
 pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) -> Option<Next> {

@@ -195,7 +195,7 @@ impl<'a> Move<'a> {
         if view.now < until {
             return Some(Delay::NodeJustReady { until });
         }
-        let is_updating = view.update.allows_restarts() && rollout::outdated_members(view).next().is_some();
+        let is_updating = !view.update.is_suspended && rollout::outdated_members(view).next().is_some();
         let is_busy =
             is_updating || self.has_surplus_voter() || joining(view).is_some() || view.alarms().next().is_some();
         if is_busy || !self.old.healthy() || safety::reason_unsafe_to_disrupt(view, self.old, SETTLED_FOR).is_some() {

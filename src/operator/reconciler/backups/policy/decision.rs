@@ -142,12 +142,12 @@ impl<'a> Facts<'a> {
         }
 
         let problem = match admission {
-            Admission::Rejected(why) => Some((ConditionReason::PodBlocked.name(), why)),
+            Admission::Rejected(why) => Some((ConditionReason::PodBlocked.to_string(), why)),
             Admission::Accepted => self.problem(&status),
         };
         let is_untried = self.untried_backup().is_some();
         let (ready, reason, message) = match &problem {
-            Some((reason, why)) => (ConditionStatus::False, *reason, why.as_str()),
+            Some((reason, why)) => (ConditionStatus::False, reason.as_str(), why.as_str()),
             None if self.policy.suspended => (
                 ConditionStatus::True,
                 ConditionReason::Suspended.name(),
@@ -211,7 +211,7 @@ impl<'a> Facts<'a> {
     }
 
     /// Why the policy is not `Ready`, as a condition reason and a message.
-    fn problem(&self, status: &EtcdBackupStatus) -> Option<(&'a str, String)> {
+    fn problem(&self, status: &EtcdBackupStatus) -> Option<(String, String)> {
         let recorder = status
             .conditions
             .iter()
@@ -219,10 +219,20 @@ impl<'a> Facts<'a> {
         let is_missed = matches!(self.due.state, ScheduleState::Missed(_));
         let missed = self.schedule_remark().filter(|_| is_missed);
 
-        backup_problem(self.children)
-            .or(recorder.map(|blocked| (ConditionReason::PodBlocked.name(), blocked.message.clone())))
-            .or(overdue_report(status, self.now).map(|why| (ConditionReason::NoReport.name(), why)))
-            .or(missed.map(|why| (ConditionReason::Missed.name(), why)))
+        // The data of a hibernating cluster does not change, and the backup that waits is taken when it wakes.
+        let is_expected = |reason: &str| self.inputs.is_hibernating && reason == ConditionReason::NoSource.name();
+        let mut counted = self.children.to_vec();
+        counted.retain(|child| {
+            !child
+                .condition(ConditionType::Ready)
+                .is_some_and(|ready| is_expected(&ready.reason))
+        });
+
+        backup_problem(&counted)
+            .map(|(reason, why)| (reason.to_owned(), why))
+            .or(recorder.map(|blocked| (ConditionReason::PodBlocked.to_string(), blocked.message.clone())))
+            .or(overdue_report(status, self.now).map(|why| (ConditionReason::NoReport.to_string(), why)))
+            .or(missed.map(|why| (ConditionReason::Missed.to_string(), why)))
     }
 }
 
@@ -354,6 +364,7 @@ mod tests {
         policy: Policy,
         children: Vec<Arc<EtcdBackup>>,
         cluster_id: ClusterId,
+        is_hibernating: bool,
         obstacle: Option<Obstacle>,
         status: EtcdBackupStatus,
     }
@@ -367,6 +378,7 @@ mod tests {
                 object,
                 children: vec![stored(600)],
                 cluster_id: ClusterId(0xc1),
+                is_hibernating: false,
                 obstacle: None,
                 status: EtcdBackupStatus::default(),
             }
@@ -376,6 +388,7 @@ mod tests {
             let inputs = JobInputs {
                 cluster_id: Some(self.cluster_id),
                 voters: vec!["a".to_owned()],
+                is_hibernating: self.is_hibernating,
                 ..JobInputs::default()
             };
             Facts::new(
@@ -408,6 +421,20 @@ mod tests {
         let status = "{phase: Completed, artifact: {uri: u, sizeBytes: 1, checksum: c, revision: 1, clusterID: c1}}";
         child.status = serde_yaml::from_str(status).unwrap();
         Arc::new(child)
+    }
+
+    #[test]
+    fn backup_that_waits_for_a_hibernating_cluster_is_no_problem() {
+        let mut case = Case::new();
+        let waiting = child(
+            600 * MINUTE,
+            BackupPhase::Pending,
+            Some(ConditionReason::NoSource.name()),
+        );
+        case.children = vec![stored(540), waiting];
+        assert_eq!(case.ready(Admission::Accepted), "False NoSource");
+        case.is_hibernating = true;
+        assert_eq!(case.ready(Admission::Accepted), "True Scheduled");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! 2. The ids of the namespace are used only if the default ones are rejected. They are no part of a member's template,
 //!    so no member is restarted because of them.
 
+use super::apply;
 use crate::operator::runtime::kubernetes::manifests::pod_security::{assigned_context, default_context};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use kube::api::{Api, PostParams};
@@ -14,7 +15,7 @@ use kube::{Client, ResourceExt};
 pub async fn create_pod(client: &Client, params: &PostParams, pod: &Pod) -> kube::Result<Pod> {
     let namespace = pod.namespace().unwrap_or_default();
     let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
-    let result = pods.create(params, pod).await;
+    let result = apply::create(&pods, params, pod).await;
     let is_forbidden = matches!(&result, Err(kube::Error::Api(status)) if status.code == 403);
     let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
     if !is_forbidden || context != Some(&default_context()) {
@@ -31,5 +32,5 @@ pub async fn create_pod(client: &Client, params: &PostParams, pod: &Pod) -> kube
     };
     let mut pod = pod.clone();
     pod.spec.get_or_insert_default().security_context = Some(assigned);
-    pods.create(params, &pod).await
+    apply::create(&pods, params, &pod).await
 }

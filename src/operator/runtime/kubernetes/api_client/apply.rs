@@ -10,6 +10,7 @@ use super::cache::Key;
 use super::watched::{Watched, is_watched};
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
+use crate::operator::runtime::kubernetes::objects::quota;
 use crate::planner::resources::short_hash;
 use crate::system::clock::{self, Instant};
 use k8s_openapi::NamespaceResourceScope;
@@ -184,6 +185,23 @@ pub async fn write<K: Object>(api: &Api<K>, object: &K, live: Option<&K>) -> Res
         }
         pinned.meta_mut().resource_version = api.get_metadata(&name).await?.resource_version();
     }
+}
+
+/// Creates an object, and fails with the status 409 if it exists. The API server checks quotas first, so it would report an
+/// object that has filled its quota as one for which there is no room.
+pub async fn create<K>(api: &Api<K>, params: &PostParams, object: &K) -> kube::Result<K>
+where
+    K: Resource + Clone + Serialize + DeserializeOwned + Debug,
+{
+    let mut result = api.create(params, object).await;
+    if result.as_ref().is_err_and(quota::is_exceeded)
+        && !params.dry_run
+        && api.get_metadata_opt(&object.name_any()).await?.is_some()
+        && let Err(kube::Error::Api(status)) = &mut result
+    {
+        (status.code, status.message) = (409, format!("{} already exists", object.name_any()));
+    }
+    result
 }
 
 /// Parameters of a merge patch.

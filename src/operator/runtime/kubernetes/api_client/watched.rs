@@ -129,7 +129,7 @@ pub fn trim<K: Resource>(mut object: K) -> K {
     object
 }
 
-/// Of the spec, keeps the node, the deadline, the scheduling gates, and which init containers are sidecars.
+/// Of the spec, keeps the node and what selects it, the deadline, the scheduling gates, and which init containers are sidecars.
 pub fn trim_pod(mut pod: Pod) -> Pod {
     let init_container = |container: &Container| Container {
         name: container.name.clone(),
@@ -138,6 +138,8 @@ pub fn trim_pod(mut pod: Pod) -> Pod {
     };
     pod.spec = pod.spec.map(|spec| PodSpec {
         node_name: spec.node_name,
+        node_selector: spec.node_selector,
+        tolerations: spec.tolerations,
         active_deadline_seconds: spec.active_deadline_seconds,
         scheduling_gates: spec.scheduling_gates,
         init_containers: spec.init_containers.map(|all| all.iter().map(init_container).collect()),

@@ -8,6 +8,7 @@ pub use crate::api::keys::LAST_BACKUP_FINALIZER;
 use crate::api::schedule::rfc3339;
 use crate::api::{EtcdBackup, convert};
 use crate::operator::reconciler::runtime::Event;
+use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::publish::events::Recorder;
 use crate::planner::backup::Request;
 use crate::planner::resources::short_hash;
@@ -39,7 +40,7 @@ pub async fn create(
     let mut name = request.name.clone();
     loop {
         child.metadata.name = Some(name.clone());
-        match api.create(&PostParams::default(), &Decoded(child.clone())).await {
+        match apply::create(api, &PostParams::default(), &Decoded(child.clone())).await {
             Ok(_) => break,
             Err(kube::Error::Api(status)) if status.code == 409 => match api.get_metadata_opt(&name).await? {
                 // Another operator has created this backup, or the cache is stale.

@@ -237,6 +237,18 @@ impl JobPod {
     }
 }
 
+/// The pod of a job, limited to the scratch space that it requests. `None` if it requests none, or has a limit already.
+pub(crate) fn with_scratch_limit(pod: &Pod) -> Option<Pod> {
+    let mut pod = pod.clone();
+    let resources = pod.spec.as_mut()?.containers.first_mut()?.resources.as_mut()?;
+    let request = resources.requests.as_ref()?.get(EPHEMERAL_STORAGE)?.clone();
+    let limits = resources.limits.get_or_insert_default();
+    limits
+        .insert(EPHEMERAL_STORAGE.into(), request)
+        .is_none()
+        .then_some(pod)
+}
+
 fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
     (!items.is_empty()).then_some(items)
 }

@@ -354,8 +354,9 @@ impl Render {
             ]),
             resources: Some(self.resources()),
             volume_mounts: Some(self.mounts()),
-            // Opening a large database may take long, so a member has 30 minutes to start.
-            startup_probe: Some(probe("/livez", 1, 5, 1800)),
+            // Opening a large database on a slow volume may take hours, and a restart would begin again. The operator
+            // judges a start by its progress, so the kubelet waits for a day.
+            startup_probe: Some(probe("/livez", 1, 5, 86_400)),
             // Both paths ignore the alarm NOSPACE: a full member still serves reads and deletions, and a restart would
             // not help.
             liveness_probe: Some(probe("/livez", 10, 10, 6)),

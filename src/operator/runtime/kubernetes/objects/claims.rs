@@ -25,14 +25,16 @@ pub fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
 
 /// What the volume can hold. Growing may take long, or fail for good.
 pub fn usable_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
-    let status = claim.status.as_ref()?;
-    let mut conditions = status.conditions.iter().flatten();
-    // Only the file system is missing, which grows when the member restarts.
-    if conditions.any(|condition| condition.type_ == "FileSystemResizePending" && condition.status == "True") {
-        requested_bytes(claim)
-    } else {
-        storage(status.capacity.as_ref())
-    }
+    storage(claim.status.as_ref()?.capacity.as_ref())
+}
+
+/// See [`Volume::grows_at_start`](crate::planner::state::Volume::grows_at_start).
+pub(crate) fn grows_at_start(claim: &PersistentVolumeClaim) -> bool {
+    let mut conditions = claim
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "FileSystemResizePending" && condition.status == "True")
 }
 
 /// See [`Volume::classes`](crate::planner::state::Volume::classes).
@@ -60,6 +62,6 @@ mod tests {
         assert_eq!(size("{capacity: {storage: 1Gi}}"), (4, 1));
         assert_eq!(size("{capacity: {storage: 4Gi}}"), (4, 4));
         let pending = "{capacity: {storage: 1Gi}, conditions: [{type: FileSystemResizePending, status: 'True'}]}";
-        assert_eq!(size(pending), (4, 4), "it grows with the restart");
+        assert_eq!(size(pending), (4, 1), "the file system has not grown");
     }
 }

@@ -36,10 +36,17 @@ pub fn termination<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStateTer
     status(pod, name)?.state.as_ref()?.terminated.as_ref()
 }
 
-/// Whether no container of the pod will run again.
+/// Whether the kubelet has reported that no container of the pod will run again.
+///
+/// The garbage collector also sets the phase `Failed`, without knowing that: in a pod whose node is gone, to which it adds
+/// a condition, and in one that is being deleted. It leaves the state of the containers as it is.
 pub fn have_all_ended(pod: &Pod) -> bool {
-    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Failed" | "Succeeded"))
+    let Some(status) = &pod.status else { return false };
+    let mut conditions = status.conditions.iter().flatten();
+    let is_orphaned = conditions.any(|condition| condition.reason.as_deref() == Some("DeletionByPodGC"));
+    let mut containers = status.container_statuses.iter().flatten();
+    let is_given_up = pod.metadata.deletion_timestamp.is_some() && containers.any(|one| is_running(pod, &one.name));
+    matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) && !is_orphaned && !is_given_up
 }
 
 /// Describes the injected init container that keeps the others from starting.

@@ -81,7 +81,10 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
 
     let scheduled = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
     match node {
-        NodeState::NotReady(since) if scheduled => return Process::Unknown { since },
+        // A kubelet reports the end of its pods before a graceful shutdown.
+        NodeState::NotReady(since) if scheduled && !containers::have_all_ended(pod) => {
+            return Process::Unknown { since };
+        }
         // The pod's status is stale, and no kubelet will confirm that the process has ended.
         NodeState::Deleted | NodeState::OutOfService if scheduled => return Process::Unknown { since: at },
         NodeState::Ready | NodeState::NotReady(_) | NodeState::Deleted | NodeState::OutOfService => {}
@@ -148,19 +151,14 @@ pub fn process_of(pod: Option<&Pod>, node: NodeState, at: Timestamp) -> Process 
             };
         }
 
-        let (from, to) = (
-            ended.started_at.as_ref().map(timestamp),
-            ended.finished_at.as_ref().map(timestamp),
-        );
-        let is_early_exit = matches!((from, to), (Some(from), Some(to)) if to.since(from) < EARLY_EXIT);
         let count = u32::try_from(container.restart_count).unwrap_or(0).saturating_add(1);
         let log = ended.message.clone().unwrap_or_default();
         let reason = ended.reason.clone().unwrap_or_default();
         return Process::Exited {
-            at: to.unwrap_or(at),
+            at: ended.finished_at.as_ref().map_or(at, timestamp),
             // The planner expects the number of consecutive early exits, but the kubelet counts all restarts. Its count
             // is therefore used only if the last run was short.
-            restarts: if is_early_exit { count } else { 1 },
+            restarts: if is_early_exit(&ended) { count } else { 1 },
             message: exit_message(&reason, ended.exit_code, &log),
             restarts_automatically: true,
             was_killed: was_killed(&ended),
@@ -207,10 +205,25 @@ fn pending_since(pod: &Pod) -> Timestamp {
     accepted.map_or_else(|| creation_time(pod), timestamp)
 }
 
-/// Whether nobody has seen a container exit, as after a reboot. Container runtimes then report the code 255, and a
-/// kubelet that does not find the container reports this reason.
+fn is_early_exit(ended: &ContainerStateTerminated) -> bool {
+    let times = ended.started_at.as_ref().zip(ended.finished_at.as_ref());
+    times.is_some_and(|(from, to)| timestamp(to).since(timestamp(from)) < EARLY_EXIT)
+}
+
+/// Whether nobody has seen a container exit, as after a reboot. containerd and the kubelet have reasons for that. CRI-O
+/// only reports the code 255, with which runc also exits at once if it cannot execute the binary.
 fn was_lost_with_node(ended: &ContainerStateTerminated) -> bool {
-    ended.exit_code == 255 || ended.reason.as_deref() == Some("ContainerStatusUnknown")
+    matches!(ended.reason.as_deref(), Some("Unknown" | "ContainerStatusUnknown"))
+        || (ended.exit_code == 255 && !is_early_exit(ended))
+}
+
+/// Whether a member's container has not run in this pod yet.
+pub(crate) fn is_unstarted(pod: &Pod) -> bool {
+    let mut states = container_of(pod)
+        .into_iter()
+        .flat_map(|container| [&container.state, &container.last_state])
+        .flatten();
+    !states.any(|state| state.running.is_some() || state.terminated.is_some())
 }
 
 /// Why the server has rejected its data directory, by the log in the container's last termination message.
@@ -453,6 +466,26 @@ status:
     }
 
     #[test]
+    fn only_its_kubelet_ends_a_pod_on_a_silent_node() {
+        let has_ended = |metadata: &str, state: &str, conditions: &str| {
+            let pod = format!(
+                "{{metadata: {{{metadata}}}, spec: {{nodeName: n1, containers: []}}, status: {{phase: Failed, \
+                 conditions: [{conditions}], containerStatuses: [{{name: etcd, state: {{{state}: {{}}}}}}]}}}}"
+            );
+            matches!(process(&pod, NodeState::NotReady(NOW)), Process::Exited { .. })
+        };
+        let deleted = "deletionTimestamp: '2026-01-01T00:00:00Z'";
+        assert!(has_ended("", "terminated", ""));
+        assert!(has_ended(deleted, "terminated", ""));
+        assert!(!has_ended(deleted, "running", ""));
+        assert!(!has_ended(
+            "",
+            "waiting",
+            "{type: DisruptionTarget, reason: DeletionByPodGC}"
+        ));
+    }
+
+    #[test]
     fn evicted_pods_are_not_restarted_by_kubernetes() {
         let evicted = "
 metadata: {name: a}
@@ -497,11 +530,14 @@ status: {phase: Failed, reason: Evicted, message: 'The node was low on resource:
         for ended in [
             "exitCode: 255, reason: Unknown",
             "exitCode: 137, reason: ContainerStatusUnknown",
+            "exitCode: 255, reason: Error, startedAt: '2025-12-31T00:00:00Z'",
         ] {
             assert_eq!(crash(ended), None);
             let waiting = process(&pod("waiting", ended), NodeState::Ready);
             assert!(matches!(waiting, Process::Pending { .. }), "{waiting:?}");
         }
+        let unexecutable = "exitCode: 255, reason: Error, startedAt: '2026-01-01T00:00:00Z'";
+        assert!(!crash(unexecutable).unwrap().was_killed);
         assert!(crash("exitCode: 137, reason: Error").unwrap().was_killed);
         assert!(!crash("exitCode: 137, reason: OOMKilled").unwrap().was_killed);
     }

@@ -37,7 +37,14 @@ pub(crate) fn of_node(node: &Node, pod: &PodSpec) -> Scheduling {
 
 /// Whether a node takes such a pod now, if it is ready and has room.
 pub(crate) fn admits(node: &Node, pod: &PodSpec) -> bool {
-    of_node(node, pod) == Scheduling::Allowed
+    of_node(node, pod) == Scheduling::Allowed && schedules(node, pod)
+}
+
+/// As [`admits`], but a node that is being drained takes a pod that tolerates that.
+pub(crate) fn schedules(node: &Node, pod: &PodSpec) -> bool {
+    let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+    is_selected(node, pod)
+        && (!is_cordoned || pod.tolerations.iter().any(tolerates_drains))
         && untolerated(node, pod).all(|taint| taint.key == NOT_READY_TAINT)
         && required_topology_keys(pod).all(|key| node.labels().contains_key(key))
 }

@@ -10,6 +10,7 @@
 //! 2. All members are queried concurrently: an observation takes as long as the slowest, not as their sum.
 //! 3. A recorded volume that does not exist any more is reported as deleted, whatever is running.
 
+use super::admitted::Additions;
 use super::chores::Chore;
 use super::observer::KubernetesObserver;
 use crate::api::convert;
@@ -25,7 +26,7 @@ use crate::operator::runtime::kubernetes::record::{Record, VolumeRecord, state_o
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
 use crate::planner::spec::{DeletionPolicy, Engine};
-use crate::planner::state::{ClusterState, Data, Health, Member, Process, RetiredVolume, Volume};
+use crate::planner::state::{ClusterState, Data, Health, Member, Process, RetiredVolume, Scheduling, Volume};
 use crate::planner::step::StartMode;
 use crate::planner::{ClusterId, ClusterSpec, MemberSettings, Program, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
@@ -91,6 +92,7 @@ impl KubernetesObserver {
         record.journal.fence = self.unstored_fence.or(record.journal.fence);
         self.has_unusable_claims = has_unusable_claim(&record, &render.desired, &claims);
 
+        self.nodes.admitted = Additions::of(pods.values(), &render.desired, record.journal.updates.as_ref());
         let mut members = self.observe_members(&record, &claims, &pods, at, &mut problems).await;
         self.find_dispensable_pods(&members, &pods, lacks_room);
         let services = self.observe_adopted_services(record.journal.adopted).await?;
@@ -216,7 +218,8 @@ impl KubernetesObserver {
                     self.render.client_url(address)
                 }
             });
-            if member.may_run() {
+            // A process that has yet to start reads its Secret then.
+            if member.may_run() && !member.has_unstarted_pod {
                 self.running.insert(name.clone(), address);
             }
             if let Some(endpoint) = &endpoint {
@@ -333,7 +336,11 @@ impl KubernetesObserver {
             .filter(|node| !node.is_empty())
             .or(binding.host)
             .unwrap_or_default();
-        let node = self.observe_node(&node_name, at).await;
+        let mut node = self.observe_node(&node_name, at).await;
+        let has_unstarted_pod = pod.is_some_and(pods::is_unstarted);
+        if has_unstarted_pod && node.scheduling == Scheduling::Excluded && pod.is_some_and(|pod| self.is_placed(pod)) {
+            node.scheduling = Scheduling::Allowed;
+        }
         let certificate = self.certificate_of(name).await;
         let process = pods::process_of(pod, node.state, at);
 
@@ -364,6 +371,7 @@ impl KubernetesObserver {
             in_service: pod.is_some_and(pods::in_service),
             is_fenced: pod.is_some_and(pods::is_fenced),
             is_suspended: pod.is_some_and(|pod| pods::is_suspended(pod) && pod.metadata.deletion_timestamp.is_none()),
+            has_unstarted_pod,
             data,
             disk_full: false,
             health: Health::unhealthy(why, at),
@@ -387,11 +395,18 @@ impl KubernetesObserver {
                 is_terminating: claim.is_some_and(|claim| self.watched.is_volume_terminating(claim)),
                 size_bytes: claim.and_then(claims::usable_bytes).unwrap_or(0),
                 requested_bytes: claim.and_then(claims::requested_bytes).unwrap_or(0),
+                grows_at_start: claim.is_some_and(claims::grows_at_start),
                 classes: claim.map(claims::classes).unwrap_or_default(),
                 deleted: claim.is_none_or(|claim| claim.metadata.deletion_timestamp.is_some()),
                 ..state.observed(&volume.uid, Timestamp(volume.created))
             },
         }
+    }
+
+    /// Whether the scheduler has found a node for a pod with the settings of the spec. That overrules our prediction.
+    fn is_placed(&self, pod: &Pod) -> bool {
+        let is_current = pod.annotations().get(TEMPLATE) == Some(&template(&self.render.desired));
+        is_current && !pods::node_name(pod).is_empty()
     }
 
     /// Whether a running pod is outdated, and differs from a new one in its resources at most.

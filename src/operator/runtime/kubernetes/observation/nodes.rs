@@ -3,6 +3,7 @@
 //!
 //! Invariant: without permission to read them nothing is assumed lost, and the status says what is missing.
 
+use super::admitted::Additions;
 use super::observer::KubernetesObserver;
 use crate::api::parts::PodSpec;
 use crate::operator::reconciler::runtime::Observer;
@@ -23,6 +24,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::ListParams;
 use kube::core::PartialObjectMeta;
+use mutant::Bug;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +47,8 @@ pub struct NodeCache {
     listed: Option<(Option<Vec<Arc<Node>>>, Instant)>,
     /// Whether a StorageClass exists, and when it was read.
     classes: BTreeMap<String, (bool, Instant)>,
+    /// As of the last observation.
+    pub(super) admitted: Additions,
     /// Why something cannot be read.
     pub error: Option<ReadError>,
 }
@@ -157,22 +161,34 @@ impl KubernetesObserver {
     /// What a pod of a recovery must tolerate to reach the node of a member's volume. Nothing if drains do not wait for
     /// such volumes, because the node is then meant to be left alone until it returns.
     pub(crate) async fn tolerations_for_recovery(&self, member: &str) -> Result<Vec<Toleration>, Failure> {
-        let desired = &self.render.desired;
-        if !desired.disruption_budget || !desired.repair.leaves_cordoned_nodes {
+        if !self.holds_drains() {
             return Ok(Vec::new());
         }
         self.tolerations_to_return(member).await
     }
 
-    /// The next pod of a member. A fenced one may return to a node that was cordoned or tainted since: it runs only
-    /// until the deletion ends, and without it clients could write after the last backup.
+    /// The next pod of a member. It may return to a node that was cordoned or tainted since, if it has the data of a
+    /// recovery, or if it is fenced: without it, clients could write after the last backup.
     pub(crate) async fn next_pod(&self, member: &str, start: &StartMode) -> Result<Pod, Failure> {
+        let volume = self.recorded_volume(member);
+        let tolerations = if *start == StartMode::Fenced {
+            self.tolerations_to_return(member).await?
+        } else if volume.is_some_and(|volume| volume.state.recovering.is_some()) {
+            self.tolerations_for_recovery(member).await?
+        } else {
+            Vec::new()
+        };
+
         let mut pod = self.render.pod(member, start);
-        if let (StartMode::Fenced, Some(spec)) = (start, &mut pod.spec) {
-            let tolerations = self.tolerations_to_return(member).await?;
-            spec.tolerations.get_or_insert_default().extend(tolerations);
-        }
+        let spec = pod.spec.get_or_insert_default();
+        spec.tolerations.get_or_insert_default().extend(tolerations);
         Ok(pod)
+    }
+
+    /// Whether the members' pods keep a drain from removing a node with its volumes.
+    pub(crate) fn holds_drains(&self) -> bool {
+        let desired = &self.render.desired;
+        desired.disruption_budget && desired.repair.leaves_cordoned_nodes
     }
 
     /// Nothing for a volume that is not bound to a node.
@@ -184,6 +200,15 @@ impl KubernetesObserver {
         };
         let node = self.node(&host).await?;
         Ok(node.as_ref().map(scheduling::tolerations_to_return).unwrap_or_default())
+    }
+
+    /// The template by which nodes are judged: that of the spec, with the tolerations that admission adds.
+    fn placement(&self) -> PodSpec {
+        let mut template = self.render.pod_template().spec.unwrap_or_default();
+        if !mutant::planted(Bug::JudgeNodesByTemplate) {
+            template.tolerations.extend_from_slice(&self.nodes.admitted.tolerations);
+        }
+        template
     }
 
     /// Whether no kubelet on this node would confirm the end of a pod.
@@ -219,7 +244,10 @@ impl KubernetesObserver {
         let nodes = || nodes.iter().map(Arc::as_ref);
         let is_occupied = |node: &&Node| placed().any(|own| Some(&own.name) == node.metadata.name.as_ref());
         let occupied: Vec<&Node> = nodes().filter(is_occupied).collect();
-        let (template, at) = (self.render.pod_template().spec.unwrap_or_default(), self.now());
+        // An added selector is no evidence against a member's own node, but no new member would land outside of it.
+        let (mut template, at) = (self.placement(), self.now());
+        let selector = std::mem::replace(&mut template.node_selector, self.nodes.admitted.node_selector.clone());
+        template.node_selector.extend(selector);
         let eligible = nodes().filter(|node| scheduling::is_eligible(node, &template, &occupied));
         let described = eligible.map(|node| {
             let mut described = describe(&node.name_any(), Some(node), &template, at);
@@ -273,7 +301,7 @@ impl KubernetesObserver {
             return state::Node::default();
         }
 
-        let template = self.render.pod_template().spec.unwrap_or_default();
+        let template = self.placement();
         let describe = |node: Option<&Node>| describe(name, node, &template, at);
         if self.uses_cached_nodes() {
             let node = describe(self.cached_node(name).as_deref());

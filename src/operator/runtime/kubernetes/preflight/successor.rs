@@ -168,7 +168,12 @@ impl Preflight<'_> {
         let now = self.observer.now();
         candidates.retain(|node| nodes::is_ready(node, now));
         let has_ready_node = !candidates.is_empty();
-        candidates.retain(|node| scheduling::admits(node, &template));
+        // A fenced pod tolerates a cordon. Deleting the current pod would end a drain, however, and only the user can tell
+        // that the node then keeps its volume.
+        let may_return = self.observer.render.desired.deleting.is_some() && !self.observer.holds_drains();
+        candidates.retain(|node| {
+            scheduling::admits(node, &template) || (may_return && scheduling::schedules(node, &template))
+        });
         let has_matching_node = !candidates.is_empty();
         candidates.retain(|node| scheduling::is_large_enough(node, &next.resources));
 

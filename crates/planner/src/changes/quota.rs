@@ -1,0 +1,103 @@
+//! Keeps a backend quota from a member that it would harm.
+//!
+//! The quota is one of the member settings, and its default follows `storage.size`. A quota that has to wait therefore
+//! holds back the other settings at first, so that one restart can bring them all. If it keeps waiting, it is
+//! *deferred*: the other settings are rolled out with the quota that has worked.
+//!
+//! Invariant: a healthy member gets no quota that could fill its volume, and none that its database exceeds already.
+
+use alloc::borrow::Cow;
+use core::time::Duration;
+
+use super::volumes;
+use crate::Next;
+use crate::actions::resources;
+use crate::input::spec::{ClusterSpec, Program};
+use crate::input::state::Member;
+use crate::input::view::ClusterView;
+use crate::report::reason::Reason;
+
+/// A quota is deferred after this long without progress.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Why a quota does not suit a member: its volume has not grown, or its database is larger. The default quota is smaller
+/// with upstream etcd.
+pub(super) fn obstacle_of(view: &ClusterView<'_>, member: &Member, quota: u64) -> Option<Reason> {
+    let report = member.report.as_ref();
+    let is_raised = report.is_none_or(|report| report.quota_bytes < quota);
+    // A kubelet starts no container before it has expanded the file system.
+    let stays_small = volumes::is_small(view, member) && !member.volume.grows_at_start;
+    if is_raised && stays_small && quota > member.volume.size_bytes / 3 * 2 {
+        return Some(Reason::VolumeNotGrown {
+            member: member.name.clone(),
+            size: member.volume.size_bytes,
+            quota,
+        });
+    }
+
+    let report = report?;
+    (quota < report.quota_bytes && report.db_bytes >= quota).then(|| Reason::QuotaTooSmall {
+        member: member.name.clone(),
+        size: report.db_bytes,
+        quota,
+    })
+}
+
+/// The quota of the spec, if it is deferred. `program` is the server that members should run.
+pub(crate) fn deferred(view: &ClusterView<'_>, program: &Program) -> Option<u64> {
+    let (journal, quota) = (&view.state.journal, view.spec.options.quota_bytes);
+    let updates = journal.updates.as_ref()?;
+    if !view.spec.update.rolling || updates.working.quota()? == quota {
+        return None;
+    }
+
+    let mut members = view.state.members.iter();
+    let is_obstructed = members.any(|member| obstacle_of(view, member, quota).is_some());
+    if updates.deferred_quota == Some(quota) {
+        // The size of a database varies, so the quota returns only between two rollouts.
+        let may_return = view.quorate && !is_obstructed && updates.active_candidate().is_none();
+        return (!may_return).then_some(quota);
+    }
+
+    let progress = journal
+        .progress
+        .filter(|known| known.generation == view.spec.generation);
+    if !is_obstructed || progress.is_none_or(|progress| view.now.since(progress.at) < PATIENCE) {
+        return None;
+    }
+    // Members that have the new quota would lose it again, which is worthwhile only if something else needs restarts.
+    let rest = spec_without(view, Some(quota)).with_program(program);
+    let is_revoking = journal
+        .revocation
+        .as_ref()
+        .is_some_and(|last| !last.restarts.is_empty());
+    (is_revoking || resources::template(&rest) != updates.working.template).then_some(quota)
+}
+
+/// The spec with the working quota in place of a deferred one.
+pub(crate) fn spec_without<'a>(view: &ClusterView<'a>, deferred: Option<u64>) -> Cow<'a, ClusterSpec> {
+    let mut spec = Cow::Borrowed(view.spec);
+    let updates = deferred.and(view.state.journal.updates.as_ref());
+    if let Some(working) = updates.and_then(|updates| updates.working.quota()) {
+        spec.to_mut().options.quota_bytes = working;
+    }
+    spec
+}
+
+/// Why a member cannot have the quota of the spec.
+pub(crate) fn obstacle(view: &ClusterView<'_>) -> Option<Reason> {
+    let mut members = view.state.members.iter();
+    match view.update.updates.as_ref().and_then(|updates| updates.deferred_quota) {
+        Some(quota) => members.find_map(|member| obstacle_of(view, member, quota)),
+        None => members
+            .filter(|member| super::rollout::is_outdated(view, member) && view.spec.update.rolling)
+            .find_map(|member| super::rollout::reason_to_keep_quota(view, member)),
+    }
+}
+
+pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
+    Some(Next::Wait {
+        reason: obstacle(view)?,
+        requeue_after: Duration::from_secs(5),
+    })
+}
