@@ -555,7 +555,9 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["end-drains"] => drain::end_all(state),
         ["reboot", members @ ..] => for_each_node(state, members, kubernetes::reboot),
         ["node-size", cpu @ ..] => {
-            let allocatable = cpu.first().map(|cpu| json!({"cpu": cpu, "memory": "64Gi"}));
+            let allocatable = cpu
+                .first()
+                .map(|cpu| json!({"cpu": cpu, "memory": "64Gi", "ephemeral-storage": "100Gi"}));
             for (key, _) in state.store.list("nodes", None) {
                 state
                     .store

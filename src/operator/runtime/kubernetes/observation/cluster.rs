@@ -337,12 +337,13 @@ impl KubernetesObserver {
             .or(binding.host)
             .unwrap_or_default();
         let mut node = self.observe_node(&node_name, at).await;
-        let has_unstarted_pod = pod.is_some_and(pods::is_unstarted);
+        let process = pods::process_of(pod, node.state, at);
+        // The status of a pod on a silent node is stale: its process may have started since.
+        let has_unstarted_pod = pod.is_some_and(pods::is_unstarted) && !matches!(process, Process::Unknown { .. });
         if has_unstarted_pod && node.scheduling == Scheduling::Excluded && pod.is_some_and(|pod| self.is_placed(pod)) {
             node.scheduling = Scheduling::Allowed;
         }
         let certificate = self.certificate_of(name).await;
-        let process = pods::process_of(pod, node.state, at);
 
         let state = &volume.state;
         let data = match (&state.refused, state.lost) {
