@@ -8,8 +8,9 @@ use std::fmt::Write;
 
 const HEADER: &str = "# API reference
 
-Generated from the CRDs; `kubectl explain etcdcluster.spec` prints the same descriptions. Fields in bold are required. The validation rules of a
-field are listed as the messages with which the API server rejects a manifest. See also the [conditions](conditions.md).
+Generated from the CRDs; `kubectl explain etcdcluster.spec` prints the same descriptions. Fields in bold are required. The rules for changing an
+existing object are listed here. The API server checks all other rules when you apply a manifest, also with `--dry-run=server`, and its message has the
+remedy. See also the [conditions](conditions.md).
 
 Some enum values have a second spelling, such as `Auto` for `Automatic` and `survivor` for `Survivor`. Both mean the same, and the API server may
 show the second one as a default.
@@ -75,8 +76,8 @@ fn reference() -> String {
                 let _ = writeln!(text, "\n### {kind} {name}\n\n{TABLE}");
                 write_fields(&mut text, "", part(name));
                 if name == "spec" {
-                    let _ = writeln!(text, "\n### {kind} rules for several fields\n");
-                    for rule in rules(schema).chain(rules(part(name))) {
+                    let _ = writeln!(text, "\n### {kind} rules for updates\n");
+                    for rule in update_rules(schema).chain(update_rules(part(name))) {
                         let _ = writeln!(text, "- {rule}");
                     }
                 }
@@ -86,15 +87,12 @@ fn reference() -> String {
     text
 }
 
-fn rules(schema: &JSONSchemaProps) -> impl Iterator<Item = String> {
-    schema.x_kubernetes_validations.iter().flatten().map(|rule| {
+/// Users need these before they create an object, while a dry run reveals every other rule.
+fn update_rules(schema: &JSONSchemaProps) -> impl Iterator<Item = String> {
+    let rules = schema.x_kubernetes_validations.iter().flatten();
+    rules.filter(|rule| rule.rule.contains("oldSelf")).map(|rule| {
         let message = rule.message.as_ref().unwrap_or(&rule.rule).replace('<', "&lt;");
-        let label = if rule.rule.contains("oldSelf") {
-            "**Update rule:**"
-        } else {
-            "**Rule:**"
-        };
-        format!("{label} {message}.")
+        format!("**Update rule:** {message}.")
     })
 }
 
@@ -114,7 +112,7 @@ fn describe(field: &JSONSchemaProps) -> String {
         (None, Some(maximum)) => Some(format!("**Maximum:** {maximum}.")),
         _ => None,
     });
-    parts.extend(rules(field).chain(items(field).into_iter().flat_map(rules)));
+    parts.extend(update_rules(field).chain(items(field).into_iter().flat_map(update_rules)));
     parts.join("<br>").replace('|', "\\|")
 }
 

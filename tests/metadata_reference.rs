@@ -101,9 +101,10 @@ fn metadata_reference_is_up_to_date() {
 
 #[test]
 fn conditions_and_reasons_are_documented() {
-    let text = std::fs::read_to_string(page("conditions.md")).unwrap();
+    let pages = ["conditions.md", "operator-internals.md"];
+    let text = pages.map(|name| std::fs::read_to_string(page(name)).unwrap()).concat();
     let types = ConditionType::iter().map(ConditionType::name);
     let names = types.chain(ConditionReason::iter().map(ConditionReason::name));
     let missing: Vec<&str> = names.filter(|name| !text.contains(&format!("`{name}`"))).collect();
-    assert!(missing.is_empty(), "docs/conditions.md lacks {missing:?}");
+    assert!(missing.is_empty(), "{pages:?} lack {missing:?}");
 }
