@@ -70,7 +70,7 @@ ifeq ($(PROGRAMS),target/release)
 endif
 
 explore: ## build all programs and simulators into target/explore: optimised, with assertions, and static
-	$(STATIC) cargo build --profile explore --workspace --bins --test life
+	$(STATIC) cargo build --profile explore --workspace --bins --test life_model
 
 quick-images: ## build unoptimised images for the tutorial into target/quick-images, from the build of the demo
 	PROFILE=dev images/build.sh target/quick-images
@@ -231,7 +231,7 @@ soak: kube-tools test-images ## run three clusters under checked clients and ran
 	$(KUBE) kube --images target/test-images --seed $(FIRST_SEED) --minutes $(or $(MINUTES),60) soak
 
 life-model: explore ## the same with simulated members and stores (SEEDS=2000, SEED=)
-	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --workspace --test life -- --ignored --nocapture every_life
+	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --workspace --test life_model -- --ignored --nocapture every_life
 
 overload: release ## more load than three members can serve, idle connections, and bursts and mixes of clients under a memory limit (needs root)
 	$(E2E) overload

@@ -1,6 +1,6 @@
 //! Leader election, the write guard, watches and events on a real API server.
 
-use crate::api_server::Cluster;
+use crate::test_namespace::Cluster;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
 use k8s_openapi::api::events::v1::Event as ApiEvent;

@@ -1,6 +1,6 @@
 //! What the operator publishes for clients, on a real API server. It needs no nodes: no member runs.
 
-use crate::api_server::Cluster;
+use crate::test_namespace::Cluster;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;

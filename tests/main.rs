@@ -1,9 +1,9 @@
 //! The integration tests of the operator and the command line. They share one binary, so that it is linked once and they run side by side.
 
-mod api_server;
 mod cloud_server;
 #[cfg(feature = "local")]
 mod local_cluster;
+mod test_namespace;
 
 mod api_reference;
 mod api_servers;
@@ -26,7 +26,7 @@ mod etcd_chart_releases;
 mod formats;
 mod kubernetes_api;
 mod kubernetes_clients;
-mod life;
+mod life_model;
 #[cfg(feature = "local")]
 mod local_backend;
 #[cfg(feature = "local")]

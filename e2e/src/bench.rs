@@ -1,4 +1,5 @@
-//! Upstream `benchmark` on three members of real etcd and three of ours, alternating on the same machine.
+//! Upstream `benchmark` on three members of real etcd and three of ours, alternating on the same machine. The modules below
+//! are the other benchmarks, which share its options.
 //!
 //! Invariants:
 //! - Times are printed, never asserted. On shared machines only ratios within one run are meaningful: the table shows the
@@ -6,6 +7,14 @@
 //! - Both sides do the same work, or the check fails: the same number of requests is answered, none with an error, and where
 //!   a request is one write, the same number of revisions is created.
 //! - Both sides are durable, or the check fails: a write of a single client needs a sync of the log on a majority of the members.
+
+pub mod backup;
+pub mod control_plane;
+pub mod disruption;
+pub mod history;
+pub mod kubernetes;
+pub mod size;
+pub mod volumes;
 
 use crate::harness::process::{CpuTimer, Programs, command_on, rss_mib, run};
 use crate::harness::report::Report;

@@ -1,4 +1,4 @@
-//! What the suites share: clusters, child processes, load, faults and reports. The other modules of this crate are suites.
+//! What the suites share: clusters, child processes, load, faults and reports.
 
 pub mod access;
 pub mod api_server;

@@ -32,7 +32,7 @@ mod install;
 mod invalid_specs;
 pub mod kubernetes;
 mod large_backup;
-mod life;
+mod life_sites;
 mod maintenance;
 mod many_clusters;
 mod monitoring;

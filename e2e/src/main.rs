@@ -2,43 +2,12 @@
 //!
 //! Every suite prints its checks and figures as it runs. The exit code is 0 only if all checks passed.
 
-mod adoption;
-mod ageing;
-mod arm64;
-mod bad_days;
-mod bad_input;
 mod bench;
-mod bench_backup;
-mod bench_control_plane;
-mod bench_disruption;
-mod bench_history;
-mod bench_kubernetes;
-mod bench_size;
-mod bench_volumes;
-mod bursts;
-mod chaos;
-mod clients;
-mod conformance;
-mod consumers;
-mod doctor;
-mod engines;
-mod etcdctl;
-mod exchange;
-mod external;
 mod harness;
-mod killed_recovery;
 mod kube;
-mod kubernetes_store;
-mod large;
 mod life;
-mod mixed;
-mod overload;
-mod power_cuts;
-mod recovery;
-mod repair;
-mod robustness;
-mod rotation;
-mod stores;
+mod local;
+mod server;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
@@ -83,21 +52,21 @@ enum Suite {
     /// Members of a running cluster changed to upstream etcd, to its previous minor version, and back
     Engines,
     /// Members killed and stalled under load: no acknowledged write is lost
-    Chaos(chaos::Options),
+    Chaos(server::chaos::Options),
     /// What the same clients notice on etcd and on our server when disks, CPUs and links are slow or fail. Needs root and strace
-    BadDays(bad_days::Options),
+    BadDays(server::bad_days::Options),
     /// Unmodified client libraries on our server, and for comparison on etcd and the previous release
-    Clients(clients::Options),
+    Clients(server::clients::Options),
     /// Lost directories, lost quorum, scaling, an exceeded quota, a killed operator
     Repair {
         /// [default: all]
         #[arg(value_enum)]
-        parts: Vec<repair::Part>,
+        parts: Vec<local::repair::Part>,
     },
     /// Quorum or all data lost: approval of recoveries, and backups found by their manifests
     Recovery,
     /// The recovery of a survivor is killed after each of its file operations, and retried. Needs root and strace
-    KilledRecovery(killed_recovery::Options),
+    KilledRecovery(local::killed_recovery::Options),
     /// Random lives with two stores, drills, stale survivors, outages, rollbacks and total losses: every restore has the recorded data
     Life(life::Lives),
     /// Backups, retention and restores with S3, Azure and Google servers of others
@@ -105,25 +74,25 @@ enum Suite {
     /// CAs and certificates rotated under load
     Rotation,
     /// Patroni, and an API server set up as Kamaji does it, through a rolling update
-    Consumers(consumers::Options),
+    Consumers(local::consumers::Options),
     /// User errors and broken environments: errors name field, file and remedy. Full disks need root
     BadInput,
     /// More load than three members can serve, and idle connections
-    Overload(overload::Options),
+    Overload(server::overload::Options),
     /// Many clients make the same large request to a member with a memory limit (needs root)
-    Bursts(bursts::Options),
+    Bursts(server::bursts::Options),
     /// Seeded mixes of fast, slow and stopped clients, with ample memory and under a tight limit (needs root)
-    Mixes(bursts::mixes::Options),
+    Mixes(server::bursts::mixes::Options),
     /// `kubectl quorate doctor` on etcd clusters that we do not manage, well and badly configured
     Doctor,
     /// Values of mixed sizes through hundreds of compactions: the database is about as small as etcd's
-    Ageing(ageing::Options),
+    Ageing(server::ageing::Options),
     /// Real power cuts under load, with a control that must lose data. Needs root
-    PowerCuts(power_cuts::Options),
+    PowerCuts(server::power_cuts::Options),
     /// A real Kubernetes with the shipped chart and images. Needs root
     Kube(kube::Options),
     /// A real Kubernetes whose API servers store everything in three of our members. Needs root
-    KubernetesStore(kubernetes_store::Options),
+    KubernetesStore(server::kubernetes_store::Options),
     /// The load of Kubernetes and of upstream's benchmark on real etcd and ours, alternating
     Bench(bench::Options),
     /// Print the README's chart as SVG
@@ -132,13 +101,13 @@ enum Suite {
         results: PathBuf,
     },
     /// Lists, watchers, defragmentation, restarts and new members with much data, on real etcd and ours
-    BenchSize(bench_size::Options),
+    BenchSize(bench::size::Options),
     /// Backup, replacement, defragmentation and restore of a large database, with the operator's defaults
-    Large(large::Options),
+    Large(local::large::Options),
     /// etcd's own tests on our server
-    Conformance(conformance::Options),
+    Conformance(server::conformance::Options),
     /// etcd's robustness suite on a server that was built with the feature `failpoints`
-    Robustness(robustness::Options),
+    Robustness(server::robustness::Options),
 }
 
 #[tokio::main]
@@ -186,66 +155,66 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         etcd_bin_dir: cli.etcd_bin_dir,
     };
     match cli.suite {
-        Suite::Etcdctl => etcdctl::suite(&programs).await,
-        Suite::Exchange => exchange::suite(&programs).await,
-        Suite::Adoption => adoption::suite(&programs).await,
-        Suite::External => external::suite(&programs).await,
-        Suite::Mixed => mixed::suite(&programs).await,
-        Suite::Arm64 { binaries } => arm64::suite(&programs, &binaries).await,
-        Suite::Engines => engines::suite(&programs).await,
-        Suite::Chaos(options) => chaos::suite(&programs, &options).await,
-        Suite::BadDays(options) => bad_days::suite(&programs, &options).await,
-        Suite::Clients(options) => clients::suite(&programs, &options).await,
+        Suite::Etcdctl => server::etcdctl::suite(&programs).await,
+        Suite::Exchange => server::exchange::suite(&programs).await,
+        Suite::Adoption => local::adoption::suite(&programs).await,
+        Suite::External => local::external::suite(&programs).await,
+        Suite::Mixed => server::mixed::suite(&programs).await,
+        Suite::Arm64 { binaries } => server::arm64::suite(&programs, &binaries).await,
+        Suite::Engines => local::engines::suite(&programs).await,
+        Suite::Chaos(options) => server::chaos::suite(&programs, &options).await,
+        Suite::BadDays(options) => server::bad_days::suite(&programs, &options).await,
+        Suite::Clients(options) => server::clients::suite(&programs, &options).await,
         Suite::Repair { parts } => {
-            let parts = if parts.is_empty() { repair::ALL } else { &parts };
-            repair::suite(&programs, parts).await
+            let parts = if parts.is_empty() { local::repair::ALL } else { &parts };
+            local::repair::suite(&programs, parts).await
         }
         Suite::Life(lives) => life::suite(&programs, &lives).await,
-        Suite::Recovery => recovery::suite(&programs).await,
-        Suite::KilledRecovery(options) => killed_recovery::suite(&programs, &options).await,
-        Suite::Stores => stores::suite(&programs).await,
-        Suite::Rotation => rotation::suite(&programs).await,
-        Suite::Consumers(options) => consumers::suite(&programs, &options).await,
-        Suite::BadInput => bad_input::suite(&programs).await,
-        Suite::Doctor => doctor::suite(&programs).await,
-        Suite::Ageing(options) => ageing::suite(&programs, &options).await,
-        Suite::PowerCuts(options) => power_cuts::suite(&programs, &options).await,
+        Suite::Recovery => local::recovery::suite(&programs).await,
+        Suite::KilledRecovery(options) => local::killed_recovery::suite(&programs, &options).await,
+        Suite::Stores => local::stores::suite(&programs).await,
+        Suite::Rotation => local::rotation::suite(&programs).await,
+        Suite::Consumers(options) => local::consumers::suite(&programs, &options).await,
+        Suite::BadInput => local::bad_input::suite(&programs).await,
+        Suite::Doctor => local::doctor::suite(&programs).await,
+        Suite::Ageing(options) => server::ageing::suite(&programs, &options).await,
+        Suite::PowerCuts(options) => server::power_cuts::suite(&programs, &options).await,
         Suite::Kube(options) => kube::suite(&options).await,
-        Suite::Overload(options) => overload::suite(&programs, &options).await,
-        Suite::Bursts(options) => bursts::suite(&programs, &options).await,
-        Suite::Mixes(options) => bursts::mixes::suite(&programs, &options).await,
-        Suite::KubernetesStore(options) => kubernetes_store::suite(&programs, &options).await,
+        Suite::Overload(options) => server::overload::suite(&programs, &options).await,
+        Suite::Bursts(options) => server::bursts::suite(&programs, &options).await,
+        Suite::Mixes(options) => server::bursts::mixes::suite(&programs, &options).await,
+        Suite::KubernetesStore(options) => server::kubernetes_store::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,
-        Suite::Chart { results } => bench_volumes::chart::print(&results),
-        Suite::BenchSize(options) => bench_size::suite(&programs, &options).await,
-        Suite::Large(options) => large::suite(&programs, &options).await,
-        Suite::Conformance(options) => conformance::suite(&programs, &options).await,
-        Suite::Robustness(options) => robustness::suite(&programs, &options).await,
+        Suite::Chart { results } => bench::volumes::chart::print(&results),
+        Suite::BenchSize(options) => bench::size::suite(&programs, &options).await,
+        Suite::Large(options) => local::large::suite(&programs, &options).await,
+        Suite::Conformance(options) => server::conformance::suite(&programs, &options).await,
+        Suite::Robustness(options) => server::robustness::suite(&programs, &options).await,
     }
 }
 
 async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Result<bool> {
     match options.only.as_deref() {
-        Some("apiserver") => bench_control_plane::api_server(programs, options).await,
-        Some("tenant") => bench_control_plane::tenant(programs, options).await,
-        Some("kubernetes") => bench_kubernetes::suite(programs, options).await,
-        Some("volumes") => bench_volumes::suite(programs, options).await,
-        Some("endurance") => bench_volumes::endurance(programs, options).await,
-        Some("disruption") => bench_disruption::members(programs, options).await,
-        Some("operations") => bench_disruption::operator(programs, options).await,
-        Some("overhead") => bench_kubernetes::overhead(programs, options).await,
-        Some("backup") => bench_backup::suite(programs, options.rounds, options.quick).await,
-        Some("continuous") => bench_history::suite(programs, options.rounds).await,
+        Some("apiserver") => bench::control_plane::api_server(programs, options).await,
+        Some("tenant") => bench::control_plane::tenant(programs, options).await,
+        Some("kubernetes") => bench::kubernetes::suite(programs, options).await,
+        Some("volumes") => bench::volumes::suite(programs, options).await,
+        Some("endurance") => bench::volumes::endurance(programs, options).await,
+        Some("disruption") => bench::disruption::members(programs, options).await,
+        Some("operations") => bench::disruption::operator(programs, options).await,
+        Some("overhead") => bench::kubernetes::overhead(programs, options).await,
+        Some("backup") => bench::backup::suite(programs, options.rounds, options.quick).await,
+        Some("continuous") => bench::history::suite(programs, options.rounds).await,
         None if !options.quick && options.output == bench::Output::Table => {
-            Ok(bench_control_plane::api_server(programs, options).await?
-                && bench_control_plane::tenant(programs, options).await?
-                && bench_kubernetes::suite(programs, options).await?
+            Ok(bench::control_plane::api_server(programs, options).await?
+                && bench::control_plane::tenant(programs, options).await?
+                && bench::kubernetes::suite(programs, options).await?
                 && bench::suite(programs, options).await?
-                && bench_disruption::members(programs, options).await?
-                && bench_disruption::operator(programs, options).await?
-                && bench_kubernetes::overhead(programs, options).await?
-                && bench_backup::suite(programs, options.rounds, false).await?
-                && bench_history::suite(programs, options.rounds).await?)
+                && bench::disruption::members(programs, options).await?
+                && bench::disruption::operator(programs, options).await?
+                && bench::kubernetes::overhead(programs, options).await?
+                && bench::backup::suite(programs, options.rounds, false).await?
+                && bench::history::suite(programs, options.rounds).await?)
         }
         _ => bench::suite(programs, options).await,
     }

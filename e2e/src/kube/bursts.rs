@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use crate::bursts::{Data, Request, burst};
+use crate::server::bursts::{Data, Request, burst};
 use anyhow::{Context, ensure};
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use super::apiserver::{ApiServer, Store};
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
-use crate::bench_kubernetes::load::quantile;
+use crate::bench::kubernetes::load::quantile;
 use anyhow::{Context, ensure};
 use kube::api::{DeleteParams, ListParams};
 use std::sync::Arc;

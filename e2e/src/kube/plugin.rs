@@ -3,9 +3,9 @@
 use super::cluster::Cluster;
 use super::inspection;
 use super::kubernetes::Kubernetes;
-use crate::doctor::is_timing;
 use crate::harness::load::Load;
 use crate::harness::process::{CommandOutput, run};
+use crate::local::doctor::is_timing;
 use anyhow::{Context, bail};
 use serde_json::Value;
 use std::collections::BTreeSet;

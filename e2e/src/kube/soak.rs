@@ -191,7 +191,7 @@ async fn footprint(clusters: &[Cluster]) -> anyhow::Result<String> {
         objects += all;
         volumes += claims;
         for pod in cluster.pods().await? {
-            let pid = super::life::process(&pod.name).ok();
+            let pid = super::life_sites::process(&pod.name).ok();
             let memory = pid.and_then(|pid| own_memory_mib(pid.as_raw()));
             member_memory = member_memory.max(memory.unwrap_or_default());
         }

@@ -1,7 +1,7 @@
 //! Fills a cluster with values of mixed sizes, and keeps a record of them.
 
 use super::TIMEOUT;
-use crate::bench_kubernetes::load::Values;
+use crate::bench::kubernetes::load::Values;
 use crate::harness::access::Access;
 use crate::kube::cluster::{Cluster, count_prefix};
 use anyhow::Context;

@@ -1,7 +1,7 @@
 import io.etcd.jetcd.Client;
 import java.util.List;
 
-/** Runs one scenario of `e2e clients` with jetcd. e2e/src/clients/scenario.rs describes how it is called. */
+/** Runs one scenario of `e2e clients` with jetcd. e2e/src/server/clients/scenario.rs describes how it is called. */
 public final class Main {
     public static void main(String[] arguments) {
         // The library's threads would keep a failed scenario running.

@@ -1,4 +1,4 @@
-// Runs one scenario of `e2e clients` with the package etcd3. e2e/src/clients/scenario.rs describes how it is called.
+// Runs one scenario of `e2e clients` with the package etcd3. e2e/src/server/clients/scenario.rs describes how it is called.
 
 import { Etcd3 } from "etcd3";
 import { pages, values, writers } from "./keys.js";

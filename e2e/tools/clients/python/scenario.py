@@ -1,4 +1,4 @@
-"""What the Python scenarios of `e2e clients` share. e2e/src/clients/scenario.rs describes how they are called."""
+"""What the Python scenarios of `e2e clients` share. e2e/src/server/clients/scenario.rs describes how they are called."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-//! Cases that a random life rarely meets. `tests/life` has the rest.
+//! Cases that a random life rarely meets. `tests/life_model` has the rest.
 
 use super::history;
 use super::*;

@@ -5,7 +5,7 @@
 use crate::harness::local::LocalCluster;
 use crate::harness::process::{Programs, run};
 use crate::harness::report::Report;
-use crate::mixed::mixed;
+use crate::server::mixed::mixed;
 use anyhow::ensure;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

@@ -3,8 +3,8 @@
 //!
 //! Invariants: times are printed, never asserted. Asserted is that all data is there afterwards.
 
+use crate::bench::kubernetes::load::{Values, quantile};
 use crate::bench::{Output, median};
-use crate::bench_kubernetes::load::{Values, quantile};
 use crate::harness::access::Access;
 use crate::harness::process::{CpuTimer, Programs, peak_memory_mib, reset_peak_memory, rss_mib, run};
 use crate::harness::servers::Servers;

@@ -2,8 +2,8 @@
 //!
 //! Invariant: times are printed, never asserted. Asserted is that every procedure completes, and that all data is there afterwards.
 
-use crate::bench_kubernetes::load::Values;
-use crate::bench_size::{VALUE_BYTES, fill, key};
+use crate::bench::kubernetes::load::Values;
+use crate::bench::size::{VALUE_BYTES, fill, key};
 use crate::harness::local::{self, LocalCluster};
 use crate::harness::process::{Programs, peak_memory_mib, rss_mib, run};
 use crate::harness::report::Report;

@@ -3,7 +3,7 @@
 //! Invariants: times are printed, never asserted. Asserted are the bytes read, the memory, and the hash of the restored data.
 
 use crate::bench::median;
-use crate::bench_size::{VALUE_BYTES, fill};
+use crate::bench::size::{VALUE_BYTES, fill};
 use crate::harness::process::{Programs, run};
 use crate::harness::report::Report;
 use crate::harness::servers::Servers;

@@ -1,7 +1,7 @@
 //! A kube-apiserver in front of a cluster, and the controllers that may use it.
 
 use super::histogram::Histogram;
-use crate::bench_kubernetes::cluster::Cluster;
+use crate::bench::kubernetes::cluster::Cluster;
 use crate::harness::api_server::{get, launch};
 use crate::harness::process::BackgroundProcess;
 use anyhow::ensure;

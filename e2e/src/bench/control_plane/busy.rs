@@ -3,8 +3,8 @@
 use super::cost::{Cost, Meter};
 use super::load::RENEWAL_INTERVAL;
 use super::{Rounds, Row, Side, kube_program};
+use crate::bench::kubernetes::load::quantile;
 use crate::bench::{Options, Output};
-use crate::bench_kubernetes::load::quantile;
 use crate::harness::process::Programs;
 use anyhow::{Context, ensure};
 use kube::Client;

@@ -1,6 +1,6 @@
 //! Updates pods and Leases at a given rate, as API servers do, and remembers what was acknowledged.
 
-use crate::bench_kubernetes::load::{TIMEOUT, Values};
+use crate::bench::kubernetes::load::{TIMEOUT, Values};
 use crate::harness::access::Access;
 use anyhow::{Context, ensure};
 use etcd_client::{Client, CompactionOptions, KvClient, WatchOptions};

@@ -5,7 +5,7 @@
 use super::load::Load;
 use super::{BUSY, Case, Cluster, nodes};
 use crate::bench::Options;
-use crate::bench_kubernetes::load::quantile;
+use crate::bench::kubernetes::load::quantile;
 use crate::harness::access::Access;
 use crate::harness::mount_namespace::rerun_in_namespace;
 use crate::harness::process::Programs;

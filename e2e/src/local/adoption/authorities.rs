@@ -140,7 +140,7 @@ pub async fn kubeadm(programs: &Programs) -> anyhow::Result<String> {
         .context("the API server's certificate")?;
     adoption.old.stop_all().await?;
 
-    let runbook = include_str!("../../../docs/runbooks/control-plane.md");
+    let runbook = include_str!("../../../../docs/runbooks/control-plane.md");
     let (_, rest) = runbook
         .split_once("   etcd:\n")
         .context("the runbook has no field etcd")?;

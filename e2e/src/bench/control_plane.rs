@@ -19,9 +19,9 @@ pub use self::small::suite as tenant;
 
 use self::api_server::ApiServer;
 use self::load::Load;
+use crate::bench::kubernetes::cluster::Cluster;
+use crate::bench::kubernetes::ratio;
 use crate::bench::{Options, Output, median};
-use crate::bench_kubernetes::cluster::Cluster;
-use crate::bench_kubernetes::ratio;
 use crate::harness::process::Programs;
 use anyhow::{Context, ensure};
 use serde::Serialize;
