@@ -10,7 +10,7 @@ ARG BUILDER_IMAGE=rust:1.95-bookworm
 ARG FILES_FROM=builder
 
 FROM ${BUILDER_IMAGE} AS builder
-# The cargo profile. `release` builds sooner.
+# The cargo profile. `mixed` builds sooner.
 ARG PROFILE=dist
 WORKDIR /src
 COPY . .

@@ -1,8 +1,8 @@
 # What needs more than `cargo test --workspace`: minutes of time, or the programs of etcd and Kubernetes, built from pinned Go modules.
 
 TOOLS ?= target/e2e-tools
-# Directory of the programs to test. target/release and target/explore are built first; another one must hold them, as in .ci/run.
-PROGRAMS ?= target/release
+# Directory of the programs to test. target/mixed and target/explore are built first; another one must hold them, as in .ci/run.
+PROGRAMS ?= target/mixed
 # `test-all` gives every suite the build of the simulators, and runs tests with the build of .ci/run.
 SHARED = $(filter target/explore,$(PROGRAMS))
 STATIC = RUSTC_WRAPPER=$(abspath images/rustc-static)
@@ -64,9 +64,9 @@ test-all: ## run every suite, one after the other; takes hours (needs root, Go a
 list-suites:
 	@echo $(SUITES)
 
-release: $(if $(SHARED),explore) ## build all programs into target/release
-ifeq ($(PROGRAMS),target/release)
-	cargo build --release $(PACKAGES)
+release: $(if $(SHARED),explore) ## build all programs for the suites into target/mixed, with only the server optimised
+ifeq ($(PROGRAMS),target/mixed)
+	cargo build --profile mixed $(PACKAGES)
 endif
 
 explore: ## build all programs and simulators into target/explore: optimised, with assertions, and static
@@ -172,7 +172,7 @@ e2e-stores: release ## back up to and restore from S3, Azure and Google servers 
 # The programs of `release`, linked statically: they are built sooner than those of `images`.
 # They are never distributed, so they need no third-party notices.
 test-images: release
-	NOTICES=/dev/null $(if $(filter target/release,$(PROGRAMS)),PROFILE=release,BINARIES=$(PROGRAMS)) images/build.sh target/test-images
+	NOTICES=/dev/null $(if $(filter target/mixed,$(PROGRAMS)),PROFILE=mixed,BINARIES=$(PROGRAMS)) images/build.sh target/test-images
 
 e2e-kube: kube-tools test-images ## run the suite on a local three-node Kubernetes (needs root; CASES= selects, TIMES=10 repeats, KILL=1 kills the operator during each case)
 	$(KUBE) kube --images target/test-images $(if $(TIMES),--times $(TIMES)) $(if $(KILL),--kill-operator) $(CASES)
@@ -195,7 +195,7 @@ e2e-release: ## build the release files, and test them outside the checkout (nee
 	e2e/tools/packages.sh git:git
 	e2e/tools/build.sh $(TOOLS) helm
 	PATH="$(abspath $(TOOLS)/bin):$$PATH" release/build.sh target/release-files
-	TOOLS=$(TOOLS) DRIVER=$(if $(filter-out target/release target/explore,$(PROGRAMS)),$(PROGRAMS)/e2e) \
+	TOOLS=$(TOOLS) DRIVER=$(if $(filter-out target/mixed target/explore,$(PROGRAMS)),$(PROGRAMS)/e2e) \
 	  CASES='$(or $(CASES),$(KUBE_SHORT))' release/test.sh target/release-files $(PARTS)
 
 e2e-upgrade: test-images ## upgrade from release/previous, roll back, upgrade again, and restore each phase (needs root)
@@ -283,5 +283,5 @@ conformance: release tools ## run etcd's own tests against our server, with its 
 # Its own target directory keeps the failpoints out of every other build.
 robustness: release ## run etcd's robustness suite on our server with failpoints, alone and mixed with etcd (RUNS=60, ONLY= selects scenarios)
 	e2e/tools/build.sh $(TOOLS) etcd suite robustness
-	cargo build --release -p quorate-server --features failpoints --target-dir target/failpoints
-	$(E2E) --server target/failpoints/release/quorate-server robustness --runs $(or $(RUNS),60) $(if $(ONLY),--only $(ONLY))
+	cargo build --profile mixed -p quorate-server --features failpoints --target-dir target/failpoints
+	$(E2E) --server target/failpoints/mixed/quorate-server robustness --runs $(or $(RUNS),60) $(if $(ONLY),--only $(ONLY))

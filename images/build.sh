@@ -2,7 +2,7 @@
 # Builds both images from static binaries: DIR/quorate.tar is localhost/quorate:dev, DIR/quorate-server.tar localhost/quorate-server:dev.
 #   images/build.sh [DIR]     default: target/images
 # Environment:
-#   PROFILE     cargo profile (default: dist; release builds sooner; dev is unoptimised). It becomes the label
+#   PROFILE     cargo profile (default: dist; mixed builds sooner; dev is unoptimised). It becomes the label
 #               dev.quorate.profile
 #   BINARIES    directory of static quorate and quorate-server, such as those of a release; nothing is compiled then. The images
 #               get their architecture, amd64 or arm64, whatever this machine has

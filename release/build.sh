@@ -14,7 +14,7 @@
 #   REGISTRY   registry and path of the pushed images (default: localhost, for images loaded into the nodes)
 #   BASE_URL   where the files will be downloaded from, for the krew manifest
 #   SOURCE_URL where the files of this commit can be browsed, for the links in the charts' READMEs (default: they name the files)
-#   PROFILE    cargo profile (default: dist; release builds sooner), or BINARIES as for images/build.sh
+#   PROFILE    cargo profile (default: dist; mixed builds sooner), or BINARIES as for images/build.sh
 set -euo pipefail
 cd "$(dirname "$0")/.."
 out=$(mkdir -p "${1:-target/release-files}" && cd "${1:-target/release-files}" && pwd)

@@ -62,6 +62,7 @@ fn pages() -> BTreeMap<PathBuf, Page> {
     let directories = [
         "",
         "docs",
+        "e2e",
         "docs/runbooks",
         "docs/decisions",
         "charts/quorate",

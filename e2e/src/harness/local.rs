@@ -141,7 +141,7 @@ impl LocalCluster {
     pub fn prepare(programs: &Programs, spec: &str) -> anyhow::Result<LocalCluster> {
         if !programs.quorate.is_file() {
             bail!(
-                "{} is missing: run cargo build --release, or name its directory with --bin-dir",
+                "{} is missing: run make release, or name its directory with --bin-dir",
                 programs.quorate.display()
             );
         }

@@ -49,11 +49,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         return Ok(passed);
     }
     let load = programs.quorate.with_file_name("storage-load");
-    anyhow::ensure!(
-        load.is_file(),
-        "{} is missing: run cargo build --release --workspace --bins",
-        load.display()
-    );
+    anyhow::ensure!(load.is_file(), "{} is missing: run make release", load.display());
     let images = options.images.clone().unwrap_or_else(|| {
         let memory = PathBuf::from("/dev/shm");
         if memory.is_dir() { memory } else { std::env::temp_dir() }

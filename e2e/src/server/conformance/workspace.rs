@@ -58,12 +58,8 @@ pub struct Workspace {
 /// Links the tested programs under etcd's names.
 fn link_programs(programs: &Programs, ctl: Ctl, server: Server, directory: &Path) -> anyhow::Result<()> {
     std::fs::create_dir(directory)?;
-    let ours = std::fs::canonicalize(&programs.server).with_context(|| {
-        format!(
-            "{} is missing: run cargo build --release --workspace --bins",
-            programs.server.display()
-        )
-    })?;
+    let ours = std::fs::canonicalize(&programs.server)
+        .with_context(|| format!("{} is missing: run make release", programs.server.display()))?;
     for name in ["etcd", "etcdctl", "etcdutl"] {
         let program = match (server, name, ctl) {
             (Server::Ours, "etcd", _) | (Server::Ours, _, Ctl::Ours) => ours.clone(),
