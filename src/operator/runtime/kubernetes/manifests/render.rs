@@ -667,6 +667,10 @@ fn shape(pod: &Pod) -> String {
     if let Some(spec) = &mut plain.spec {
         for container in &mut spec.containers {
             container.resources = None;
+            // How long a start may take is no reason to restart a pod that runs. The stored hashes include this value.
+            if let Some(probe) = &mut container.startup_probe {
+                probe.failure_threshold = Some(1800);
+            }
         }
     }
     short_hash(&serde_json::to_string(&plain).unwrap_or_default())
@@ -886,6 +890,16 @@ spec:
         );
         let shape = |render: &Render| render.pod("m", &StartMode::Resume).metadata.annotations.unwrap()[SHAPE].clone();
         assert_eq!(shape(&render), shape(&bigger), "resources alone are no other shape");
+    }
+
+    #[test]
+    fn pod_with_a_shorter_startup_probe_can_be_resized() {
+        let current = render(EtcdClusterSpec::default()).pod("m", &StartMode::Resume);
+        let mut released = current.clone();
+        let probe = released.spec.as_mut().unwrap().containers[0].startup_probe.as_mut();
+        probe.unwrap().failure_threshold = Some(1800);
+        assert_ne!(current, released);
+        assert_eq!(shape(&current), shape(&released));
     }
 
     #[test]
