@@ -3,13 +3,11 @@
 // It panics when the reader has closed the pipe: use `stdout`.
 #![deny(clippy::print_stdout)]
 
-pub mod backup;
-pub mod certificates;
 pub mod cli;
-pub mod etcd_client;
 pub mod operator;
-pub mod system;
 
+pub use quorate_backup as backup;
+pub use quorate_io::{certificates, etcd_client, system};
 pub use {api, planner};
 
 // The paths of earlier releases.

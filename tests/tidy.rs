@@ -37,6 +37,20 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("archive", &["bolt", "disk", "planner", "proto"]),
     ("history", &["archive"]),
     ("load", &["proto"]),
+    ("io", &["planner", "history", "load", "proto", "tls"]),
+    (
+        "backup",
+        &[
+            "io",
+            "api",
+            "planner",
+            "archive",
+            "history",
+            "proto",
+            "tls",
+            "user-text",
+        ],
+    ),
     (
         "ctl",
         &["proto", "tls", "bolt", "wal", "state-machine", "disk", "user-text"],
@@ -46,6 +60,8 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "server",
             "ctl",
+            "backup",
+            "io",
             "api",
             "planner",
             "archive",
@@ -71,7 +87,7 @@ const PURE: &[&str] = &[
     "crates/raft/src",
     "crates/state-machine/src",
     "crates/replica/src",
-    "src/backup/catalog",
+    "crates/backup/src/catalog",
 ];
 const IMPURE: &[&str] = &[
     "tokio::",
@@ -300,9 +316,6 @@ fn pure_code_has_no_side_effects() {
 
 /// Modules of the operator, and what they must not use.
 const MODULE_ARROWS: &[(&str, &[&str])] = &[
-    ("system", &["crate::backup", "crate::operator", "crate::cli"]),
-    ("etcd_client", &["crate::backup", "crate::operator", "crate::cli"]),
-    ("backup", &["operator::runtime", "operator::controller", "crate::cli"]),
     ("operator", &["crate::cli"]),
     (
         "operator/reconciler",
@@ -526,9 +539,13 @@ fn no_machine_paths_or_registry_hosts() {
 #[test]
 fn operator_uses_own_clock() {
     let mut found = Vec::new();
-    for part in ["operator/controller", "operator/runtime/kubernetes", "etcd_client"] {
-        found.push(root().join(format!("src/{part}.rs")));
-        collect_sources(&root().join("src").join(part), &mut found);
+    for part in [
+        "src/operator/controller",
+        "src/operator/runtime/kubernetes",
+        "crates/io/src/etcd_client",
+    ] {
+        found.push(root().join(format!("{part}.rs")));
+        collect_sources(&root().join(part), &mut found);
     }
     // This runs in pods, not in the operator.
     found.retain(|path| !path.ends_with("volume_command.rs"));

@@ -1,0 +1,347 @@
+//! Collects the stores in which a cluster may find its data: the destinations of its `EtcdBackup`s, and the source of
+//! its bootstrap. Both runtimes and the command line use it. Pure.
+//!
+//! An `EtcdBackup` with a schedule is a policy, and one without is a single backup. A continuous policy also has a
+//! recorder, which uploads every write. A place is where a destination keeps its objects, such as a bucket and prefix.
+//!
+//! Invariant: a store is opened with the newest settings that name it. The spec of a backup is immutable, but its
+//! Secret, ServiceAccount or node pool may be gone.
+
+use api::etcd_backup::CHECK;
+use api::etcd_cluster::{EtcdClusterSpec, Restore};
+use api::parts::Store;
+use api::status::ConditionType;
+use api::{EtcdBackup, convert};
+use kube::ResourceExt;
+use planner::Timestamp;
+use planner::backup::Phase;
+use planner::resolver::{KnownStore, RestorePlan, Scope, Snapshot, StoredBackup};
+use planner::resources::short_hash;
+use planner::survey::Stores;
+use std::collections::BTreeMap;
+
+/// How a job opens a store.
+#[derive(Clone, Debug)]
+pub struct Access {
+    pub store: Store,
+    /// The object whose pod settings apply. The source of a bootstrap has none.
+    pub object: Option<EtcdBackup>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ClusterStores {
+    /// The planner's input.
+    pub stores: Stores,
+    /// In the order of [`Stores::known`].
+    access: Vec<Access>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the store of the planned backup is no longer the destination of an EtcdBackup, or the source of the bootstrap"
+)]
+pub struct UnknownStore;
+
+impl ClusterStores {
+    /// Collects the stores of `cluster`. `objects` are all known `EtcdBackup`s. Those of other clusters count only if
+    /// the bootstrap refers to one of them.
+    pub fn new(cluster: &str, spec: Option<&EtcdClusterSpec>, objects: &[&EtcdBackup]) -> ClusterStores {
+        let restore = spec.and_then(|spec| spec.bootstrap.as_ref()?.restore.as_ref());
+        let referenced = restore
+            .and_then(|restore| restore.backup_ref.as_ref())
+            .map(|reference| &reference.name);
+        let is_referenced = |object: &EtcdBackup| {
+            referenced.is_some() && [object.metadata.name.as_ref(), policy_name(object)].contains(&referenced)
+        };
+        // The origin is the directory from which the cluster bootstraps. It is the cluster's own directory if the
+        // referenced backup has no object and must be found by name, or if the restore is optional, which brings the
+        // same cluster back after a loss.
+        let origin = match objects.iter().find(|object| is_referenced(object)) {
+            Some(object) => Some(directory_name(object)),
+            None => restore
+                .filter(|restore| restore.optional || referenced.is_some())
+                .map(|_| cluster.to_owned()),
+        };
+
+        let mut all = ClusterStores::default();
+        if let Some(restore) = restore {
+            all.add_location(cluster, restore);
+        }
+
+        let mut objects: Vec<&EtcdBackup> = objects.to_vec();
+        objects.retain(|object| object.is_of(cluster) || Some(directory_name(object)) == origin);
+        // A store is opened with the settings of the first object that names it. Policies have the current settings, so
+        // they come first, led by the continuous ones. Backups follow, newest first.
+        objects.sort_by_cached_key(|object| {
+            let spec = &object.spec;
+            let created = std::cmp::Reverse(if spec.schedule.is_none() {
+                object.metadata.creation_timestamp.clone()
+            } else {
+                None
+            });
+            (
+                spec.schedule.is_none(),
+                spec.continuous.is_none(),
+                created,
+                object.name_any(),
+            )
+        });
+
+        for object in &objects {
+            let is_origin = Some(directory_name(object)) == origin;
+            all.add_object(object, object.is_of(cluster), is_origin);
+        }
+        for store in &mut all.stores.known {
+            store.backups.sort_by_key(|backup| backup.snapshot.taken);
+        }
+        for policy in objects.iter().filter(|object| object.spec.schedule.is_some()) {
+            all.add_windows(policy);
+        }
+        all.add_bounds(&objects);
+        all
+    }
+
+    /// How to open the store with this id.
+    pub fn access(&self, id: &str) -> Result<&Access, UnknownStore> {
+        let index = self.stores.known.iter().position(|store| store.id == id);
+        index.and_then(|index| self.access.get(index)).ok_or(UnknownStore)
+    }
+
+    /// The same for a restore. An unencrypted snapshot does not need the encryption Secret.
+    pub fn access_for(&self, plan: &RestorePlan) -> Result<Access, UnknownStore> {
+        let (mut access, route) = (self.access(&plan.store)?.clone(), &plan.route);
+        if route.timeline.is_none() && route.snapshot.fingerprint.is_some() && !route.snapshot.is_encrypted {
+            access.store.encryption_secret_ref = None;
+        }
+        Ok(access)
+    }
+
+    fn push(&mut self, mut store: KnownStore, access: Access) -> usize {
+        let key = access.store.encryption_secret_ref.as_ref().map(|secret| &secret.name);
+        store.id = short_hash(&format!(
+            "{} {key:?} {} {:?}",
+            access.store.place(),
+            store.cluster,
+            store.scope
+        ));
+        store.key = access.store.object_names().and_then(|names| names.key.clone());
+        let pod = access
+            .object
+            .as_ref()
+            .map(|object| (&object.spec.pod_template, &object.spec.resources));
+        store.version = short_hash(&serde_json::to_string(&(&access.store, pod)).unwrap_or_default());
+        self.stores.known.push(store);
+        self.access.push(access);
+        self.access.len() - 1
+    }
+
+    fn add_location(&mut self, cluster: &str, restore: &Restore) {
+        let Some(source) = &restore.source else { return };
+        let scope = if restore.cluster_id.is_some() {
+            Scope::Everything
+        } else if restore.optional {
+            Scope::ClusterOrLocation
+        } else {
+            Scope::Children
+        };
+        let store = KnownStore {
+            name: "bootstrap.restore.source".to_owned(),
+            cluster: cluster.to_owned(),
+            scope,
+            is_origin: true,
+            ..KnownStore::default()
+        };
+        let access = Access {
+            store: source.clone(),
+            object: None,
+        };
+        self.push(store, access);
+    }
+
+    /// Adds a policy or a backup to its store. `is_own` means that it belongs to this cluster, and `is_origin` that it
+    /// is in the directory from which the cluster bootstraps.
+    fn add_object(&mut self, object: &EtcdBackup, is_own: bool, is_origin: bool) {
+        let (name, cluster, is_policy) = (
+            object.name_any(),
+            directory_name(object),
+            object.spec.schedule.is_some(),
+        );
+        let destination = destination(object);
+
+        let can_open = |(store, access): (&KnownStore, &Access)| {
+            let key = &destination.encryption_secret_ref;
+            // An unencrypted backup can be read whatever the key of its store is. A policy must have the same key.
+            let has_key = *key == access.store.encryption_secret_ref || (key.is_none() && !is_policy);
+            let is_bootstrap_source = access.object.is_none();
+            !is_bootstrap_source && store.cluster == cluster && access.store.is_same_place(&destination) && has_key
+        };
+        let index = self
+            .stores
+            .known
+            .iter()
+            .zip(&self.access)
+            .position(can_open)
+            .unwrap_or_else(|| {
+                let store = KnownStore {
+                    name: format!("the store of EtcdBackup {name}"),
+                    cluster: cluster.clone(),
+                    is_origin,
+                    is_own,
+                    ..KnownStore::default()
+                };
+                let access = Access {
+                    store: destination.clone(),
+                    object: Some(object.clone()),
+                };
+                self.push(store, access)
+            });
+
+        let store = &mut self.stores.known[index];
+        if is_policy {
+            let is_archiving = object
+                .condition(ConditionType::Archiving)
+                .is_some_and(|condition| condition.is_true());
+            // A recovery that ignored the recorder's backlog would lose the writes in it.
+            let queued = object.archive().and_then(|archive| archive.queued_revision);
+            if is_own {
+                store.queued_revision = store.queued_revision.max(queued);
+            }
+            // A new `version` makes the store's last survey stale. It changes when the recorder starts or stops
+            // working, when a backlog appears or drains, and when the user requests a check.
+            store.version = short_hash(&format!(
+                "{} {is_archiving} {} {:?}",
+                store.version,
+                queued.is_some(),
+                object.annotation(CHECK)
+            ));
+            store.policies.extend(is_own.then(|| name.clone()));
+            self.stores.policies.push(name);
+        } else {
+            store.backups.extend(stored_backup(object));
+            self.stores.singles.push(name);
+            // The policy may have been deleted, but its name still stands for the backups that it has taken.
+            let policy = policy_name(object).filter(|policy| !self.stores.policies.contains(policy));
+            self.stores.policies.extend(policy.cloned());
+        }
+    }
+
+    /// The status of a policy describes its previous destination until its new recorder has reported.
+    fn add_windows(&mut self, policy: &EtcdBackup) {
+        let (current, cluster) = (destination(policy), directory_name(policy));
+        for window in convert::continuous(policy)
+            .map(|archive| archive.windows)
+            .unwrap_or_default()
+        {
+            let stores = || self.stores.known.iter().zip(&self.access);
+            let has_base = stores()
+                .position(|(store, _)| store.backups.iter().any(|backup| backup.snapshot.backup == window.base));
+            let is_current = |(store, access): (&KnownStore, &Access)| {
+                access.object.is_some() && store.cluster == cluster && access.store == current
+            };
+            if let Some(index) = has_base.or_else(|| stores().position(is_current)) {
+                self.stores.known[index].windows.push(window);
+            }
+        }
+    }
+
+    /// Sets `revision_max`, the highest revision that a store can contain, for the stores that no policy uses any more.
+    ///
+    /// A policy's recorder may have written beyond the last snapshot there, but not beyond the first snapshot that the
+    /// same policy took in another store. The snapshots of other policies do not show when that recorder stopped.
+    fn add_bounds(&mut self, objects: &[&EtcdBackup]) {
+        let policies: BTreeMap<&String, &String> = objects
+            .iter()
+            .filter_map(|object| Some((object.metadata.name.as_ref()?, policy_name(object)?)))
+            .collect();
+        let policy_of = |backup: &StoredBackup| policies.get(&backup.snapshot.backup).copied();
+        let active = self.stores.known.iter().filter(|store| !store.policies.is_empty());
+        let elsewhere: Vec<StoredBackup> = active.flat_map(|store| store.backups.clone()).collect();
+
+        let places: Vec<&Store> = self
+            .stores
+            .known
+            .iter()
+            .zip(&self.access)
+            .filter(|(store, _)| !store.policies.is_empty())
+            .map(|(_, access)| &access.store)
+            .collect();
+        // One place can appear as several stores, for example with different encryption keys. A policy may still write
+        // to it through another of them.
+        let is_written: Vec<bool> = self
+            .access
+            .iter()
+            .map(|access| places.iter().any(|place| place.is_same_place(&access.store)))
+            .collect();
+
+        for (store, is_written) in self
+            .stores
+            .known
+            .iter_mut()
+            .zip(is_written)
+            .filter(|(store, _)| store.policies.is_empty())
+        {
+            let snapshots = store.backups.iter().map(|backup| backup.snapshot.revision);
+            let highest = snapshots
+                .chain(store.windows.iter().map(|window| window.last))
+                .max()
+                .unwrap_or(0);
+
+            // Writes to a place that is still in use count for the store that has the policy. This map then stays
+            // empty, and the bound is `highest`.
+            let mut last_by_policy: BTreeMap<&String, Timestamp> = BTreeMap::new();
+            if !is_written {
+                let backups = store.backups.iter();
+                last_by_policy.extend(backups.filter_map(|backup| Some((policy_of(backup)?, backup.snapshot.taken))));
+            }
+            // There is no bound while one of these policies has no later snapshot elsewhere.
+            store.revision_max = last_by_policy.into_iter().try_fold(highest, |bound, (policy, last)| {
+                let following = elsewhere
+                    .iter()
+                    .filter(|backup| policy_of(backup) == Some(policy) && backup.snapshot.taken > last);
+                Some(bound.max(following.map(|backup| backup.snapshot.revision).min()?))
+            });
+        }
+    }
+}
+
+fn policy_name(object: &EtcdBackup) -> Option<&String> {
+    object.labels().get(convert::SCHEDULED_BY_LABEL)
+}
+
+/// The name under which the backups of an object are stored.
+fn directory_name(object: &EtcdBackup) -> String {
+    match &object.spec.cluster_ref {
+        Some(cluster) => cluster.name.clone(),
+        None => policy_name(object).cloned().unwrap_or_else(|| object.name_any()),
+    }
+}
+
+/// Where an object stores. Earlier releases accepted a policy with a key, and used its directory.
+fn destination(object: &EtcdBackup) -> Store {
+    match object.spec.schedule {
+        Some(_) => convert::child(object, "", Timestamp(0)).spec.destination,
+        None => object.spec.destination.clone(),
+    }
+}
+
+fn stored_backup(object: &EtcdBackup) -> Option<StoredBackup> {
+    let run = convert::run(object).filter(|run| matches!(run.phase, Phase::Completed | Phase::Unusable))?;
+    let entries = &object.artifact()?.store;
+    Some(StoredBackup {
+        cluster_id: run.stored.cluster_id?,
+        is_verified: run.verified,
+        defect: (run.phase == Phase::Unusable).then(|| run.problem.unwrap_or_default()),
+        checked: run.checked,
+        snapshot: Snapshot {
+            key: object.artifact_key()?.to_owned(),
+            backup: run.name,
+            revision: run.stored.revision.max(1),
+            fingerprint: Some(run.stored),
+            taken: run.completed.unwrap_or(run.scheduled),
+            keys: run.keys,
+            is_encrypted: entries.contains_key("encryptionKeyID"),
+            is_confirmed: false,
+            raft_index: None,
+        },
+    })
+}
