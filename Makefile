@@ -45,7 +45,7 @@ WAITING_TESTS = listener:: peer::tests run::tests read_threads:: local::lock:: s
 
 # The operator's simulator has no unit tests, but `--lib` would compile it again.
 quick: ## run the deterministic tests, which start no servers
-	cargo test --workspace --exclude simulator-operator --quiet --lib --test deterministic -- $(addprefix --skip ,$(WAITING_TESTS))
+	cargo test --workspace --exclude simulator-operator --quiet --lib --bin quorate --test deterministic -- $(addprefix --skip ,$(WAITING_TESTS))
 
 test: ## run the tests that need only Rust, except the longest simulations
 	cargo test --workspace

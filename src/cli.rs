@@ -13,9 +13,9 @@ pub mod describe;
 mod help;
 mod local;
 pub mod log;
+#[cfg(test)]
+mod manual_tests;
 mod readiness;
-#[cfg(feature = "local")]
-pub mod s3_server;
 pub mod status_page;
 mod uninstall;
 

@@ -1,6 +1,13 @@
 //! Parses the command line, sets up logging and runs the command.
 
-use quorate::cli::{self, describe};
+// It panics when the reader has closed the pipe: use `system::stdout`.
+#![deny(clippy::print_stdout)]
+
+// Not a module of the library, so that an edit of a command does not compile the operator.
+mod cli;
+
+use cli::describe;
+use quorate::{api, backup, certificates, etcd_client, operator, planner, system};
 use std::process::ExitCode;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use quorate::backup::location::{StoreContext, StoreLocation};
 use quorate::backup::pod::MountedSecrets;
 use quorate::backup::s3::{Location, static_credentials};
 use quorate::backup::store::{Destination, Error, ErrorCause, Store};
-use quorate::cli::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
+use quorate::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use test_support::ReservedPort;
 
 /// For one upload, on a busy machine.

@@ -1,96 +1,8 @@
-//! Checks the Markdown files against the product: links, manifests, Helm values and command lines.
+//! Checks the Markdown files against the product: links, manifests, Helm values and patches.
 
-use pulldown_cmark::{CodeBlockKind, Event, Options, Tag, TagEnd};
 use quorate::api::{crds, manifest};
-use quorate::cli;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
-
-#[derive(Default)]
-struct Page {
-    anchors: BTreeSet<String>,
-    links: Vec<String>,
-    /// Language and text.
-    blocks: Vec<(String, String)>,
-    inline_code: Vec<String>,
-}
-
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
-fn read(path: impl AsRef<Path>) -> String {
-    std::fs::read_to_string(root().join(path)).expect("the file can be read")
-}
-
-/// As GitHub and mdBook derive it from a heading.
-fn anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    kept.collect::<String>().to_lowercase().replace(' ', "-")
-}
-
-fn parse(markdown: &str) -> Page {
-    let (mut page, mut text, mut language) = (Page::default(), String::new(), String::new());
-    for event in pulldown_cmark::Parser::new_ext(markdown, Options::ENABLE_TABLES) {
-        match event {
-            Event::Start(Tag::Heading { .. }) => text.clear(),
-            Event::Start(Tag::CodeBlock(kind)) => {
-                text.clear();
-                language = match kind {
-                    CodeBlockKind::Fenced(name) => name.into_string(),
-                    CodeBlockKind::Indented => String::new(),
-                };
-            }
-            Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
-                page.links.push(dest_url.into_string())
-            }
-            Event::End(TagEnd::Heading(_)) => drop(page.anchors.insert(anchor(&text))),
-            Event::End(TagEnd::CodeBlock) => page.blocks.push((language.clone(), text.clone())),
-            Event::Text(part) => text.push_str(&part),
-            Event::Code(code) => {
-                text.push_str(&code);
-                page.inline_code.push(code.into_string());
-            }
-            _ => {}
-        }
-    }
-    page
-}
-
-fn pages() -> BTreeMap<PathBuf, Page> {
-    let directories = [
-        "",
-        "docs",
-        "e2e",
-        "docs/runbooks",
-        "docs/decisions",
-        "charts/quorate",
-        "charts/etcd",
-    ];
-    let entries = directories.map(|directory| std::fs::read_dir(root().join(directory)).expect("the directory exists"));
-    let paths = entries
-        .into_iter()
-        .flatten()
-        .map(|entry| entry.expect("an entry").path());
-    let markdown = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    markdown
-        .map(|path| (path.canonicalize().expect("it exists"), parse(&read(&path))))
-        .collect()
-}
-
-/// Fails with all problems that `check` finds, or if it has examined fewer than `at_least` items.
-fn check_pages(at_least: usize, mut check: impl FnMut(&Path, &Page) -> Vec<Result<(), String>>) {
-    let (mut count, mut problems) = (0, Vec::new());
-    for (path, page) in pages() {
-        for result in check(&path, &page) {
-            count += 1;
-            problems.extend(result.err().map(|problem| format!("{}: {problem}", path.display())));
-        }
-    }
-    assert!(problems.is_empty(), "{}", problems.join("\n"));
-    assert!(count >= at_least, "only {count} items were checked");
-}
+use test_support::manual::{check_pages, pages, read, root};
 
 #[test]
 fn links_have_targets() {
@@ -241,45 +153,16 @@ fn enum_values_in_sentences_exist() {
     check_pages(20, |_, page| page.inline_code.iter().filter_map(check).collect());
 }
 
-/// The words of each command in a script, without redirections.
-fn commands(script: &str) -> Vec<Vec<String>> {
-    let script = script.replace("\\\n", " ");
-    let lines = script
-        .lines()
-        .filter_map(|line| shlex::split(line.trim_start_matches("$ ")));
-    let split = |words: Vec<String>| {
-        let is_separator = |word: &String| ["|", "&&", "||", "&", ";", ">", ">>", "<"].contains(&word.as_str());
-        words.split(is_separator).map(<[String]>::to_vec).collect::<Vec<_>>()
-    };
-    lines.flat_map(split).collect()
-}
-
 #[test]
-fn command_lines_are_valid() {
+fn patches_are_valid() {
     let kinds = schemas();
     let check = |words: Vec<String>| {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let parsed = match words[..] {
-            ["quorate" | "./quorate", "server" | "etcdctl" | "etcdutl", ..] => return None,
-            ["quorate" | "./quorate", ..] => cli::parse(&words).map(drop),
-            ["kubectl", "quorate", ..] => cli::parse(&words[1..]).map(drop),
-            ["kubectl", "patch", "etcd" | "etcdbackup", .., "-p", patch] => {
-                let patch: Value = serde_json::from_str(patch).ok()?;
-                return Some(fits_any(&serde_json::json!({ "spec": patch.get("spec")? }), &kinds));
-            }
-            _ => return None,
+        let ["kubectl", "patch", "etcd" | "etcdbackup", .., "-p", patch] = words[..] else {
+            return None;
         };
-        let error = parsed.err().filter(clap::Error::use_stderr);
-        Some(error.map_or(Ok(()), |error| Err(format!("{}: {error}", words.join(" ")))))
+        let patch: Value = serde_json::from_str(patch).ok()?;
+        Some(fits_any(&serde_json::json!({ "spec": patch.get("spec")? }), &kinds))
     };
-    check_pages(40, |_, page| {
-        let scripts = page
-            .blocks
-            .iter()
-            .filter(|(language, _)| ["sh", "console"].contains(&language.as_str()));
-        scripts
-            .flat_map(|(_, script)| commands(script))
-            .filter_map(check)
-            .collect()
-    });
+    check_pages(3, |_, page| page.commands().filter_map(check).collect());
 }

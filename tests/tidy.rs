@@ -316,7 +316,6 @@ fn pure_code_has_no_side_effects() {
 
 /// Modules of the operator, and what they must not use.
 const MODULE_ARROWS: &[(&str, &[&str])] = &[
-    ("operator", &["crate::cli"]),
     (
         "operator/reconciler",
         &["kube::", "k8s_openapi::", "operator::runtime", "operator::controller"],

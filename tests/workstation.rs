@@ -4,7 +4,7 @@
 
 use crate::cloud_server::CloudServer;
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate::cli::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
+use quorate::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use serde_json::json;

@@ -18,6 +18,7 @@ mod members;
 mod operator;
 pub mod report;
 
+pub use crate::operator::runtime::kubernetes::client_port::ClientPort;
 pub use crate::operator::runtime::local::manifests::{read_stdin, read_texts};
 pub use backup_plan::BackupPlan;
 pub use endpoints::Endpoints;
@@ -300,22 +301,6 @@ pub struct ManifestPlan {
     pub backups: Vec<BackupPlan>,
     /// Local clusters that are not in the manifest. They keep running.
     pub not_in_manifest: Vec<String>,
-}
-
-/// Who can connect to the client port of a cluster's members. On Kubernetes, that is what its NetworkPolicy admits.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ClientPort {
-    /// The members of a local cluster.
-    Loopback,
-    /// The policy admits only selected pods, including those that the spec selects.
-    Selected,
-    /// The policy admits only selected pods, but lacks a selector of the spec.
-    OutdatedPolicy,
-    /// The policy admits all addresses.
-    Everyone,
-    NoPolicy,
-    /// Why the policy could not be read.
-    Unseen(String),
 }
 
 /// Alert rules for elections and disk latency.

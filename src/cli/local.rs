@@ -111,7 +111,7 @@ pub(super) async fn run(command: Local, exe: &Path) -> anyhow::Result<()> {
 async fn serve_objects(directory: &Path, bucket: &str) -> anyhow::Result<()> {
     let place = directory.join(bucket);
     std::fs::create_dir_all(&place).with_context(|| format!("cannot create {}", place.display()))?;
-    let store = crate::cli::s3_server::ObjectStore::open(directory)
+    let store = quorate::s3_server::ObjectStore::open(directory)
         .await
         .with_context(|| format!("cannot serve {}", directory.display()))?;
     print_line(store.documents(bucket));

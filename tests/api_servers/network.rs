@@ -1,8 +1,8 @@
 //! NetworkPolicies as the API server stores or rejects them, and what `doctor` reads from them.
 
 use super::control_plane::{ControlPlane, OLDEST, wait_for_output, wait_for_status};
-use quorate::api::crds;
-use quorate::cli::backend::{Backend, ClientPort, Kubernetes};
+use quorate::api::{EtcdCluster, crds};
+use quorate::operator::runtime::kubernetes::client_port::{self, ClientPort};
 use serde_json::{Value, json};
 use test_support::eventually;
 
@@ -21,8 +21,11 @@ async fn an_invalid_selector_is_reported_and_neither_opens_a_cluster_nor_cuts_of
     };
     let policies = ["get", "networkpolicies", "--output=yaml"];
 
-    let backend = Kubernetes::from_inside(plane.client.clone(), vec!["default".to_owned()]);
-    let client_port = async || backend.client_port(&backend.one(None).await.unwrap()).await;
+    let clusters = kube::Api::<EtcdCluster>::namespaced(plane.client.clone(), "default");
+    let client_port = async || {
+        let cluster = clusters.get("db").await.unwrap();
+        client_port::read(&plane.client, "default", &cluster).await.unwrap()
+    };
 
     let spec = json!({ "replicas": 1, "networkPolicy": clients("two words") });
     plane.create("EtcdCluster", "default", "db", &spec).await.unwrap();

@@ -162,9 +162,7 @@ fn protobuf_messages_keep_their_tags() {
 #[tokio::test]
 async fn local_object_store_keeps_its_fields() {
     let directory = tempfile::tempdir().unwrap();
-    quorate::cli::s3_server::ObjectStore::open(directory.path())
-        .await
-        .unwrap();
+    quorate::s3_server::ObjectStore::open(directory.path()).await.unwrap();
     let stored: BTreeMap<String, Value> = read(&directory.path().join("object-store.json"));
     assert_eq!(
         Vec::from_iter(stored.keys()),

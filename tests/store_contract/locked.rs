@@ -4,7 +4,7 @@ use super::backends::{BUCKET, Backend, open};
 use quorate::api::EtcdBackup;
 use quorate::backup::run;
 use quorate::backup::store::Error;
-use quorate::cli::s3_server::{ACCESS_KEY, SECRET_KEY};
+use quorate::s3_server::{ACCESS_KEY, SECRET_KEY};
 use serde_json::{Value, json};
 use test_support::{LocalCluster, eventually};
 

@@ -4,7 +4,7 @@ use super::backends::{BUCKET, Backend, open};
 use super::proxy::Quirk;
 use quorate::api::EtcdBackup;
 use quorate::api::status::{Condition, EtcdClusterStatus};
-use quorate::cli::s3_server::{ACCESS_KEY, SECRET_KEY};
+use quorate::s3_server::{ACCESS_KEY, SECRET_KEY};
 use test_support::{LocalCluster, wait_for};
 
 /// Waits until an object whose name starts with `name` has a condition with this reason.

@@ -16,6 +16,7 @@ mod api_server_setup;
 mod etcd;
 mod local_cluster;
 mod local_directory;
+pub mod manual;
 mod member;
 mod port;
 mod process;

@@ -1,7 +1,6 @@
 //! Clusters on Kubernetes, as seen through the API server.
 
 mod alerting;
-mod client_port;
 mod cluster_dns;
 mod connect;
 mod events;
@@ -30,6 +29,7 @@ use crate::operator::reconciler::preview::{ClusterPlan, preview};
 use crate::operator::reconciler::runtime::Observer;
 use crate::operator::runtime::kubernetes::KubernetesObserver;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
+use crate::operator::runtime::kubernetes::client_port;
 use crate::operator::runtime::kubernetes::names::TRUST;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::Context;
@@ -276,8 +276,12 @@ impl Backend for Kubernetes {
     }
 
     async fn client_port(&self, cluster: &KnownCluster) -> ClientPort {
-        let read = client_port::read(&self.client, self.namespace(cluster), cluster).await;
-        read.unwrap_or_else(|error| ClientPort::Unseen(describe::error(error)))
+        let read = async {
+            let object = cluster.require_object()?;
+            anyhow::Ok(client_port::read(&self.client, self.namespace(cluster), object).await?)
+        };
+        read.await
+            .unwrap_or_else(|error| ClientPort::Unseen(describe::error(error)))
     }
 
     async fn add_to_report(&self, archive: &mut Archive, clusters: &[KnownCluster]) -> anyhow::Result<()> {

@@ -5,7 +5,6 @@
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::status::{Activity, EtcdClusterStatus};
-use crate::cli::s3_server::{self, ObjectStore};
 use crate::etcd_client::{Access, Connections};
 use crate::operator::runtime::local::records::Layout;
 use crate::operator::runtime::local::{arguments, backups, up};
@@ -13,6 +12,7 @@ use crate::planner::cause;
 use crate::system::process::{self, Process, Programs};
 use crate::system::stdout::print_line;
 use anyhow::{Context, bail, ensure};
+use quorate::s3_server::{self, ObjectStore};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

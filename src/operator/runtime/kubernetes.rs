@@ -66,6 +66,7 @@ use kube::{Client, ResourceExt};
 use manifests::pod_settings::PodFields;
 use members::Members;
 pub use objects::pods::creation_time;
+pub use observation::client_port;
 pub use observation::observer::KubernetesObserver;
 use preflight::successor::Preflight;
 use preflight::trial_pod::ImageTrial;

@@ -4,6 +4,7 @@ mod admitted;
 pub(super) mod adopted_services;
 pub(super) mod blocked;
 pub(super) mod chores;
+pub mod client_port;
 pub(super) mod cluster;
 pub(super) mod external;
 pub(super) mod external_addresses;

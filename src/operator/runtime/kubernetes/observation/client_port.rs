@@ -1,22 +1,39 @@
 //! Reads which peers the NetworkPolicy of a cluster admits to the client port.
 
-use super::connect::names;
+use crate::api::EtcdCluster;
 use crate::api::etcd_cluster::ClientSelector;
-use crate::cli::backend::{ClientPort, KnownCluster};
-use crate::operator::runtime::kubernetes::names::CLIENT_PORT;
+use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, Names};
+use crate::planner::ClusterSpec;
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::core::Selector;
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 
-pub async fn read(client: &Client, namespace: &str, cluster: &KnownCluster) -> anyhow::Result<ClientPort> {
+/// Who can connect to the client port of a cluster's members. On Kubernetes, that is what its NetworkPolicy admits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClientPort {
+    /// The members of a local cluster.
+    Loopback,
+    /// The policy admits only selected pods, including those that the spec selects.
+    Selected,
+    /// The policy admits only selected pods, but lacks a selector of the spec.
+    OutdatedPolicy,
+    /// The policy admits all addresses.
+    Everyone,
+    NoPolicy,
+    /// Why the policy could not be read.
+    Unseen(String),
+}
+
+pub async fn read(client: &Client, namespace: &str, cluster: &EtcdCluster) -> kube::Result<ClientPort> {
+    let spec = ClusterSpec::new(&cluster.name_any(), &cluster.uid().unwrap_or_default(), 1);
     let policies: Api<NetworkPolicy> = Api::namespaced(client.clone(), namespace);
-    let Some(policy) = policies.get_opt(names(namespace, cluster)?.own()).await? else {
+    let Some(policy) = policies.get_opt(Names::new(&spec, "").own()).await? else {
         return Ok(ClientPort::NoPolicy);
     };
     let rules = policy.spec.and_then(|spec| spec.ingress).unwrap_or_default();
-    let selectors = &cluster.require_object()?.spec.network_policy.client_selectors;
+    let selectors = &cluster.spec.network_policy.client_selectors;
     Ok(classify(&rules, selectors))
 }
 
