@@ -1031,7 +1031,7 @@ impl fmt::Display for Reason {
                 grows_at_start,
             } => {
                 let remedy = if *grows_at_start {
-                    "If its file system does not grow while in use, run kubectl quorate restart"
+                    "If its file system does not grow while in use, set the annotation quorate.dev/restart to a new value"
                 } else {
                     IF_VOLUME_STAYS
                 };

@@ -1,7 +1,8 @@
 //! Judges new settings by their outcome: whether the members that got them serve.
 //!
 //! Invariants:
-//! - The verdict does not depend on why a member fails. Only a node that is down or drained excuses it.
+//! - The verdict does not depend on why a member fails. Only a node that is down or drained excuses it, and a learner
+//!   that would lack a node with the working settings too.
 //! - Settings that have failed reach no further member until [`super::fallback`] retries them.
 
 use crate::prelude::*;
@@ -240,6 +241,10 @@ impl Candidate {
             return is_lost.then(|| CandidateFailure::new(view, member, Evidence::Timeout, "keeps losing its pod"));
         }
 
+        if self.excuses_learner(view, member) {
+            return None;
+        }
+
         // A waking cluster does not stay down for an edit that has failed before, or that may exclude a volume's zone.
         let is_waking = urgency::is_asleep(view) && self.swaps == 0;
         let is_doubtful = self.retries > 0 || (member.volume.topology == Topology::Zone && is_unplaced(view, member));
@@ -251,6 +256,16 @@ impl Candidate {
             _ => view.spec.repair.after.saturating_mul(2),
         };
         self.failure_since(view, member, self.attempt.since, patience)
+    }
+
+    /// Whether a learner lacks a node for another cause. The voters then decide on the settings.
+    fn excuses_learner(&self, view: &ClusterView<'_>, member: &Member) -> bool {
+        let operator = view.state.operator.as_ref();
+        let is_placed_alike = operator.is_some_and(|operator| !operator.changes_placement);
+        // The working settings have found no node for a new member either, while these have found one for an old one.
+        let was_restarted = |m: &Member| m.has(&self.settings) && m.volume.created <= self.attempt.since && serves(m);
+        let is_no_worse = self.scope >= Scope::NewMembers && voters(view).any(was_restarted);
+        view.is_learner(member) && member.awaits_node_since().is_some() && (is_placed_alike || is_no_worse)
     }
 
     /// Returns how a member has failed to serve since `start`, with whatever settings it has. `patience` is how long it
