@@ -894,7 +894,9 @@ spec:
 
     #[test]
     fn pod_with_a_shorter_startup_probe_can_be_resized() {
-        let current = render(EtcdClusterSpec::default()).pod("m", &StartMode::Resume);
+        let object = Arc::new(EtcdCluster::new("c", EtcdClusterSpec::default()));
+        let render = Render::new(ClusterSpec::new("c", "u", 3), object, Arc::default());
+        let current = render.pod("m", &StartMode::Resume);
         let mut released = current.clone();
         let probe = released.spec.as_mut().unwrap().containers[0].startup_probe.as_mut();
         probe.unwrap().failure_threshold = Some(1800);
