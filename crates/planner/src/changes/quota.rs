@@ -47,15 +47,18 @@ pub(super) fn obstacle_of(view: &ClusterView<'_>, member: &Member, quota: u64) -
 pub(crate) fn deferred(view: &ClusterView<'_>, program: &Program) -> Option<u64> {
     let (journal, quota) = (&view.state.journal, view.spec.options.quota_bytes);
     let updates = journal.updates.as_ref()?;
-    if !view.spec.update.rolling || updates.working.quota()? == quota {
+    let working = updates.working.quota()?;
+    if !view.spec.update.rolling || working == quota {
         return None;
     }
 
     let mut members = view.state.members.iter();
     let is_obstructed = members.any(|member| obstacle_of(view, member, quota).is_some());
     if updates.deferred_quota == Some(quota) {
-        // The size of a database varies, so the quota returns only between two rollouts.
-        let may_return = view.quorate && !is_obstructed && updates.active_candidate().is_none();
+        // The size of a database varies, so a lower quota returns only between two rollouts. A higher one joins the
+        // rollout at once, because writes may be waiting for it, and a volume does not shrink again.
+        let is_timely = quota > working || updates.active_candidate().is_none();
+        let may_return = view.quorate && !is_obstructed && is_timely;
         return (!may_return).then_some(quota);
     }
 
