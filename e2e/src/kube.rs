@@ -428,7 +428,13 @@ impl Suite {
             Case::Life => crate::life::run(k8s, &self.lives).await,
             Case::Soak => soak::run(k8s, self.lives.seed, self.soak_duration).await,
             Case::RetainedVolumes => rebuild::retained_volumes(k8s).await,
-            Case::Upgrade => upgrade::default_images(k8s).await,
+            Case::Upgrade => {
+                // A new default image reaches every cluster, and the case expects one of its own to be the first.
+                if self.main.is_some() {
+                    self.check_acknowledged().await?;
+                }
+                upgrade::default_images(k8s).await
+            }
             Case::Undelete => undelete::namespace(k8s).await,
             Case::FailingEdits => failing_edits::fall_back(k8s).await,
             Case::BadSpecs => invalid_specs::bad_specs(k8s).await,
@@ -512,26 +518,46 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
     if options.inside {
         return run_inside(k8s, options).await;
     }
-    if !options.running {
-        let start = Instant::now();
-        k8s.script(&["down"], Duration::from_secs(120)).await?;
-        let zones = match &options.cases {
-            cases if cases.contains(&Case::Zones) => zones::LAYOUT,
-            cases if cases.contains(&Case::NodeUpgrade) => "1 2 3 4",
-            _ => "1 2 3",
-        };
-        let nodes = zones.split(' ').count().to_string();
-        let with_zones = k8s.clone().with_environment(&[("ZONES", zones)]);
-        with_zones.script(&["up", &nodes], Duration::from_secs(900)).await?;
-        println!("    Kubernetes: {:.0} s", start.elapsed().as_secs_f64());
-        for image in ["quorate.tar", "quorate-server.tar"] {
-            let archive = options.images.join(image);
-            let archive = archive.to_str().context("the path of the images is not UTF-8")?;
-            k8s.script(&["load", archive], Duration::from_secs(120))
-                .await
-                .context("make images builds the archives")?;
-        }
+    if options.running {
+        return enter(&k8s, options).await;
     }
+
+    let passed = match start(&k8s, options).await {
+        Ok(()) => enter(&k8s, options).await,
+        Err(error) => Err(error),
+    };
+    if !options.keep {
+        k8s.script(&["down"], Duration::from_secs(120)).await?;
+    }
+    passed
+}
+
+/// Starts a Kubernetes cluster with the nodes that the cases need, and loads the images.
+async fn start(k8s: &Kubernetes, options: &Options) -> anyhow::Result<()> {
+    let start = Instant::now();
+    k8s.script(&["down"], Duration::from_secs(120)).await?;
+    let zones = match &options.cases {
+        cases if cases.contains(&Case::Zones) => zones::LAYOUT,
+        cases if cases.contains(&Case::NodeUpgrade) => "1 2 3 4",
+        _ => "1 2 3",
+    };
+    let nodes = zones.split(' ').count().to_string();
+    let with_zones = k8s.clone().with_environment(&[("ZONES", zones)]);
+    with_zones.script(&["up", &nodes], Duration::from_secs(900)).await?;
+    println!("    Kubernetes: {:.0} s", start.elapsed().as_secs_f64());
+
+    for image in ["quorate.tar", "quorate-server.tar"] {
+        let archive = options.images.join(image);
+        let archive = archive.to_str().context("the path of the images is not UTF-8")?;
+        k8s.script(&["load", archive], Duration::from_secs(120))
+            .await
+            .context("make images builds the archives")?;
+    }
+    Ok(())
+}
+
+/// Runs this binary again on a node.
+async fn enter(k8s: &Kubernetes, options: &Options) -> anyhow::Result<bool> {
     // Addresses of Services and pods are reachable only from the nodes.
     let mut arguments = vec!["in".to_owned(), "1".to_owned()];
     arguments.push(std::env::current_exe()?.to_string_lossy().into_owned());
@@ -542,11 +568,7 @@ pub async fn suite(options: &Options) -> anyhow::Result<bool> {
     arguments.push(format!("--minutes={}", options.minutes));
     arguments.extend(options.lives.arguments());
     arguments.extend(options.selected_cases().map(case_name));
-    let passed = k8s.run_inside(&arguments).await;
-    if !options.running && !options.keep {
-        k8s.script(&["down"], Duration::from_secs(120)).await?;
-    }
-    passed
+    k8s.run_inside(&arguments).await
 }
 
 /// The case's name on the command line.
