@@ -265,10 +265,11 @@ bench-volumes: ## etcd and our server on models of cloud volumes, then 30 minute
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench --only volumes --rounds 1
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench --only endurance
 
-bench-size: ## lists, watchers, defragmentation, restarts and new members with 2 GiB, etcd and our server in turn
+bench-size: ## large databases, etcd and our server in turn: watchers and defragmentation with 2 GiB, then 1 GB and 10 GB of pods (needs 30 GB of disk)
 	e2e/tools/build.sh $(TOOLS) etcd
 	cargo build --profile dist -p quorate-server -p e2e --bins
 	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench-size
+	QUORATE_ETCD_BIN_DIR=$(abspath $(TOOLS)/bin) target/dist/e2e bench-pods
 
 large: release ## back up, repair, defragment and restore a large database (GIB=8 MEMBERS=3; needs disk for MEMBERS + 2 of them)
 	$(E2E) large --gib $(or $(GIB),8) --members $(or $(MEMBERS),3)

@@ -13,6 +13,7 @@ pub mod control_plane;
 pub mod disruption;
 pub mod history;
 pub mod kubernetes;
+pub mod pods;
 pub mod size;
 pub mod volumes;
 

@@ -102,6 +102,8 @@ enum Suite {
     },
     /// Lists, watchers, defragmentation, restarts and new members with much data, on real etcd and ours
     BenchSize(bench::size::Options),
+    /// The load of API servers, and everything that reads all data, with 1 GB and 10 GB of pods, beside etcd
+    BenchPods(bench::pods::Options),
     /// Backup, replacement, defragmentation and restore of a large database, with the operator's defaults
     Large(local::large::Options),
     /// etcd's own tests on our server
@@ -186,6 +188,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::KubernetesStore(options) => server::kubernetes_store::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,
         Suite::Chart { results } => bench::volumes::chart::print(&results),
+        Suite::BenchPods(options) => bench::pods::suite(&programs, &options).await,
         Suite::BenchSize(options) => bench::size::suite(&programs, &options).await,
         Suite::Large(options) => local::large::suite(&programs, &options).await,
         Suite::Conformance(options) => server::conformance::suite(&programs, &options).await,

@@ -1,24 +1,37 @@
 //! What API servers send: a connection each, guarded writes of pods and Leases, watches with previous values, compactions and a paged list.
 //!
-//! Invariant: a measurement fails if a request fails, or if a watcher misses an event.
+//! Invariant: a measurement fails if a write is lost, or if a watcher misses an event. Writes that fail are retried and counted.
 
 use crate::harness::process::CpuTimer;
 use crate::harness::servers::Servers;
 use anyhow::{Context, bail, ensure};
-use etcd_client::{Client, Compare, CompareOp, GetOptions, KvClient, Txn, TxnOp, WatchOptions};
+use etcd_client::{
+    Client, CompactionOptions, Compare, CompareOp, GetOptions, KvClient, Txn, TxnOp, TxnOpResponse, WatchOptions,
+};
+use futures_util::FutureExt as _;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 pub const TIMEOUT: Duration = Duration::from_secs(300);
 const WRITERS: usize = 60;
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(4);
-/// Prefix, number of objects for each writer, and their size.
-const KINDS: [(&str, usize, usize); 2] = [("/registry/pods/", 84, 10 * 1024), ("/registry/leases/", 17, 500)];
+const NAMESPACES: usize = 100;
+const SMALL_PODS: Kind = Kind {
+    prefix: "/registry/pods/",
+    per_writer: 84,
+    bytes: 10 * 1024,
+};
+const LEASES: Kind = Kind {
+    prefix: "/registry/leases/",
+    per_writer: 17,
+    bytes: 500,
+};
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const POD_SHARE: f64 = 0.4;
 /// The largest page that kube-apiserver requests.
 const PAGE_KEYS: i64 = 10_000;
@@ -60,16 +73,41 @@ pub struct Figures {
     pub write_p99_ms: f64,
     /// From the start of a write until a watcher has its event.
     pub event_p99_ms: f64,
+    /// Attempts at a write that returned an error.
+    pub failed_writes: usize,
     pub list_cpu_ms: f64,
     /// CPU time per write in microseconds, by the name of the leader's threads.
     pub leader_threads: BTreeMap<String, f64>,
 }
 
+/// Objects with the same prefix and size.
+#[derive(Debug, Clone, Copy)]
+pub struct Kind {
+    prefix: &'static str,
+    per_writer: usize,
+    bytes: usize,
+}
+
+impl Kind {
+    /// Pods of `bytes` each, which together take about `total_bytes`.
+    pub fn pods(bytes: usize, total_bytes: usize) -> Kind {
+        Kind {
+            per_writer: (total_bytes / bytes).div_ceil(WRITERS).max(1),
+            bytes,
+            ..SMALL_PODS
+        }
+    }
+}
+
 struct Shared {
+    /// Pods and Leases.
+    kinds: [Kind; 2],
     values: Values,
     /// Values start with the nanoseconds since this time.
     epoch: Instant,
     revision: AtomicI64,
+    failed_writes: AtomicUsize,
+    is_stopped: AtomicBool,
 }
 
 /// Writes objects of its own, so that no write conflicts.
@@ -83,52 +121,75 @@ struct Writer {
 
 impl Writer {
     async fn write(&mut self, kind: usize, object: usize) -> anyhow::Result<Duration> {
-        let (prefix, _, len) = KINDS[kind];
-        let key = format!("{prefix}namespace-{object}/name-{}", self.number);
-        let mut value = self
-            .shared
-            .values
-            .get(self.random.random::<u32>() as usize, len)
-            .to_vec();
+        let Kind { prefix, bytes, .. } = self.shared.kinds[kind];
+        let key = format!(
+            "{prefix}namespace-{}/name-{}-{object}",
+            object % NAMESPACES,
+            self.number
+        );
+        let choice = self.random.random::<u32>() as usize;
+        let mut value = self.shared.values.get(choice, bytes).to_vec();
         let started = self.shared.epoch.elapsed();
         value[..8].copy_from_slice(&(started.as_nanos() as u64).to_le_bytes());
-        let txn = Txn::new()
-            .when([Compare::mod_revision(
-                &*key,
-                CompareOp::Equal,
-                self.revisions[kind][object],
-            )])
-            .and_then([TxnOp::put(&*key, value, None)])
-            .or_else([TxnOp::get(&*key, None)]);
-        let response = self.client.txn(txn).await?;
-        ensure!(response.succeeded(), "{key} has another revision than its last write");
-        let revision = response.header().context("no header")?.revision();
+
+        let revision = self.put(&key, &value, self.revisions[kind][object]).await?;
         self.revisions[kind][object] = revision;
         self.shared.revision.fetch_max(revision, Ordering::Relaxed);
         Ok(self.shared.epoch.elapsed() - started)
     }
 
+    /// Returns the key's new revision. The guard lets only one of the attempts take effect.
+    async fn put(&mut self, key: &str, value: &[u8], previous: i64) -> anyhow::Result<i64> {
+        let end = Instant::now() + TIMEOUT;
+        let response = loop {
+            let txn = Txn::new()
+                .when([Compare::mod_revision(key, CompareOp::Equal, previous)])
+                .and_then([TxnOp::put(key, value, None)])
+                .or_else([TxnOp::get(key, None)]);
+            match self.client.txn(txn).await {
+                Err(_) if Instant::now() < end => self.shared.failed_writes.fetch_add(1, Ordering::Relaxed),
+                result => break result?,
+            };
+            tokio::time::sleep(RETRY_PAUSE).await;
+        };
+        if response.succeeded() {
+            return Ok(response.header().context("no header")?.revision());
+        }
+
+        let Some(TxnOpResponse::Get(current)) = response.op_responses().pop() else {
+            bail!("the response for {key} lacks its current value");
+        };
+        let written = current.kvs().first().filter(|kv| kv.value() == value);
+        let written = written.with_context(|| format!("{key} has another revision than its last write"))?;
+        Ok(written.mod_revision())
+    }
+
     async fn create_all(mut self) -> anyhow::Result<Writer> {
-        for (kind, (_, count, _)) in KINDS.into_iter().enumerate() {
-            for object in 0..count {
+        for kind in 0..self.revisions.len() {
+            for object in 0..self.revisions[kind].len() {
                 self.write(kind, object).await?;
             }
         }
         Ok(self)
     }
 
-    async fn write_until(mut self, end: Instant) -> anyhow::Result<Vec<Duration>> {
+    /// Starts at most one write in each `interval`.
+    async fn write_until_stopped(mut self, interval: Duration) -> anyhow::Result<(Writer, Vec<Duration>)> {
         let mut times = Vec::new();
-        while Instant::now() < end {
+        while !self.shared.is_stopped.load(Ordering::Relaxed) {
             let kind = usize::from(!self.random.random_bool(POD_SHARE));
-            let object = self.random.random_range(0..KINDS[kind].1);
-            times.push(self.write(kind, object).await?);
+            let object = self.random.random_range(0..self.revisions[kind].len());
+            let time = self.write(kind, object).await?;
+            times.push(time);
+            if time < interval {
+                tokio::time::sleep(interval - time).await;
+            }
         }
-        Ok(times)
+        Ok((self, times))
     }
 }
 
-/// Starts a watch. Its future returns the delays of all events before a deletion.
+/// Starts a watch. Its future returns the delays of all events before the first one without a value.
 async fn watch(
     client: Client,
     prefix: &str,
@@ -156,7 +217,7 @@ async fn watch(
 }
 
 /// Lists a prefix page by page, and returns the number of keys.
-pub async fn list(client: &Client, prefix: &str) -> anyhow::Result<usize> {
+async fn list(client: &Client, prefix: &str) -> anyhow::Result<usize> {
     let mut client = client.kv_client().max_decoding_message_size(usize::MAX);
     let (mut from, mut revision, mut count) = (prefix.as_bytes().to_vec(), 0, 0);
     loop {
@@ -183,69 +244,180 @@ async fn join<T: 'static>(tasks: JoinSet<anyhow::Result<T>>) -> anyhow::Result<V
         .collect()
 }
 
-/// Creates the objects in a new cluster, and then changes them for some time.
+/// How [`ApiServers::write_during`] writes.
+#[derive(Debug, Clone, Copy)]
+pub struct Pace {
+    /// `None` means as fast as possible.
+    pub writes_per_second: Option<u32>,
+    pub compacts: bool,
+}
+
+/// One client for each member that the cluster had at the start, and the objects that they have written.
+pub struct ApiServers {
+    clients: Vec<Client>,
+    writers: Vec<Writer>,
+    shared: Arc<Shared>,
+}
+
+impl ApiServers {
+    /// Creates the objects in a new cluster.
+    pub async fn create(servers: &Servers, pods: Kind) -> anyhow::Result<ApiServers> {
+        let (access, mut clients) = (servers.access(), Vec::new());
+        for endpoint in &access.endpoints {
+            clients.push(access.client_for(std::slice::from_ref(endpoint), TIMEOUT).await?);
+        }
+        let shared = Arc::new(Shared {
+            kinds: [pods, LEASES],
+            values: Values::new(),
+            epoch: Instant::now(),
+            revision: AtomicI64::new(0),
+            failed_writes: AtomicUsize::new(0),
+            is_stopped: AtomicBool::new(false),
+        });
+
+        let writers = (0..WRITERS).map(|number| Writer {
+            number,
+            client: clients[number % clients.len()].kv_client(),
+            random: StdRng::seed_from_u64(number as u64),
+            revisions: shared.kinds.map(|kind| vec![0; kind.per_writer]),
+            shared: shared.clone(),
+        });
+        let writers: JoinSet<_> = writers.map(Writer::create_all).collect();
+        let writers = writers.join_all().await.into_iter().collect::<anyhow::Result<_>>()?;
+        Ok(ApiServers {
+            clients,
+            writers,
+            shared,
+        })
+    }
+
+    /// Changes and watches the objects until `work` ends. The figures have the CPU time of the processes `members`, and the
+    /// threads of `leader`.
+    pub async fn write_during(
+        &mut self,
+        members: Vec<i32>,
+        leader: Option<i32>,
+        pace: Pace,
+        work: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<Figures> {
+        let mut watchers = JoinSet::new();
+        for client in &self.clients {
+            for kind in self.shared.kinds {
+                watchers.spawn(watch(client.clone(), kind.prefix, self.shared.clone()).await?);
+            }
+        }
+
+        let (leader, members) = (CpuTimer::start(Vec::from_iter(leader)), CpuTimer::start(members));
+        let started = Instant::now();
+        let times = self.write(pace, work).await;
+        let (seconds, cpu, threads) = (started.elapsed().as_secs_f64(), members.seconds(), leader.by_thread());
+        let mut times = times?;
+        let writes = times.len() as f64;
+
+        // A key without a value ends the watches.
+        for kind in self.shared.kinds {
+            self.clients[0].put(kind.prefix, "", None).await?;
+            let deleted = self.clients[0].delete(kind.prefix, None).await?;
+            let revision = deleted.header().context("no header")?.revision();
+            self.shared.revision.fetch_max(revision, Ordering::Relaxed);
+        }
+        let mut delays = join(watchers).await?.concat();
+        ensure!(
+            delays.len() == times.len() * self.clients.len(),
+            "{} events for {writes} writes",
+            delays.len()
+        );
+
+        Ok(Figures {
+            writes_per_second: writes / seconds,
+            cpu_us_per_write: cpu * 1e6 / writes,
+            write_p99_ms: quantile(&mut times, 0.99),
+            event_p99_ms: quantile(&mut delays, 0.99),
+            failed_writes: self.shared.failed_writes.swap(0, Ordering::Relaxed),
+            list_cpu_ms: 0.0,
+            leader_threads: threads
+                .into_iter()
+                .map(|(name, cpu)| (name, cpu * 1e6 / writes))
+                .collect(),
+        })
+    }
+
+    /// Returns the times of the writes.
+    async fn write(
+        &mut self,
+        pace: Pace,
+        work: impl Future<Output = anyhow::Result<()>>,
+    ) -> anyhow::Result<Vec<Duration>> {
+        let interval = pace
+            .writes_per_second
+            .map_or(Duration::ZERO, |rate| Duration::from_secs(WRITERS as u64) / rate);
+        self.shared.is_stopped.store(false, Ordering::Relaxed);
+        let writers = self.writers.drain(..);
+        let writers: JoinSet<_> = writers.map(|writer| writer.write_until_stopped(interval)).collect();
+
+        tokio::select! {
+            result = work => result?,
+            result = self.compact_regularly(), if pace.compacts => result?,
+        }
+
+        self.shared.is_stopped.store(true, Ordering::Relaxed);
+        let times: Vec<Vec<Duration>>;
+        (self.writers, times) = join(writers).await?.into_iter().unzip();
+        Ok(times.concat())
+    }
+
+    /// Like an API server, keeps the history of one interval. Returns only after an error.
+    async fn compact_regularly(&self) -> anyhow::Result<()> {
+        loop {
+            let revision = self.shared.revision.load(Ordering::Relaxed);
+            tokio::time::sleep(COMPACTION_INTERVAL).await;
+            // Writes may have stalled for a whole interval, or `compact_all` has already removed this revision.
+            match self.clients[0].kv_client().compact(revision, None).await {
+                Err(error) if !error.to_string().contains("has been compacted") => return Err(error.into()),
+                _ => {}
+            }
+        }
+    }
+
+    /// Removes the whole history, and waits for the end of all compactions.
+    pub async fn compact_all(&mut self) -> anyhow::Result<()> {
+        let revision = self.shared.revision.load(Ordering::Relaxed);
+        let physical = CompactionOptions::new().with_physical();
+        self.clients[0].compact(revision, Some(physical)).await?;
+        Ok(())
+    }
+
+    /// Lists the pods from the first member, and fails unless all are there.
+    pub async fn list_pods(&self) -> anyhow::Result<()> {
+        let [pods, _] = self.shared.kinds;
+        let listed = list(&self.clients[0], pods.prefix).await?;
+        ensure!(listed == pods.per_writer * WRITERS, "the list has {listed} pods");
+        Ok(())
+    }
+}
+
+/// Creates 5,000 pods in a new cluster, and then changes them for some time. No write may fail.
 pub async fn measure(servers: &Servers, time: Duration, compacts: bool) -> anyhow::Result<Figures> {
     let access = servers.access();
     let leader = access.wait_for_leader(servers.members.len(), TIMEOUT).await?.endpoint;
     let leader = servers.members.iter().position(|member| member.client_url == leader);
-    let mut clients = Vec::new();
-    for endpoint in &access.endpoints {
-        clients.push(access.client_for(std::slice::from_ref(endpoint), TIMEOUT).await?);
-    }
-    let shared = Arc::new(Shared {
-        values: Values::new(),
-        epoch: Instant::now(),
-        revision: AtomicI64::new(0),
-    });
-    let writers = (0..WRITERS).map(|number| Writer {
-        number,
-        client: clients[number % clients.len()].kv_client(),
-        random: StdRng::seed_from_u64(number as u64),
-        revisions: KINDS.map(|(_, count, _)| vec![0; count]),
-        shared: shared.clone(),
-    });
-    let writers = join(writers.map(Writer::create_all).collect()).await?;
-    let mut watchers = JoinSet::new();
-    for (client, (prefix, ..)) in clients.iter().flat_map(|client| KINDS.map(|kind| (client, kind))) {
-        watchers.spawn(watch(client.clone(), prefix, shared.clone()).await?);
-    }
+    let leader = leader.and_then(|n| servers.pid(n));
+    let mut api_servers = ApiServers::create(servers, SMALL_PODS).await?;
 
-    let leader = CpuTimer::start(leader.and_then(|n| servers.pid(n)).into_iter().collect());
-    let (members, started) = (CpuTimer::start(servers.pids()), Instant::now());
-    let end = started + time;
-    let writers: JoinSet<_> = writers.into_iter().map(|writer| writer.write_until(end)).collect();
-    while compacts && Instant::now() + COMPACTION_INTERVAL < end {
-        let revision = shared.revision.load(Ordering::Relaxed);
-        tokio::time::sleep(COMPACTION_INTERVAL).await;
-        clients[0].compact(revision, None).await?;
-    }
-    let mut times = join(writers).await?.concat();
-    let writes = times.len() as f64;
-    let (seconds, cpu, threads) = (started.elapsed().as_secs_f64(), members.seconds(), leader.by_thread());
+    let pace = Pace {
+        writes_per_second: None,
+        compacts,
+    };
+    let work = tokio::time::sleep(time).map(Ok);
+    let figures = api_servers.write_during(servers.pids(), leader, pace, work).await?;
+    ensure!(figures.failed_writes == 0, "{} writes failed", figures.failed_writes);
 
-    for (prefix, ..) in KINDS {
-        clients[0].delete(format!("{prefix}namespace-0/name-0"), None).await?;
-    }
-    let mut delays = join(watchers).await?.concat();
-    ensure!(
-        delays.len() == times.len() * clients.len(),
-        "{} events for {writes} writes",
-        delays.len()
-    );
     // Commits and compactions that are still running would count as the cost of the list.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let timer = CpuTimer::start(servers.pid(0).into_iter().collect());
-    let listed = list(&clients[0], KINDS[0].0).await?;
-    ensure!(listed + 1 == KINDS[0].1 * WRITERS, "the list has {listed} pods");
+    api_servers.list_pods().await?;
     Ok(Figures {
         list_cpu_ms: timer.seconds() * 1e3,
-        writes_per_second: writes / seconds,
-        cpu_us_per_write: cpu * 1e6 / writes,
-        write_p99_ms: quantile(&mut times, 0.99),
-        event_p99_ms: quantile(&mut delays, 0.99),
-        leader_threads: threads
-            .into_iter()
-            .map(|(name, cpu)| (name, cpu * 1e6 / writes))
-            .collect(),
+        ..figures
     })
 }

@@ -1,0 +1,206 @@
+//! One member with many pods, and the work that the benchmark measures on it.
+//!
+//! It is alone so that its database fits in the page cache. Otherwise the figures would be those of the disk.
+
+use crate::bench::kubernetes::load::{ApiServers, Figures, Kind, Pace, TIMEOUT};
+use crate::harness::process::{cpu_seconds, own_memory_mib};
+use crate::harness::servers::{self, Servers, Tls};
+use anyhow::{Context, ensure};
+use etcd_client::{Client, MemberAddOptions};
+use futures_util::FutureExt as _;
+use nix::sys::signal::Signal;
+use ring::digest;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+const POD_BYTES: usize = 15_000;
+const WRITE_TIME: Duration = Duration::from_secs(18);
+/// The load while a new member catches up. 5,000 nodes renew their Leases at this rate.
+const WRITES_PER_SECOND: u32 = 500;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cost {
+    pub seconds: f64,
+    /// Of the members, without the client.
+    pub cpu_seconds: f64,
+}
+
+pub struct Member {
+    servers: Servers,
+    /// Joins `servers` in [`Member::add_learner`].
+    learner: Option<servers::Member>,
+    api_servers: ApiServers,
+    _directory: tempfile::TempDir,
+}
+
+impl Member {
+    pub async fn fill(program: &Path, mb: usize, has_tls: bool) -> anyhow::Result<Member> {
+        // The disk may still be writing for the previous member.
+        nix::unistd::sync();
+        let directory = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
+        let tls = has_tls.then(|| Tls::generate(directory.path())).transpose()?;
+        let quota = format!("--quota-backend-bytes={}", (3 * mb).max(8192) << 20);
+        let programs = [program.to_owned(), program.to_owned()];
+        let mut servers = Servers::with_tls(directory.path(), &programs, &[&quota], tls)?;
+        servers.mixes_thread_layouts = false;
+        let learner = servers.members.pop();
+        servers.start_all().await?;
+
+        eprintln!("    writing {mb} MB of pods");
+        let api_servers = ApiServers::create(&servers, Kind::pods(POD_BYTES, mb * 1_000_000)).await?;
+        Ok(Member {
+            servers,
+            learner,
+            api_servers,
+            _directory: directory,
+        })
+    }
+
+    async fn client(&self) -> anyhow::Result<Client> {
+        let access = self.servers.access();
+        access.client_for(&access.endpoints[..1], TIMEOUT).await
+    }
+
+    fn cpu_seconds(&self) -> f64 {
+        self.servers.pids().into_iter().filter_map(cpu_seconds).sum()
+    }
+
+    pub fn own_memory_mib(&self) -> anyhow::Result<f64> {
+        let memory = self.servers.pid(0).and_then(own_memory_mib);
+        memory.context("the member is not running")
+    }
+
+    pub async fn database_bytes(&self) -> anyhow::Result<i64> {
+        Ok(self.client().await?.status().await?.db_size())
+    }
+
+    /// Writes as fast as possible, with watches and compactions.
+    pub async fn write(&mut self) -> anyhow::Result<Figures> {
+        let pace = Pace {
+            writes_per_second: None,
+            compacts: true,
+        };
+        let work = tokio::time::sleep(WRITE_TIME).map(Ok);
+        let figures = self
+            .api_servers
+            .write_during(self.servers.pids(), None, pace, work)
+            .await?;
+        // Compactions that are still running would count as the cost of the next step.
+        self.api_servers.compact_all().await?;
+        Ok(figures)
+    }
+
+    /// The mean cost of several passes over all data, with the database in the page cache.
+    pub async fn read(&self, passes: usize, pass: impl AsyncFn(&Member) -> anyhow::Result<()>) -> anyhow::Result<Cost> {
+        self.hash().await?;
+        let (started, cpu_before) = (Instant::now(), self.cpu_seconds());
+        for _ in 0..passes {
+            pass(self).await?;
+        }
+        Ok(Cost {
+            seconds: started.elapsed().as_secs_f64() / passes as f64,
+            cpu_seconds: (self.cpu_seconds() - cpu_before) / passes as f64,
+        })
+    }
+
+    pub async fn list(&self) -> anyhow::Result<()> {
+        self.api_servers.list_pods().await
+    }
+
+    pub async fn hash(&self) -> anyhow::Result<()> {
+        self.client().await?.hash_kv(0).await?;
+        Ok(())
+    }
+
+    /// Verifies a snapshot without storing it. Its last message is the checksum of the others.
+    pub async fn snapshot(&self) -> anyhow::Result<()> {
+        let mut stream = self.client().await?.snapshot().await?;
+        let mut last = stream.message().await?.context("the snapshot is empty")?;
+        let mut hash = digest::Context::new(&digest::SHA256);
+        while let Some(message) = stream.message().await? {
+            hash.update(last.blob());
+            last = message;
+        }
+        ensure!(
+            hash.finish().as_ref() == last.blob(),
+            "the snapshot does not match its checksum"
+        );
+        Ok(())
+    }
+
+    /// From the start of the process until it serves a linearizable read.
+    pub async fn restart(&mut self) -> anyhow::Result<Cost> {
+        self.servers.stop(0, Signal::SIGTERM).await?;
+        let started = Instant::now();
+        self.servers.start(0)?;
+        while let Err(error) = self.client().await?.get("any", None).await {
+            ensure!(started.elapsed() < TIMEOUT, "the member does not serve: {error}");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(Cost {
+            seconds: started.elapsed().as_secs_f64(),
+            cpu_seconds: self.cpu_seconds(),
+        })
+    }
+
+    /// Adds an empty member under load, and waits until it has caught up. The cost includes both members, and the writes.
+    pub async fn add_learner(&mut self) -> anyhow::Result<(Cost, Figures)> {
+        let mut leader = self.client().await?;
+        let learner = self.learner.take().context("the learner was added already")?;
+        let (options, endpoint) = (MemberAddOptions::new().with_is_learner(), learner.client_url.clone());
+        leader.member_add([learner.peer_url.as_str()], Some(options)).await?;
+        std::fs::create_dir_all(&learner.data)?;
+        self.servers.members.push(learner);
+        let mut learner = self.servers.access().client_for(&[endpoint], TIMEOUT).await?;
+
+        let (started, cpu_before) = (Instant::now(), self.cpu_seconds());
+        self.servers.start_empty(1)?;
+        let pace = Pace {
+            writes_per_second: Some(WRITES_PER_SECOND),
+            compacts: false,
+        };
+        let work = wait_until_caught_up(&mut leader, &mut learner);
+        let writes = self.api_servers.write_during(Vec::new(), None, pace, work).await?;
+        let cost = Cost {
+            seconds: started.elapsed().as_secs_f64(),
+            cpu_seconds: self.cpu_seconds() - cpu_before,
+        };
+
+        // etcd's learners do not serve HashKV.
+        wait_until_caught_up(&mut leader, &mut learner).await?;
+        let id = learner.status().await?.header().context("no header")?.member_id();
+        while let Err(error) = leader.member_promote(id).await {
+            ensure!(
+                started.elapsed() < CATCH_UP_TIMEOUT,
+                "cannot promote the new member: {error}"
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        while let Err(error) = learner.get("any", None).await {
+            ensure!(
+                started.elapsed() < CATCH_UP_TIMEOUT,
+                "the new member does not serve: {error}"
+            );
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let (expected, found) = tokio::try_join!(leader.hash_kv(0), learner.hash_kv(0))?;
+        ensure!(found.hash() == expected.hash(), "the new member has another hash");
+        Ok((cost, writes))
+    }
+}
+
+/// Waits until the learner is less than one poll behind the leader.
+async fn wait_until_caught_up(leader: &mut Client, learner: &mut Client) -> anyhow::Result<()> {
+    let started = Instant::now();
+    loop {
+        let applied = leader.status().await?.raft_applied_index();
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let status = learner.status().await;
+        if status.is_ok_and(|status| status.raft_applied_index() >= applied) {
+            return Ok(());
+        }
+        ensure!(started.elapsed() < CATCH_UP_TIMEOUT, "the new member does not catch up");
+    }
+}
