@@ -4,7 +4,7 @@ use crate::Error;
 use bytes::Bytes;
 use prost::Message;
 use proto::mvccpb::KeyValue;
-use sha2::{Digest, Sha256};
+use ring::digest::SHA256;
 
 /// Length of a revision in the `key` bucket: main, `_`, sub. A deletion has one more byte.
 const REVISION_BYTES: usize = 17;
@@ -104,7 +104,7 @@ impl Change {
 /// The first half of the SHA-256.
 pub(crate) fn digest(bytes: &[u8]) -> u128 {
     let mut half = [0; 16];
-    half.copy_from_slice(&Sha256::digest(bytes)[..16]);
+    half.copy_from_slice(&ring::digest::digest(&SHA256, bytes).as_ref()[..16]);
     u128::from_be_bytes(half)
 }
 

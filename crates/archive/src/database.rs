@@ -10,7 +10,7 @@ use bytes::Bytes;
 use disk::RealDisk;
 use prost::Message;
 use proto::leasepb::Lease;
-use sha2::{Digest, Sha256};
+use ring::digest;
 use std::collections::HashMap;
 use std::io::Write;
 use std::ops::{ControlFlow, Range};
@@ -281,12 +281,12 @@ impl SnapshotWriter {
 
 fn append_hash(path: &Path) -> Result<(), Error> {
     let mut file = std::fs::File::options().read(true).write(true).open(path)?;
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&digest::SHA256);
     let mut buffer = vec![0; 1 << 20];
     while let len @ 1.. = std::io::Read::read(&mut file, &mut buffer)? {
         hash.update(&buffer[..len]);
     }
-    file.write_all(&hash.finalize())?;
+    file.write_all(hash.finish().as_ref())?;
     Ok(file.sync_all()?)
 }
 

@@ -13,9 +13,9 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::*;
 use proto::health::HealthCheckRequest;
 use proto::health::health_client::HealthClient;
+use ring::digest::SHA256;
 use server::config::{Config, Nanos};
 use server::start::start;
-use sha2::{Digest, Sha256};
 use test_support::{TIMEOUT, eventually};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -508,7 +508,7 @@ async fn returns_status_hash_and_snapshot() {
     }
     let digest = blobs.pop().unwrap();
     let database = blobs.concat();
-    assert_eq!(digest.as_ref(), Sha256::digest(&database).as_slice());
+    assert_eq!(digest.as_ref(), ring::digest::digest(&SHA256, &database).as_ref());
     assert!(database.len() > 50_000 && database.len() % 4096 == 0);
     let defragmented = client.defragment(DefragmentRequest {}).await.unwrap();
     assert!(defragmented.into_inner().header.is_none());

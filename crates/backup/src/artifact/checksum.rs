@@ -1,6 +1,6 @@
 //! Computes the size and the SHA-256 of a stream while it is written.
 
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 use std::io::{self, Write};
 
 /// Size of the SHA-256 at the end of a snapshot.
@@ -18,7 +18,7 @@ pub(crate) struct Checksum {
 pub(crate) struct Hashing<W> {
     target: W,
     /// Covers all bytes except for `tail`, so that one pass yields both hashes.
-    hash: Sha256,
+    hash: digest::Context,
     tail: Vec<u8>,
     bytes: u64,
 }
@@ -27,7 +27,7 @@ impl<W> Hashing<W> {
     pub fn new(target: W) -> Hashing<W> {
         Hashing {
             target,
-            hash: Sha256::new(),
+            hash: digest::Context::new(&SHA256),
             tail: Vec::new(),
             bytes: 0,
         }
@@ -37,18 +37,18 @@ impl<W> Hashing<W> {
     pub fn update(&mut self, bytes: &[u8]) {
         let (body, end) = bytes.split_at(bytes.len().saturating_sub(TRAILER));
         let settled = (self.tail.len() + end.len()).saturating_sub(TRAILER);
-        self.hash.update(self.tail.drain(..settled));
+        self.hash.update(self.tail.drain(..settled).as_slice());
         self.hash.update(body);
         self.tail.extend_from_slice(end);
         self.bytes += bytes.len() as u64;
     }
 
-    pub fn finish(self) -> Checksum {
-        let has_trailer = self.hash.clone().finalize()[..] == self.tail;
-        let whole = self.hash.chain_update(&self.tail).finalize();
+    pub fn finish(mut self) -> Checksum {
+        let has_trailer = self.hash.clone().finish().as_ref() == self.tail;
+        self.hash.update(&self.tail);
         Checksum {
             bytes: self.bytes,
-            sha256: hex::encode(whole),
+            sha256: hex::encode(self.hash.finish()),
             has_trailer,
         }
     }
@@ -73,14 +73,14 @@ mod tests {
     #[test]
     fn result_does_not_depend_on_the_size_of_the_pieces() {
         let mut snapshot: Vec<u8> = (0..=200).collect();
-        snapshot.extend(Sha256::digest(&snapshot));
+        snapshot.extend(digest::digest(&SHA256, &snapshot).as_ref());
         for (length, size) in (snapshot.len() - 2..=snapshot.len()).flat_map(|end| (1..70).map(move |size| (end, size)))
         {
             let mut hashing = Hashing::new(());
             snapshot[..length].chunks(size).for_each(|piece| hashing.update(piece));
             let expected = Checksum {
                 bytes: length as u64,
-                sha256: hex::encode(Sha256::digest(&snapshot[..length])),
+                sha256: hex::encode(digest::digest(&SHA256, &snapshot[..length])),
                 has_trailer: length == snapshot.len(),
             };
             assert_eq!(hashing.finish(), expected, "pieces of {size}");

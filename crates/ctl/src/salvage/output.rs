@@ -12,7 +12,7 @@ use bolt::Db;
 use bytes::Bytes;
 use disk::{Disk, RealDisk};
 use proto::etcdserverpb::RangeRequest;
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 use state_machine::backend::{self, Pair};
 use state_machine::quota::Quota;
 use state_machine::schema::Bucket;
@@ -132,7 +132,7 @@ impl Drop for Workspace {
 
 fn append_checksum(path: &Path, progress: &Progress) -> io::Result<u64> {
     let mut file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-    let (mut hash, mut size, mut chunk) = (Sha256::new(), 0, vec![0; 1 << 20]);
+    let (mut hash, mut size, mut chunk) = (digest::Context::new(&SHA256), 0, vec![0; 1 << 20]);
     loop {
         let read = file.read(&mut chunk)?;
         if read == 0 {
@@ -142,7 +142,7 @@ fn append_checksum(path: &Path, progress: &Progress) -> io::Result<u64> {
         size += read as u64;
         progress.show(format_args!("computing the checksum: {} MiB", size >> 20));
     }
-    file.write_all(&hash.finalize())?;
+    file.write_all(hash.finish().as_ref())?;
     file.sync_all()?;
     Ok(size)
 }

@@ -13,7 +13,7 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use prost::encoding::decode_varint;
 use proto::mvccpb::KeyValue;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use state_machine::mvcc::Revision;
 
 use super::Log;
@@ -112,6 +112,12 @@ fn intact_key(record: &Record) -> Option<Bytes> {
 }
 
 fn digest(key: &[u8], value: &[u8]) -> [u8; 32] {
-    let hash = Sha256::new().chain_update(key.len().to_le_bytes()).chain_update(key);
-    hash.chain_update(value).finalize().into()
+    let mut hash = Context::new(&SHA256);
+    hash.update(&key.len().to_le_bytes());
+    hash.update(key);
+    hash.update(value);
+
+    let mut digest = [0; 32];
+    digest.copy_from_slice(hash.finish().as_ref());
+    digest
 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 
 const SECTOR: u64 = 512;
 const HASH: u64 = 32;
@@ -104,7 +104,7 @@ pub(crate) fn copy_verified(path: &Path, layout: Layout, out: &mut impl Write) -
     };
     let mut file = fs::File::open(path).map_err(error)?;
 
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     let mut left = layout.database_len;
     let mut chunk = vec![0; 1 << 20];
     while left > 0 {
@@ -118,8 +118,8 @@ pub(crate) fn copy_verified(path: &Path, layout: Layout, out: &mut impl Write) -
     if layout.has_hash {
         let mut expected = [0; HASH as usize];
         file.read_exact(&mut expected).map_err(error)?;
-        let actual = hash.finalize();
-        if actual[..] != expected {
+        let actual = hash.finish();
+        if actual.as_ref() != expected {
             let (expected, actual) = (hex::encode(expected), hex::encode(actual));
             return Err(FileError::ChecksumMismatch {
                 path: path.to_owned(),
@@ -175,7 +175,7 @@ mod tests {
     fn rejects_truncated_and_modified_files() {
         let body: Vec<u8> = (0..1024u32).map(|i| (i * 7) as u8).collect();
         let mut whole = body.clone();
-        whole.extend_from_slice(&Sha256::digest(&body));
+        whole.extend_from_slice(digest::digest(&SHA256, &body).as_ref());
         assert_eq!(verify(&whole).unwrap(), body);
         for len in 0..whole.len() {
             let cut = &whole[..len];

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use disk::RealDisk;
 use proto::etcdserverpb::SnapshotResponse;
 use replica::state_machine::FileView;
-use sha2::{Digest, Sha256};
+use ring::digest::{self, SHA256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Response, Status};
@@ -109,7 +109,7 @@ fn send_snapshot<E: std::fmt::Display>(
     total: u64,
     send: impl Fn(u64, Bytes) -> bool,
 ) -> Result<bool, String> {
-    let mut digest = Sha256::new();
+    let mut digest = digest::Context::new(&SHA256);
     let mut sent = 0u64;
     for chunk in chunks {
         let mut chunk = chunk.map_err(|error| error.to_string())?;
@@ -125,7 +125,7 @@ fn send_snapshot<E: std::fmt::Display>(
     if sent != total {
         return Err(format!("unexpected end of the snapshot after {sent} of {total} bytes"));
     }
-    Ok(send(0, Bytes::copy_from_slice(&digest.finalize())))
+    Ok(send(0, Bytes::copy_from_slice(digest.finish().as_ref())))
 }
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(send_snapshot(chunks, 100_000, send), Ok(true));
         let sent = sent.into_inner();
         let (_, digest) = sent.last().unwrap();
-        assert_eq!(digest.as_ref(), Sha256::digest(&database).as_slice());
+        assert_eq!(digest.as_ref(), digest::digest(&SHA256, &database).as_ref());
         let data: Vec<u8> = sent[..sent.len() - 1]
             .iter()
             .flat_map(|(_, blob)| blob.to_vec())
