@@ -6,55 +6,8 @@
 
 use crate::change::digest;
 use crate::{Change, Error, Sink};
+use disk::crc::Piece;
 use std::collections::{HashMap, HashSet};
-
-/// The CRC-32C polynomial, in the reversed bit order of a CRC.
-const POLYNOMIAL: u32 = 0x82f6_3b78;
-
-/// The CRC and the length of some bytes.
-#[derive(Clone, Copy, Debug, Default)]
-struct Piece {
-    crc: u32,
-    bytes: u64,
-}
-
-impl Piece {
-    fn append(&mut self, bytes: &[u8]) {
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
-        self.bytes += bytes.len() as u64;
-    }
-
-    /// Returns the CRC of earlier bytes followed by this piece. `crc32c_combine` is too slow to be called for every
-    /// key.
-    fn after(self, earlier: u32) -> u32 {
-        let powers = BYTE_POWERS.iter().enumerate();
-        let factors = powers.take_while(|(bit, _)| self.bytes >> bit != 0);
-        let factors = factors.filter(|(bit, _)| (self.bytes >> bit) & 1 == 1);
-        factors.fold(earlier, |crc, (_, power)| multiply(crc, *power)) ^ self.crc
-    }
-}
-
-/// Multiplying a CRC by entry `n` moves it past 2^n bytes.
-const BYTE_POWERS: [u32; 64] = {
-    let mut powers = [1 << (31 - 8); 64];
-    let mut n = 1;
-    while n < powers.len() {
-        powers[n] = multiply(powers[n - 1], powers[n - 1]);
-        n += 1;
-    }
-    powers
-};
-
-/// Multiplies two polynomials modulo [`POLYNOMIAL`].
-const fn multiply(mut a: u32, mut b: u32) -> u32 {
-    let mut product = 0;
-    while a != 0 {
-        product ^= b * (a >> 31);
-        b = (b >> 1) ^ (POLYNOMIAL * (b & 1));
-        a <<= 1;
-    }
-    product
-}
 
 #[derive(Debug)]
 pub struct Hasher {
@@ -99,10 +52,7 @@ impl Hasher {
             let mut piece = Piece::default();
             piece.append(position);
             piece.append(record);
-            self.older = Piece {
-                crc: piece.after(self.older.crc),
-                bytes: self.older.bytes + piece.bytes,
-            };
+            self.older.append_piece(piece);
             older = Some((self.records, piece));
         }
         let key = digest(&change.key);
@@ -125,7 +75,7 @@ impl Hasher {
         if self.revision >= self.compacted {
             self.keys.retain(|key, _| !self.deleted.contains(key));
         }
-        let start = crc32c::crc32c(b"key");
+        let start = disk::crc::of(b"key");
         // If no key is left, etcd includes the records that an unfinished compaction has not removed yet.
         if self.keys.is_empty() {
             return self.newer.after(self.older.after(start));
@@ -142,19 +92,5 @@ impl Sink for Hasher {
         let (position, record) = change.record();
         self.add_record(&position, &record, &change);
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn joins_crcs_like_the_library() {
-        for bytes in (0..40).flat_map(|bit| [(1_u64 << bit), (3 << bit) + 17]) {
-            let (earlier, crc) = (0x1234_5678 ^ bytes as u32, 0x9abc_def0);
-            let expected = crc32c::crc32c_combine(earlier, crc, bytes as usize);
-            assert_eq!(Piece { crc, bytes }.after(earlier), expected, "{bytes} bytes");
-        }
     }
 }

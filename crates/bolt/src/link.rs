@@ -29,14 +29,14 @@ pub(crate) struct Digest {
 impl Digest {
     pub fn of(data: &[u8], page_size: usize, has_links: bool) -> Digest {
         Digest {
-            checksum: crc32c::crc32c(data),
+            checksum: disk::crc::of(data),
             span: (data.len() / page_size) as u32,
             has_links,
         }
     }
 
     pub fn matches(&self, data: &[u8]) -> bool {
-        crc32c::crc32c(data) == self.checksum
+        disk::crc::of(data) == self.checksum
     }
 
     /// Parses the start of `data`. Missing bytes and zeros mean that there is no digest.

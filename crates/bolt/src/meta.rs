@@ -121,7 +121,7 @@ impl Meta {
         if self.root.digest.is_some() {
             data[HEADER + LEN..DIGEST_AT].copy_from_slice(EXTENSION_TAG);
             data[DIGEST_AT..EXTENSION_CRC_AT].copy_from_slice(&Digest::encode(self.root.digest));
-            let crc = crc32c::crc32c(&data[HEADER..EXTENSION_CRC_AT]);
+            let crc = disk::crc::of(&data[HEADER..EXTENSION_CRC_AT]);
             data[EXTENSION_CRC_AT..][..4].copy_from_slice(&crc.to_le_bytes());
         }
         data
@@ -137,7 +137,7 @@ impl Meta {
 fn root_digest(page: &[u8]) -> Option<Digest> {
     let page = page.get(..EXTENSION_CRC_AT + 4)?;
     let is_valid = page[HEADER + LEN..].starts_with(EXTENSION_TAG)
-        && u32_at(page, EXTENSION_CRC_AT) == crc32c::crc32c(&page[HEADER..EXTENSION_CRC_AT]);
+        && u32_at(page, EXTENSION_CRC_AT) == disk::crc::of(&page[HEADER..EXTENSION_CRC_AT]);
     Digest::read(&page[DIGEST_AT..]).filter(|_| is_valid)
 }
 

@@ -74,7 +74,7 @@ impl<D: Disk> Stream<D> {
         let position = |offset: u64| (offset.clamp(self.offset, chunk_end) - self.offset) as usize;
         while let Some(&page) = self.unverified.last() {
             let (start, end) = (shared.offset(page.id), shared.offset(page.id + u64::from(page.span)));
-            self.checksum = crc32c::crc32c_append(self.checksum, &chunk[position(start)..position(end)]);
+            self.checksum = disk::crc::append(self.checksum, &chunk[position(start)..position(end)]);
             if end > chunk_end {
                 break;
             }

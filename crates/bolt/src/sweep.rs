@@ -31,6 +31,12 @@ pub trait Summary: Default {
     fn heap_bytes(&self) -> usize;
 }
 
+impl Summary for disk::crc::Piece {
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+}
+
 /// A scan in file order, from [`Bucket::sweep`](crate::Bucket::sweep).
 #[derive(Debug)]
 pub struct Sweep<'tx, D: Disk> {

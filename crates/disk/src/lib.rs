@@ -7,6 +7,7 @@
 //! - A failed sync is fatal to the process: the pages may look clean and still be lost. Never retry it.
 
 mod cached;
+pub mod crc;
 pub mod memory;
 mod real;
 

@@ -81,7 +81,7 @@ impl Encoder {
     }
 
     pub fn data(&mut self, out: &mut Vec<u8>, kind: Kind, data: &[u8]) {
-        self.crc = crc32c::crc32c_append(self.crc, data);
+        self.crc = disk::crc::append(self.crc, data);
         let body = 1
             + encoded_len_varint(kind as u64)
             + 1
@@ -300,7 +300,7 @@ impl<'a, F: File> Decoder<'a, F> {
                     }
                     Some(kind) => {
                         let data = record.data.unwrap_or_default();
-                        let crc = crc32c::crc32c_append(self.crc, &data);
+                        let crc = disk::crc::append(self.crc, &data);
                         if crc == record.crc || mutant::planted(Bug::IgnoreWalChecksum) {
                             self.crc = crc;
                             self.offset = start + FRAME_HEADER + size;
@@ -430,7 +430,7 @@ impl<'a, F: File> Decoder<'a, F> {
             return Ok(false);
         }
         let data = self.bytes(from + used, len as usize)?;
-        Ok(used + len != body && crc == crc32c::crc32c_append(previous_crc, data).into())
+        Ok(used + len != body && crc == disk::crc::append(previous_crc, data).into())
     }
 }
 

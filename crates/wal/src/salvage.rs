@@ -180,7 +180,7 @@ impl<D: Disk> DamagedLog<D> {
             let is_valid = match (kind, crc.replace(record.crc)) {
                 // A segment starts with its only checksum record, which repeats the previous segment's final checksum.
                 (Kind::Crc, previous) => at == 0 && previous.is_none_or(|previous| previous == record.crc),
-                (_, Some(previous)) => at > 0 && crc32c::crc32c_append(previous, &content) == record.crc,
+                (_, Some(previous)) => at > 0 && disk::crc::append(previous, &content) == record.crc,
                 // The first record after damage cannot be verified. It only provides the running checksum.
                 (_, None) => false,
             };

@@ -45,7 +45,7 @@ impl<D: Disk> Snapshotter<D> {
         let path = self.dir.join(pair_name(metadata.term, metadata.index, ".snap"));
         let data = Bytes::from(snapshot.encode_to_vec());
         let envelope = snappb::Snapshot {
-            crc: crc32c::crc32c(&data),
+            crc: disk::crc::of(&data),
             data,
         };
         let temporary = self.dir.join(format!("tmp-{:016x}", metadata.index));
@@ -106,7 +106,7 @@ impl<D: Disk> Snapshotter<D> {
         if envelope.data.is_empty() || envelope.crc == 0 {
             return Err(corrupt("the snapshot is empty".into()));
         }
-        if crc32c::crc32c(&envelope.data) != envelope.crc {
+        if disk::crc::of(&envelope.data) != envelope.crc {
             return Err(corrupt(format!(
                 "checksum {:08x} does not match the contents",
                 envelope.crc

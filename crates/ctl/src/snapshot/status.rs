@@ -79,13 +79,13 @@ impl Tally {
         let status = &mut self.status;
         let (key, value) = match item {
             Item::Bucket(name) => {
-                status.hash = crc32c::crc32c_append(status.hash, &name);
+                status.hash = disk::crc::append(status.hash, &name);
                 self.bucket = name;
                 return Ok(());
             }
             Item::Pair(key, value) => (key, value),
         };
-        status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, &key), &value);
+        status.hash = disk::crc::append(disk::crc::append(status.hash, &key), &value);
 
         if self.bucket[..] == *Bucket::Meta.name()
             && key[..] == *STORAGE_VERSION

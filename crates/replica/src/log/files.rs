@@ -74,7 +74,7 @@ impl<D: Disk> Files<D> {
             file,
             offset,
             len: data.len(),
-            checksum: crc32c::crc32c(&data),
+            checksum: disk::crc::of(&data),
         })
     }
 
@@ -92,7 +92,7 @@ impl<D: Disk> Extent<D> {
     pub fn read(&self) -> io::Result<Vec<Entry>> {
         let mut data = vec![0; self.len];
         self.file.get()?.read_exact_at(&mut data, self.offset)?;
-        if crc32c::crc32c(&data) != self.checksum {
+        if disk::crc::of(&data) != self.checksum {
             return Err(io::ErrorKind::InvalidData.into());
         }
         Ok(Message::decode(Bytes::from(data))?.entries)

@@ -5,14 +5,12 @@
 //! - Records that a compaction may already have removed are excluded, so members can compact at their own pace.
 //! - A deletion exactly at the compacted revision is excluded: older etcd versions remove it, newer ones keep it.
 
-mod crc;
-
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use disk::Disk;
+use disk::crc::Piece;
 
-use self::crc::Piece;
 use super::read::{KvReader, ReadView};
 use super::revision::Revision;
 use crate::error::Error;
@@ -64,7 +62,7 @@ pub(super) struct KvHasher {
 impl KvHasher {
     pub(super) fn new(compacted: i64, revision: i64, keep: Vec<Revision>) -> Self {
         KvHasher {
-            crc: crc32c::crc32c(Bucket::Key.name()),
+            crc: disk::crc::of(Bucket::Key.name()),
             compacted,
             revision,
             includes_older: keep.is_empty(),
@@ -94,7 +92,7 @@ impl KvHasher {
     /// Adds the next record.
     pub(super) fn record(&mut self, revision: Revision, tombstone: bool, key: &[u8], value: &[u8]) {
         if self.covers(revision, tombstone) {
-            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, key), value);
+            self.crc = disk::crc::append(disk::crc::append(self.crc, key), value);
         }
     }
 
@@ -143,10 +141,10 @@ impl<D: Disk> KvReader<D> {
         buckets.sort_by_key(|bucket| bucket.name());
         let mut crc = 0;
         for bucket in buckets {
-            crc = crc32c::crc32c_append(crc, bucket.name());
+            crc = disk::crc::append(crc, bucket.name());
             backend.snapshot(bucket).for_each(b"", None, |key, value| {
                 if !schema::excluded_from_hash(bucket, &key) {
-                    crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, &key), &value);
+                    crc = disk::crc::append(disk::crc::append(crc, &key), &value);
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
@@ -219,7 +217,7 @@ mod tests {
         let crc = |parts: &[&[u8]]| {
             parts
                 .iter()
-                .fold(crc32c::crc32c(b"key"), |crc, part| crc32c::crc32c_append(crc, part))
+                .fold(disk::crc::of(b"key"), |crc, part| disk::crc::append(crc, part))
         };
         let feed = |keep: Vec<Revision>| {
             let mut hasher = KvHasher::new(4, 6, keep);

@@ -33,7 +33,7 @@ impl Member {
         static AGED: LazyLock<MemoryDisk> = LazyLock::new(|| {
             let mut member = Member::open(MemoryDisk::new(0));
             for n in 1..7 * KEYS {
-                member.put(u64::from(crc32c::crc32c(&(n * n).to_le_bytes())) % KEYS);
+                member.put(u64::from(disk::crc::of(&(n * n).to_le_bytes())) % KEYS);
                 if n % 50 == 0 {
                     member.backend.commit().unwrap();
                 }
