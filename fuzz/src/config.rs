@@ -19,9 +19,20 @@ pub fn config(data: &[u8]) {
     } else {
         let text = String::from_utf8_lossy(rest);
         let (flags, variables): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| line.starts_with('-'));
-        let flags: Vec<String> = flags.into_iter().filter(|line| !line.contains("config-file")).map(str::to_owned).collect();
-        let pair = |line: &&str| line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let variables: Vec<_> = variables.iter().filter_map(pair).filter(|(name, _)| name != "ETCD_CONFIG_FILE").collect();
+        let flags: Vec<String> = flags
+            .into_iter()
+            .filter(|line| !line.contains("config-file"))
+            .map(str::to_owned)
+            .collect();
+        let pair = |line: &&str| {
+            line.split_once('=')
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        };
+        let variables: Vec<_> = variables
+            .iter()
+            .filter_map(pair)
+            .filter(|(name, _)| name != "ETCD_CONFIG_FILE")
+            .collect();
         server::config::load(&flags, &variables)
     };
     if let Ok(server::config::Invocation::Run { config, .. }) = loaded {

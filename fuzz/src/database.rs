@@ -68,9 +68,9 @@ static BASE: LazyLock<Vec<u8>> = LazyLock::new(base);
 fn fix_meta_checksums(bytes: &mut [u8]) {
     for page in [0, PAGE] {
         if let Some(body) = bytes.get_mut(page + HEADER..page + HEADER + META) {
-            let sum = body[..META - 8]
-                .iter()
-                .fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
+            let sum = body[..META - 8].iter().fold(0xcbf2_9ce4_8422_2325u64, |hash, byte| {
+                (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
+            });
             body[META - 8..].copy_from_slice(&sum.to_le_bytes());
         }
     }

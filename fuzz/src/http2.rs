@@ -24,7 +24,7 @@ pub fn http2(data: &[u8]) {
         let is_open = receive(&mut connection, &mut unread);
         assert!(connection.open_streams() <= STREAMS_MAX as usize);
         connection.fill_output(1 << 16);
-        output.extend_from_slice(&connection.output().split());
+        bytes::BufMut::put(&mut output, connection.output());
         if !is_open {
             break;
         }

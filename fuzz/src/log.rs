@@ -11,7 +11,8 @@ const DIR: &str = "/wal";
 
 fn put(disk: &MemoryDisk, path: &str, bytes: &[u8]) {
     let path = Path::new(path);
-    disk.create_dir_all(path.parent().expect("a directory")).expect("in memory");
+    disk.create_dir_all(path.parent().expect("a directory"))
+        .expect("in memory");
     let file = disk.open(path, Open::WriteOrCreate).expect("in memory");
     file.write_all_at(bytes, 0).expect("in memory");
     file.sync_data().expect("in memory");

@@ -17,7 +17,11 @@ pub fn peer(data: &[u8]) {
     let Some((mode, rest)) = data.split_first() else {
         return;
     };
-    let kind = if mode & 1 == 0 { StreamKind::Message } else { StreamKind::MsgApp };
+    let kind = if mode & 1 == 0 {
+        StreamKind::Message
+    } else {
+        StreamKind::MsgApp
+    };
     let chunk_size = usize::from(mode >> 1) * 8 + 1;
     let (mut decoder, mut input) = (Decoder::new(kind, 1, 2), BytesMut::new());
     let (mut encoder, mut wire, mut read) = (Encoder::new(kind), BytesMut::new(), Vec::new());
@@ -37,7 +41,13 @@ pub fn peer(data: &[u8]) {
     if kind == StreamKind::Message {
         let mut again = Decoder::new(kind, 1, 2);
         for message in &read {
-            assert_eq!(again.decode(&mut wire).expect("encoded messages must be readable").as_ref(), Some(message));
+            assert_eq!(
+                again
+                    .decode(&mut wire)
+                    .expect("encoded messages must be readable")
+                    .as_ref(),
+                Some(message)
+            );
         }
     }
 }
@@ -67,7 +77,9 @@ pub fn peer_http(data: &[u8]) {
     let head = request.map(|request| {
         let versions = format!("x-server-version: {VERSION}\r\nx-min-cluster-version: {MIN_CLUSTER_VERSION}");
         let length = rest.len();
-        format!("{request} HTTP/1.1\r\nhost: a\r\nx-etcd-cluster-id: 2\r\n{versions}\r\ncontent-length: {length}\r\n\r\n")
+        format!(
+            "{request} HTTP/1.1\r\nhost: a\r\nx-etcd-cluster-id: 2\r\n{versions}\r\ncontent-length: {length}\r\n\r\n"
+        )
     });
     let sent = [head.unwrap_or_default().as_bytes(), rest].concat();
     let response = RUNTIME.block_on(async {
@@ -78,7 +90,9 @@ pub fn peer_http(data: &[u8]) {
         peer.shutdown().await.expect("in memory");
         let service = service_fn(move |request| transport.clone().serve(request));
         // Invalid HTTP ends the connection.
-        let connection = http1::Builder::new().half_close(true).serve_connection(TokioIo::new(own), service);
+        let connection = http1::Builder::new()
+            .half_close(true)
+            .serve_connection(TokioIo::new(own), service);
         let _ = connection.await;
         let mut response = Vec::new();
         peer.read_to_end(&mut response).await.expect("in memory");

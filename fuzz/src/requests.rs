@@ -77,7 +77,11 @@ pub fn json(data: &[u8]) {
         let text = gateway::write(message.clone(), input).expect("decoded messages must be writable");
         let again = gateway::read(&text, input.clone()).expect("encoded messages must be readable");
         let parse = |bytes: Bytes| DynamicMessage::decode(input.clone(), bytes).expect("valid message");
-        assert!(parse(again.slice(5..)) == parse(message), "{}", String::from_utf8_lossy(&text));
+        assert!(
+            parse(again.slice(5..)) == parse(message),
+            "{}",
+            String::from_utf8_lossy(&text)
+        );
     }
     let mut unread = BytesMut::new();
     for chunk in rest.chunks(11) {

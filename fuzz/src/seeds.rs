@@ -102,7 +102,9 @@ fn requests() -> Vec<pb::InternalRaftRequest> {
             ..Default::default()
         });
     }));
-    all.push(request(&|r| r.auth_role_add = Some(pb::AuthRoleAddRequest { name: "root".into() })));
+    all.push(request(&|r| {
+        r.auth_role_add = Some(pb::AuthRoleAddRequest { name: "root".into() })
+    }));
     all.push(request(&|r| {
         r.auth_role_grant_permission = Some(pb::AuthRoleGrantPermissionRequest {
             name: "root".into(),
@@ -132,7 +134,10 @@ fn requests() -> Vec<pb::InternalRaftRequest> {
     }));
     all.push(request(&|r| {
         r.lease_checkpoint = Some(pb::LeaseCheckpointRequest {
-            checkpoints: vec![pb::LeaseCheckpoint { id: 7, remaining_ttl: 12 }],
+            checkpoints: vec![pb::LeaseCheckpoint {
+                id: 7,
+                remaining_ttl: 12,
+            }],
         });
     }));
     all
@@ -400,7 +405,10 @@ fn main() {
     }
 
     let mut corpus = Corpus::new(&root, "peer_http");
-    corpus.add(0, br#"[{"id":1,"peerURLs":["http://a:1"],"name":"m","clientURLs":["http://a:2"],"isLearner":true}]"#);
+    corpus.add(
+        0,
+        br#"[{"id":1,"peerURLs":["http://a:1"],"name":"m","clientURLs":["http://a:2"],"isLearner":true}]"#,
+    );
     corpus.add(1, b"GET /members HTTP/1.1\r\nhost: a\r\nx-server-from: 5\r\n\r\n");
     let message = proto::raftpb::Message {
         r#type: MessageType::MsgSnap.into(),
@@ -412,7 +420,15 @@ fn main() {
     }
     .encode_to_vec();
     corpus.add(2, &message);
-    corpus.add(3, &[&(message.len() as u64).to_be_bytes()[..], &message[..], &b"database"[..]].concat());
+    corpus.add(
+        3,
+        &[
+            &(message.len() as u64).to_be_bytes()[..],
+            &message[..],
+            &b"database"[..],
+        ]
+        .concat(),
+    );
     corpus.add(4, &pb::LeaseKeepAliveRequest { id: 7 }.encode_to_vec());
     let time_to_live = pb::LeaseTimeToLiveRequest { id: 7, keys: true };
     let internal = proto::leasepb::LeaseInternalRequest {
@@ -435,10 +451,19 @@ fn main() {
 
     let mut corpus = Corpus::new(&root, "json");
     for (which, text) in [
-        (0u8, r#"{"key":"Zm9v","range_end":"Zm9w","limit":"3","sort_order":"DESCEND","sort_target":2}"#),
+        (
+            0u8,
+            r#"{"key":"Zm9v","range_end":"Zm9w","limit":"3","sort_order":"DESCEND","sort_target":2}"#,
+        ),
         (1, r#"{"key":"Zm9v","value":"YmFy","lease":"7","prev_kv":true}"#),
-        (3, r#"{"compare":[{"result":"EQUAL","target":"CREATE","key":"Zm9v","createRevision":"2"}],"success":[{"requestPut":{"key":"Zm9v","value":"YmFy"}}]}"#),
-        (6, r#"{"create_request":{"key":"Zm9v","start_revision":1e3,"filters":["NOPUT",1]}} {"cancel_request":{"watch_id":1}}"#),
+        (
+            3,
+            r#"{"compare":[{"result":"EQUAL","target":"CREATE","key":"Zm9v","createRevision":"2"}],"success":[{"requestPut":{"key":"Zm9v","value":"YmFy"}}]}"#,
+        ),
+        (
+            6,
+            r#"{"create_request":{"key":"Zm9v","start_revision":1e3,"filters":["NOPUT",1]}} {"cancel_request":{"watch_id":1}}"#,
+        ),
     ] {
         for shift in [0u8, 40, 80] {
             corpus.add(which + shift, text.as_bytes());
@@ -448,7 +473,10 @@ fn main() {
     let mut corpus = Corpus::new(&root, "token");
     corpus.add(0, b"eyJhbGciOiJIUzI1NiJ9.eyJ1c2VybmFtZSI6InJvb3QifQ.AAAA");
     corpus.add(1, br#"{"username":"root","revision":3,"exp":9999999999,"nbf":1.5}"#);
-    corpus.add(1, b"{\"alg\":\"HS256\"}\0{\"username\":\"root\",\"revision\":1e300,\"exp\":-1}");
+    corpus.add(
+        1,
+        b"{\"alg\":\"HS256\"}\0{\"username\":\"root\",\"revision\":1e300,\"exp\":-1}",
+    );
     let pem = "-----BEGIN PUBLIC KEY-----\nMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEVs/o5+uQbTjL3chynL4wXgUg2R9q\n9UU8I5mEovUf86QZ7kOBIjJwqnzD1omageEHWwHdBO6B+dFabmdT9POxqQ==\n-----END PUBLIC KEY-----\n";
     corpus.add(2, pem.as_bytes());
 
@@ -457,9 +485,24 @@ fn main() {
     corpus.add(1, b"--name=m\n--listen-client-urls=http://127.0.0.1:2379,unix://x:1\n--advertise-client-urls=http://[::1]:2379\n--initial-cluster=m=http://a:1,b=http://b:2\n--log-rotation-config-json={\"maxsize\":1}\nETCD_HEARTBEAT_INTERVAL=100\nETCD_AUTO_COMPACTION_RETENTION=5m\n--snapshot-count=5\n");
 
     let mut corpus = Corpus::new(&root, "segment");
-    let change = |revision| archive::Change { key: "k".into(), revision, ..Default::default() }.encode_length_delimited_to_vec();
+    let change = |revision| {
+        archive::Change {
+            key: "k".into(),
+            revision,
+            ..Default::default()
+        }
+        .encode_length_delimited_to_vec()
+    };
     corpus.add(0, &[change(1), change(2)].concat());
-    let name = archive::Segment { last: 2, to: 9, ..Default::default() }.name();
-    corpus.add(3, format!("p.archive/a-1/{name}\np.archive/a-1/000000000001_000000000002.disproved").as_bytes());
+    let name = archive::Segment {
+        last: 2,
+        to: 9,
+        ..Default::default()
+    }
+    .name();
+    corpus.add(
+        3,
+        format!("p.archive/a-1/{name}\np.archive/a-1/000000000001_000000000002.disproved").as_bytes(),
+    );
     corpus.add(4, b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod\x12\x05\x0a\x03\x0a\x01a");
 }

@@ -7,8 +7,16 @@ use history::display::Content;
 /// `data[0]` selects what the rest is: a block, the blocks of a file, a whole file, a listing, or a value.
 pub fn segment(data: &[u8]) {
     let Some((kind, rest)) = data.split_first() else { return };
-    let (timeline, name) = (TimelineId::default(), Segment { last: 2, ..Segment::default() });
-    let header = Writer::default().finish(timeline, &name, (0, 0)).expect("an empty segment");
+    let (timeline, name) = (
+        TimelineId::default(),
+        Segment {
+            last: 2,
+            ..Segment::default()
+        },
+    );
+    let header = Writer::default()
+        .finish(timeline, &name, (0, 0))
+        .expect("an empty segment");
     let file = match kind % 5 {
         0 => {
             let block = zstd::bulk::compress(rest, 1).expect("compresses");
@@ -18,7 +26,11 @@ pub fn segment(data: &[u8]) {
         2 => rest.to_vec(),
         3 => {
             for timeline in Timeline::parse(String::from_utf8_lossy(rest).lines()) {
-                drop((timeline.merges(u64::MAX), timeline.redundant(|_| true), timeline.chain(0)));
+                drop((
+                    timeline.merges(u64::MAX),
+                    timeline.redundant(|_| true),
+                    timeline.chain(0),
+                ));
             }
             return;
         }

@@ -7,12 +7,13 @@ mod windows;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::Buf as _;
 
 use crate::error::{ConnectionError, ErrorCode};
 use crate::frame;
 use crate::headers::RequestHead;
 use crate::hpack::{Decoder, Encoder};
+use crate::output::Output;
 use crate::pings::PingLimit;
 use crate::stream::Stream;
 
@@ -102,7 +103,7 @@ pub struct Connection {
     has_sent: bool,
     /// Queued bytes that were moved to the output.
     sent: Vec<(u32, usize)>,
-    output: BytesMut,
+    output: Output,
     pings: PingLimit,
     /// A ping whose acknowledgement is delayed, and until when.
     delayed_ack: Option<([u8; 8], Duration)>,
@@ -132,7 +133,7 @@ enum Shutdown {
 impl Connection {
     /// The output starts with our settings.
     pub fn new(config: Config) -> Connection {
-        let mut output = BytesMut::new();
+        let mut output = Output::default();
         let mut settings = Vec::new();
         for (name, value) in [
             (SETTING_STREAMS_MAX, config.streams_max),
@@ -145,11 +146,11 @@ impl Connection {
                 settings.extend_from_slice(&value.to_be_bytes());
             }
         }
-        frame::write(&mut output, frame::SETTINGS, 0, 0, &settings);
+        frame::write(&mut output.buffer, frame::SETTINGS, 0, 0, &settings);
 
         // Settings do not affect the connection's window. Only a WINDOW_UPDATE can raise it from the default.
         let window = (CONNECTION_WINDOW - WINDOW_DEFAULT).to_be_bytes();
-        frame::write(&mut output, frame::WINDOW_UPDATE, 0, 0, &window);
+        frame::write(&mut output.buffer, frame::WINDOW_UPDATE, 0, 0, &window);
 
         Connection {
             pings: PingLimit::new(config.ping_interval_min),
@@ -184,7 +185,7 @@ impl Connection {
     }
 
     /// The bytes for the client. Remove what was written.
-    pub fn output(&mut self) -> &mut BytesMut {
+    pub fn output(&mut self) -> &mut Output {
         &mut self.output
     }
 
@@ -194,7 +195,7 @@ impl Connection {
 
     /// Whether too much waits to be written. Do not read more input until the client accepts output again.
     pub fn is_congested(&self) -> bool {
-        self.output.len() > OUTPUT_BYTES_MAX || self.scheduled.len() > SCHEDULED_MAX
+        self.output.remaining() > OUTPUT_BYTES_MAX || self.scheduled.len() > SCHEDULED_MAX
     }
 
     /// Do not read more input before this time. Requests that are cancelled at once cost the server more than the
@@ -216,7 +217,7 @@ impl Connection {
         if self.shutdown == Shutdown::No {
             self.shutdown = Shutdown::Announced;
             self.write_goaway(STREAM_MAX, ErrorCode::NoError, "");
-            frame::write(&mut self.output, frame::PING, 0, 0, &SHUTDOWN_PING);
+            frame::write(&mut self.output.buffer, frame::PING, 0, 0, &SHUTDOWN_PING);
         }
     }
 
@@ -227,7 +228,7 @@ impl Connection {
 
     /// Checks that the client is alive: any response counts.
     pub fn ping(&mut self) {
-        frame::write(&mut self.output, frame::PING, 0, 0, &[0; 8]);
+        frame::write(&mut self.output.buffer, frame::PING, 0, 0, &[0; 8]);
     }
 
     /// When [`Connection::send_delayed_ack`] has to be called.
@@ -237,7 +238,7 @@ impl Connection {
 
     pub fn send_delayed_ack(&mut self) {
         if let Some((payload, _)) = self.delayed_ack.take() {
-            frame::write(&mut self.output, frame::PING, frame::ACK, 0, &payload);
+            frame::write(&mut self.output.buffer, frame::PING, frame::ACK, 0, &payload);
         }
     }
 
@@ -248,7 +249,7 @@ impl Connection {
             reason.as_bytes(),
         ]
         .concat();
-        frame::write(&mut self.output, frame::GOAWAY, 0, 0, &payload);
+        frame::write(&mut self.output.buffer, frame::GOAWAY, 0, 0, &payload);
     }
 
     /// Ends a stream that the client may still use.
@@ -256,7 +257,7 @@ impl Connection {
         self.streams.remove(&stream);
         self.newest_reset = self.newest_reset.max(stream);
         frame::write(
-            &mut self.output,
+            &mut self.output.buffer,
             frame::RST_STREAM,
             0,
             stream,

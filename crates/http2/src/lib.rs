@@ -2,7 +2,7 @@
 //! the client come out.
 //!
 //! It is made for many small requests. A request and its response cost no allocation besides the client's new header
-//! values, and all responses since the last write leave in one buffer.
+//! values, and all responses since the last write leave in one write.
 //!
 //! Invariants:
 //! - It uses no socket, clock or task. [`Connection::receive`] gets the time as a value.
@@ -17,6 +17,7 @@ mod error;
 mod frame;
 mod headers;
 pub mod hpack;
+mod output;
 mod pings;
 mod stream;
 
@@ -24,6 +25,7 @@ pub use connection::{Config, Connection, Event};
 pub use error::{ConnectionError, ErrorCode};
 pub use headers::RequestHead;
 pub use hpack::Field;
+pub use output::Output;
 
 /// What a client sends first.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use http2::hpack::{Decoder, Encoder, Fields};
 use http2::{Config, Connection, ConnectionError, ErrorCode, Event, Field, PREFACE};
 
@@ -100,7 +100,8 @@ impl Client {
     /// The frames for the client: kind, flags, stream and payload.
     fn frames(&mut self) -> Vec<(u8, u8, u32, Vec<u8>)> {
         self.connection.fill_output(LIMIT);
-        let mut output = self.connection.output().split();
+        let output = self.connection.output();
+        let mut output = output.copy_to_bytes(output.remaining());
         let mut frames = Vec::new();
         while !output.is_empty() {
             let head = output.split_to(9);

@@ -6,6 +6,7 @@ use super::Connection;
 use crate::error::ErrorCode;
 use crate::frame::{self, Head};
 use crate::hpack::Field;
+use crate::output::Output;
 use crate::stream::Outgoing;
 
 /// The head of a response, or its trailers.
@@ -33,7 +34,7 @@ impl Connection {
 
         let fits = len <= frame::PAYLOAD_MAX && len as i64 <= state.send_window.min(self.send_window);
         // Small responses bypass the queue only up to a limit, or the queued ones would never find room.
-        let is_its_turn = self.scheduled.is_empty() || self.output.len() < DIRECT_OUTPUT_BYTES_MAX;
+        let is_its_turn = self.scheduled.is_empty() || self.output.remaining() < DIRECT_OUTPUT_BYTES_MAX;
         // A direct write ends the stream, so it would drop anything in the stream's queue. For the same reason, only
         // the connection's window needs to be reduced.
         if fits && is_its_turn && state.queue.is_empty() {
@@ -45,8 +46,8 @@ impl Connection {
                 flags: 0,
                 stream,
             };
-            data.write(&mut self.output);
-            write(&mut self.output);
+            data.write(&mut self.output.buffer);
+            write(&mut self.output.buffer);
             self.write_headers(stream, trailers.iter().copied(), true);
             self.finish(stream);
         } else {
@@ -131,7 +132,7 @@ impl Connection {
         // Streams that wait for the connection's window stay scheduled. They are counted so that the loop ends when no
         // other stream is left.
         let mut blocked = 0;
-        while self.output.len() < limit
+        while self.output.remaining() < limit
             && blocked < self.scheduled.len()
             && let Some(id) = self.scheduled.pop_front()
         {
@@ -158,8 +159,7 @@ impl Connection {
                     let len = data.len().min(window).min(frame::PAYLOAD_MAX);
                     let ends = *is_last && len == data.len();
                     let flags = if ends { frame::END_STREAM } else { 0 };
-                    frame::write(&mut self.output, frame::DATA, flags, id, &data[..len]);
-                    data.advance(len);
+                    self.output.write_data(flags, id, data, len);
                     let is_sent = data.is_empty();
 
                     self.send_window -= len as i64;
@@ -179,7 +179,7 @@ impl Connection {
                 // The responses before this marker are sent, so the client may send `len` more bytes of requests.
                 Some(&mut Outgoing::Release(len)) => {
                     stream.queue.pop_front();
-                    stream.release(id, len, self.config.stream_window, &mut self.output);
+                    stream.release(id, len, self.config.stream_window, &mut self.output.buffer);
                 }
                 Some(Outgoing::Trailers(fields)) => {
                     let fields = std::mem::take(fields);
@@ -202,18 +202,19 @@ impl Connection {
     /// Makes room for the queued data. An output that grows frame by frame would copy it again.
     fn reserve_output(&mut self, limit: usize) {
         let room = limit
-            .saturating_sub(self.output.len())
+            .saturating_sub(self.output.remaining())
             .min(self.send_window.max(0) as usize);
         let streams = self.scheduled.iter().filter_map(|id| self.streams.get(id));
         let mut bytes = 0;
         for part in streams.flat_map(|stream| &stream.queue).take(RESERVED_PARTS_MAX) {
             if let Outgoing::Data { data, .. } = part {
-                bytes += data.len() + frame::HEAD_BYTES * data.len().div_ceil(frame::PAYLOAD_MAX);
+                bytes += Output::buffered_bytes(data.len());
             }
         }
         if room > 0 {
             // The last frame may exceed the limit.
             self.output
+                .buffer
                 .reserve(bytes.min(room + frame::HEAD_BYTES + frame::PAYLOAD_MAX));
         }
     }
@@ -230,34 +231,34 @@ impl Connection {
         is_last: bool,
     ) {
         self.pings.on_response();
-        let start = self.output.len();
+        let start = self.output.buffer.len();
         let mut head = Head {
             payload_len: 0,
             kind: frame::HEADERS,
             flags: frame::END_HEADERS | if is_last { frame::END_STREAM } else { 0 },
             stream,
         };
-        head.write(&mut self.output);
-        self.encoder.encode(fields, &mut self.output);
+        head.write(&mut self.output.buffer);
+        self.encoder.encode(fields, &mut self.output.buffer);
 
         // The length is known only after encoding, so it is patched into the frame header.
-        let len = self.output.len() - start - frame::HEAD_BYTES;
+        let len = self.output.buffer.len() - start - frame::HEAD_BYTES;
         if len <= frame::PAYLOAD_MAX {
             let [_, a, b, c] = (len as u32).to_be_bytes();
-            self.output[start..start + 3].copy_from_slice(&[a, b, c]);
+            self.output.buffer[start..start + 3].copy_from_slice(&[a, b, c]);
             return;
         }
 
         // A larger block is written again, split into a HEADERS frame and CONTINUATION frames.
-        let block = self.output.split_off(start + frame::HEAD_BYTES);
-        self.output.truncate(start);
+        let block = self.output.buffer.split_off(start + frame::HEAD_BYTES);
+        self.output.buffer.truncate(start);
         head.flags &= !frame::END_HEADERS;
         let mut parts = block.chunks(frame::PAYLOAD_MAX).peekable();
         while let Some(part) = parts.next() {
             if parts.peek().is_none() {
                 head.flags |= frame::END_HEADERS;
             }
-            frame::write(&mut self.output, head.kind, head.flags, stream, part);
+            frame::write(&mut self.output.buffer, head.kind, head.flags, stream, part);
             (head.kind, head.flags) = (frame::CONTINUATION, 0);
         }
     }

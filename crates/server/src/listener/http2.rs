@@ -35,7 +35,7 @@ use http2::{Config, Connection, ErrorCode, Event};
 use hyper::service::Service;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::Sleep;
-use tokio_util::io::poll_read_buf;
+use tokio_util::io::{poll_read_buf, poll_write_buf};
 use tokio_util::task::AbortOnDropHandle;
 
 pub use self::calls::Calls;
@@ -262,7 +262,7 @@ where
             let had_shut_windows = self.http.has_shut_windows();
             let written = self.poll_write(cx)?;
             self.memory.set_unsent(if written.is_pending() {
-                self.http.output().len().max(1)
+                self.http.output().remaining().max(1)
             } else {
                 0
             });
@@ -298,19 +298,24 @@ where
             }
         }
         let output = self.http.output();
-        let is_full = output.len() >= bytes_max;
-        while !output.is_empty() {
-            match ready!(Pin::new(&mut self.io).poll_write(cx, output))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => output.advance(written),
+        let is_full = output.remaining() >= bytes_max;
+        while output.has_remaining() {
+            // Most outputs are one buffer, which needs no list of slices.
+            let written = if output.chunk().len() == output.remaining() {
+                let written = ready!(Pin::new(&mut self.io).poll_write(cx, output.chunk()))?;
+                output.advance(written);
+                written
+            } else {
+                ready!(poll_write_buf(Pin::new(&mut self.io), cx, output))?
+            };
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
         }
         if is_full {
             return Poll::Ready(Ok(Written::Part));
         }
-        if is_large(output) {
-            *output = BytesMut::new();
-        }
+        output.shrink(BUFFER_BYTES);
         Pin::new(&mut self.io).poll_flush(cx).map_ok(|()| Written::All)
     }
 
