@@ -53,11 +53,16 @@ pub(super) fn check_len(len: usize) -> Result<(), Status> {
 
 /// A message with its prefix.
 pub(crate) fn message(message: &impl prost::Message) -> Vec<u8> {
-    let len = message.encoded_len();
-    let mut encoded = Vec::with_capacity(PREFIX_BYTES + len);
-    write_prefix(len, &mut encoded);
-    message.encode_raw(&mut encoded);
+    let mut encoded = Vec::new();
+    append_message(message, &mut encoded);
     encoded
+}
+
+pub(super) fn append_message(message: &impl prost::Message, output: &mut Vec<u8>) {
+    let len = message.encoded_len();
+    output.reserve_exact(PREFIX_BYTES + len);
+    write_prefix(len, output);
+    message.encode_raw(output);
 }
 
 /// A response whose `placeholder` is replaced with these items by [`insert_body`].

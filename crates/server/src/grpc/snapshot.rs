@@ -23,7 +23,9 @@ use crate::method::Method;
 
 /// The size of a snapshot chunk in one message.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// The size of a read from the database. As much may wait for the socket.
+/// More than the prefix and the other fields of a message.
+const MESSAGE_OVERHEAD: usize = 64;
+/// The size of a read from the database. Two may wait for the socket.
 const READ_BYTES: usize = 256 * 1024;
 /// The checksums of the pages take this fraction of the database's size.
 const CHECKSUM_RATIO: u64 = 256;
@@ -71,17 +73,22 @@ fn transfer(
         "sending database snapshot to client"
     );
 
-    let send = |remaining_bytes: u64, blob: Bytes| {
-        let response = SnapshotResponse {
-            header: None,
-            remaining_bytes,
-            blob,
-            version: version.clone(),
-        };
+    // Each frame wakes two threads, which takes longer than a message's hash, so a frame has all messages of a read.
+    let send = |chunks: Vec<(u64, Bytes)>| {
+        let mut frame = Vec::with_capacity(READ_BYTES + chunks.len() * MESSAGE_OVERHEAD);
+        for (remaining_bytes, blob) in chunks {
+            let response = SnapshotResponse {
+                header: None,
+                remaining_bytes,
+                blob,
+                version: version.clone(),
+            };
+            encoded::append_message(&response, &mut frame);
+            call.sent();
+        }
         // The channel is unbounded: without this wait, the database would pile up in memory for a slow client.
-        tokio::runtime::Handle::current().block_on(flow.drain_to(READ_BYTES));
-        call.sent();
-        frames.send(Ok(flow.frame(encoded::message(&response)))).is_ok()
+        tokio::runtime::Handle::current().block_on(flow.drain_to(READ_BYTES + READ_BYTES / 2));
+        frames.send(Ok(flow.frame(frame))).is_ok()
     };
 
     match send_snapshot(snapshot.stream(READ_BYTES), total_bytes, send) {
@@ -103,29 +110,33 @@ fn transfer(
     }
 }
 
-/// Sends a snapshot in chunks, followed by its digest. Returns `false` if the client has disconnected.
+/// Sends a snapshot in chunks, followed by its digest. `send` gets the chunks of each read, with the bytes that remain
+/// after them. Returns `false` if the client has disconnected.
 fn send_snapshot<E: std::fmt::Display>(
-    chunks: impl Iterator<Item = Result<Bytes, E>>,
+    reads: impl Iterator<Item = Result<Bytes, E>>,
     total: u64,
-    send: impl Fn(u64, Bytes) -> bool,
+    send: impl Fn(Vec<(u64, Bytes)>) -> bool,
 ) -> Result<bool, String> {
     let mut digest = digest::Context::new(&SHA256);
     let mut sent = 0u64;
-    for chunk in chunks {
-        let mut chunk = chunk.map_err(|error| error.to_string())?;
-        while !chunk.is_empty() {
-            let part = chunk.split_to(chunk.len().min(CHUNK_BYTES));
-            digest.update(&part);
-            sent += part.len() as u64;
-            if !send(total.saturating_sub(sent), part) {
-                return Ok(false);
-            }
+    for read in reads {
+        let mut read = read.map_err(|error| error.to_string())?;
+        digest.update(&read);
+
+        let mut chunks = Vec::new();
+        while !read.is_empty() {
+            let chunk = read.split_to(read.len().min(CHUNK_BYTES));
+            sent += chunk.len() as u64;
+            chunks.push((total.saturating_sub(sent), chunk));
+        }
+        if !send(chunks) {
+            return Ok(false);
         }
     }
     if sent != total {
         return Err(format!("unexpected end of the snapshot after {sent} of {total} bytes"));
     }
-    Ok(send(0, Bytes::copy_from_slice(digest.finish().as_ref())))
+    Ok(send(vec![(0, Bytes::copy_from_slice(digest.finish().as_ref()))]))
 }
 
 #[cfg(test)]
@@ -141,8 +152,8 @@ mod tests {
             .chunks(70_000)
             .map(|chunk| Ok::<_, String>(Bytes::copy_from_slice(chunk)));
         let sent = RefCell::new(Vec::new());
-        let send = |remaining, blob| {
-            sent.borrow_mut().push((remaining, blob));
+        let send = |chunks: Vec<(u64, Bytes)>| {
+            sent.borrow_mut().extend(chunks);
             true
         };
         assert_eq!(send_snapshot(chunks, 100_000, send), Ok(true));
@@ -158,7 +169,7 @@ mod tests {
         assert_eq!(sent[sent.len() - 2].0, 0);
         let short = [Ok::<_, String>(Bytes::from_static(b"ab"))];
         assert!(
-            send_snapshot(short.into_iter(), 3, |_, _| true)
+            send_snapshot(short.into_iter(), 3, |_| true)
                 .unwrap_err()
                 .contains("2 of 3")
         );
