@@ -7,6 +7,8 @@
 //! Invariants of a parsed [`Page`]: all elements are within `data`, and keys are non-empty and strictly ascending. The
 //! accessors therefore cannot go out of bounds.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 
 use crate::error::Error;
@@ -139,7 +141,7 @@ impl Page {
                 return Err(Error::corrupt(self.id, format!("element {index} has an empty key")));
             }
             let key = &self.data[start..start + key_len];
-            if key <= previous {
+            if compare(key, previous).is_le() {
                 return Err(Error::corrupt(
                     self.id,
                     format!("the key of element {index} is out of order"),
@@ -248,10 +250,10 @@ impl Page {
         let (mut low, mut high) = (0, self.count());
         while low < high {
             let middle = (low + high) / 2;
-            match self.key(middle).cmp(key) {
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Equal => return (middle, true),
-                std::cmp::Ordering::Greater => high = middle,
+            match compare(self.key(middle), key) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return (middle, true),
+                Ordering::Greater => high = middle,
             }
         }
         (low, false)
@@ -262,6 +264,37 @@ impl Page {
         match self.search(key) {
             (index, true) => index,
             (index, false) => index.saturating_sub(1),
+        }
+    }
+}
+
+/// Compares keys as bytes. Most keys are revisions that differ in their first eight bytes, which needs no call of
+/// `memcmp`.
+fn compare(left: &[u8], right: &[u8]) -> Ordering {
+    match (left.first_chunk(), right.first_chunk()) {
+        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b)),
+        _ => left.cmp(right),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_compare_as_bytes() {
+        let mut keys = vec![Vec::new()];
+        for len in [1, 7, 8, 9, 17] {
+            for (position, byte) in (0..len).flat_map(|position| [0, 2, 0xff].map(|byte| (position, byte))) {
+                let mut key = vec![1; len];
+                key[position] = byte;
+                keys.push(key);
+            }
+        }
+        for left in &keys {
+            for right in &keys {
+                assert_eq!(compare(left, right), left.cmp(right), "{left:?} and {right:?}");
+            }
         }
     }
 }

@@ -20,9 +20,11 @@ use crate::memory::Flow;
 
 /// Every response has reserved enough for batches of this size.
 const BATCH_BYTES_MIN: usize = 64 << 10;
-/// Larger batches do not make large values faster.
-const FRAME_BYTES_MAX: usize = 256 << 10;
+/// Records that share pages are read in file order, so a large batch reads each page less often.
 const BATCH_BYTES_MAX: usize = 64 << 20;
+/// For other records, a batch only has to outweigh its two switches of threads.
+const OWN_PAGE_BATCH_BYTES_MAX: usize = 1 << 20;
+const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The frames that may wait for the socket before the next one.
 const FRAMES_AHEAD: usize = 2;
 /// The request timeout of Kubernetes.
@@ -72,7 +74,7 @@ pub(super) async fn send(member: &Member, flow: &Flow, parts: Vec<Part>, send: i
 fn batch_bytes(flow: &Flow, parts: &[Part]) -> usize {
     let useful = parts.iter().map(|part| match part {
         Part::Records { records, .. } if records.share_pages() => records.encoded_len().min(BATCH_BYTES_MAX),
-        Part::Records { .. } => FRAME_BYTES_MAX,
+        Part::Records { records, .. } => records.encoded_len().min(OWN_PAGE_BATCH_BYTES_MAX),
         Part::Encoded(_) => 0,
     });
 
