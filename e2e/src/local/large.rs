@@ -1,9 +1,11 @@
 //! The operator's procedures on a large database, with the default quota and timeouts.
 //!
-//! Invariant: times are printed, never asserted. Asserted is that every procedure completes, and that all data is there afterwards.
+//! Invariant: times are printed, never asserted. Asserted is that every procedure completes, that no write fails meanwhile, and that all
+//! data is there afterwards.
 
 use crate::bench::kubernetes::load::Values;
 use crate::bench::size::{VALUE_BYTES, fill, key};
+use crate::harness::load::{Load, Target};
 use crate::harness::local::{self, LocalCluster};
 use crate::harness::process::{Programs, peak_memory_mib, rss_mib, run};
 use crate::harness::report::Report;
@@ -27,6 +29,9 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 /// A value takes three pages.
 const STORED_BYTES: usize = 12 * 1024;
 const SAMPLES: usize = 1000;
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+/// The default request timeout of etcdctl.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Large<'a> {
     programs: &'a Programs,
@@ -34,6 +39,8 @@ struct Large<'a> {
     spec: String,
     members: usize,
     keys: usize,
+    /// The number of loads so far. Each has keys of its own.
+    loads: usize,
 }
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
@@ -49,12 +56,20 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         spec,
         members: options.members,
         keys: (options.gib << 30) / STORED_BYTES,
+        loads: 0,
     };
     let passed = report.check("fill", timed(large.fill()).await)
         && report.check("corruption check", timed(large.compare_hashes()).await)
-        && report.check("backup", timed(large.back_up()).await)
-        && (options.members == 1 || report.check("replacement", timed(large.replace_member()).await))
-        && report.check("defragmentation", timed(large.defragment()).await)
+        && report.check("backup", timed(large.under_load(Large::back_up)).await)
+        && (options.members == 1
+            || report.check(
+                "replacement",
+                timed(large.under_load(async |large| large.replace_member().await)).await,
+            ))
+        && report.check(
+            "defragmentation",
+            timed(large.under_load(async |large| large.defragment().await)).await,
+        )
         && report.check("restore", timed(large.restore()).await);
     if !passed {
         println!("{}", large.local.log_tail());
@@ -69,6 +84,30 @@ async fn timed(step: impl Future<Output = anyhow::Result<String>>) -> anyhow::Re
 }
 
 impl Large<'_> {
+    /// Runs a procedure while a client writes. Like those of the other suites, it retries a write once at another member.
+    async fn under_load(
+        &mut self,
+        procedure: impl AsyncFnOnce(&mut Self) -> anyhow::Result<String>,
+    ) -> anyhow::Result<String> {
+        self.loads += 1;
+        let (target, prefix) = (
+            Target::ClientEnv(self.local.client_env()),
+            format!("load/{}/", self.loads),
+        );
+        let load = Load::start(target, &prefix, WRITE_INTERVAL, WRITE_TIMEOUT)?;
+        load.wait_for_write(TIMEOUT).await?;
+        let result = procedure(self).await?;
+
+        load.check_no_failures()?;
+        let (writes, p99) = (load.acked(), load.p99());
+        let summary = load.stop().await;
+        summary.check_latest_values(&self.local.access()?).await?;
+        Ok(format!(
+            "{result}; {writes} writes, {} retried, p99 {p99:.0?}, longest gap {:.1?}",
+            summary.retried, summary.longest_gap
+        ))
+    }
+
     async fn clients(&self) -> anyhow::Result<Vec<Client>> {
         let (access, mut clients) = (self.local.access()?, Vec::new());
         for endpoint in &access.endpoints {
