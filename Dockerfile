@@ -1,6 +1,7 @@
-# Two images without a shell, a package manager or a C library (docs/decisions/0008).
+# Three images without a shell, a package manager or a C library (docs/decisions/0008).
 #   docker build -t quorate .                                   the operator
 #   docker build -t quorate-server --target quorate-server .    a member; reuses the builder stage of the first command
+#   docker build -t etcd:TAG --target etcd .                    the same server in place of etcd's image; images/etcd-tag.sh prints TAG
 # `make images` compiles with the cargo of this machine instead, or takes prebuilt binaries (images/build.sh).
 
 # Needs Rust, a C compiler with static glibc, binutils, bash, sed, awk, find, and the public CA certificates.
@@ -35,6 +36,21 @@ USER 65532:65532
 WORKDIR /var/lib/etcd
 EXPOSE 2379 2380 2381
 ENTRYPOINT ["/usr/local/bin/quorate-server"]
+
+# The server for those who run etcd's own image (docs/drop-in.md). Like that image, it runs as root, because kubeadm's keys and existing
+# data directories belong to root, and it has no entrypoint, so that a command can start with the name of any of the three programs.
+FROM scratch AS etcd
+ARG PROFILE=dist
+LABEL org.opencontainers.image.title=etcd \
+      org.opencontainers.image.description="Quorate's etcd-compatible server, in the layout of etcd's image" \
+      org.opencontainers.image.licenses=Apache-2.0 \
+      dev.quorate.profile=${PROFILE}
+COPY --from=files /files/etcd/ /
+ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+USER 0
+WORKDIR /var/lib/etcd
+EXPOSE 2379 2380
+CMD ["/usr/local/bin/etcd"]
 
 # The operator.
 FROM scratch AS quorate

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds both images from a fresh clone with the Dockerfile's builder stage, and runs them. The base image is assembled from the Rust
+# Builds the images from a fresh clone with the Dockerfile's builder stage, and runs them. The base image is assembled from the Rust
 # toolchain and the Debian packages of this machine, so no registry is needed. Needs root and buildah.
 #   e2e/dockerfile.sh [BUILDAH-FLAG...]     PROFILE selects the cargo profile (default: dev)
 set -euo pipefail
@@ -30,7 +30,7 @@ buildah commit --quiet --rm "$base" localhost/toolchain > /dev/null
 git clone --quiet . "$work/clone"
 cargo fetch --quiet --locked --target "$(rustc --print host-tuple)"
 mkdir "$work/target"
-for image in quorate quorate-server; do
+for image in quorate quorate-server etcd; do
   # The operator is the default target.
   target=()
   [ "$image" = quorate ] || target=(--target "$image")
@@ -40,4 +40,4 @@ for image in quorate quorate-server; do
   diff <(sed -n "s#^$image: ##p" images/contents.txt | sort) <(images/list-files.sh "$work/$image.tar")
   buildah run "$(buildah from "localhost/$image")" "/usr/local/bin/$image" --version
 done
-echo "dockerfile: 2 passed, 0 failed"
+echo "dockerfile: 3 passed, 0 failed"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the whole file system of each image to DIR/quorate and DIR/quorate-server. The Dockerfile and images/build.sh call it.
+# Writes the whole file system of each image to DIR/quorate, DIR/quorate-server and DIR/etcd. The Dockerfile and images/build.sh call it.
 #   images/assemble.sh DIR
 # images/build.sh describes the variables PROFILE, BINARIES, NOTICES and CA_BUNDLE.
 set -euo pipefail
@@ -45,7 +45,7 @@ if [ -z "${NOTICES:-}" ] && [ ! -f "$notices" ]; then
   release/notices.sh > "$notices"
 fi
 
-rm -rf "$context"/{quorate,quorate-server}
+rm -rf "$context"/{quorate,quorate-server,etcd}
 for image in quorate quorate-server; do
   mkdir -p "$context/$image"/{etc,licenses,usr/local/bin}
   install -m 0644 LICENSE "$context/$image/licenses/"
@@ -62,3 +62,11 @@ for name in etcd etcdctl etcdutl; do ln -s quorate-server "$context/quorate-serv
 mkdir -p "$context/quorate-server/var/lib/etcd" "$context/quorate/etc/ssl/certs"
 chmod 0777 "$context/quorate-server/var/lib/etcd"
 cat "${certificates[@]}" > "$context/quorate/etc/ssl/certs/ca-certificates.crt"
+
+# etcd's image also has the public CAs, /tmp and /var/etcd.
+cp -a "$context/quorate-server" "$context/etcd"
+cp -a "$context/quorate/etc/ssl" "$context/etcd/etc/"
+install -d -m 0755 "$context/etcd"/var/{etcd,lib/etcd}
+install -d -m 1777 "$context/etcd/tmp"
+echo 'root:x:0:0:root:/:/nonexistent' >> "$context/etcd/etc/passwd"
+echo 'root:x:0:' >> "$context/etcd/etc/group"

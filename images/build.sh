@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds both images from static binaries: DIR/quorate.tar is localhost/quorate:dev, DIR/quorate-server.tar localhost/quorate-server:dev.
+# Builds the images from static binaries: DIR/quorate.tar is localhost/quorate:dev, DIR/quorate-server.tar localhost/quorate-server:dev,
+# and DIR/etcd.tar is localhost/etcd with the tag that images/etcd-tag.sh prints.
 #   images/build.sh [DIR]     default: target/images
 # Environment:
 #   PROFILE     cargo profile (default: dist; mixed builds sooner; dev is unoptimised). It becomes the label
@@ -42,8 +43,9 @@ labels=(--build-arg "PROFILE=${PROFILE:-dist}" --label "$oci.version=$tag")
 if revision=$(git rev-parse HEAD 2> /dev/null); then labels+=(--label "$oci.revision=$revision"); fi
 [ -z "${REPOSITORY_URL:-}" ] || labels+=(--label "$oci.source=$REPOSITORY_URL")
 
-for image in quorate quorate-server; do
+for image in quorate quorate-server etcd; do
   name=${IMAGE_PATH:-localhost}/$image:$tag
+  [ "$image" != etcd ] || name=${name%:*}:$(images/etcd-tag.sh "$tag")
   rm -f "$out/$image.tar"
   platform=$(platform_of "$image")
   options=(-q --platform "$platform" --build-arg FILES_FROM=prebuilt --target "$image" "${labels[@]}"
@@ -63,6 +65,6 @@ for image in quorate quorate-server; do
     exit 1
   fi
   echo "$name ($platform): $(stat -c %s "$out/$image.tar" | numfmt --to=iec-i --suffix=B) in $out/$image.tar," \
-    "the program $(stat -c %s "$context/$image/usr/local/bin/$image" | numfmt --to=iec-i --suffix=B), $(echo "$held" | wc -l) files"
+    "the program $(stat -L -c %s "$context/$image/usr/local/bin/$image" | numfmt --to=iec-i --suffix=B), $(echo "$held" | wc -l) files"
 done
 [ "${PROFILE:-}" != dev ] || echo "These images are unoptimised. For production and benchmarks, run: make images"

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Builds everything that a release consists of into DIR, for the architecture of this machine:
 #   quorate-VERSION-linux-ARCH.tar.gz   static binaries and their licences. It has no links, which krew would reject
-#   quorate-image.tar, quorate-server-image.tar   both images, for `docker load`, `kind load image-archive` or `k3d image import`
+#   quorate-image.tar, quorate-server-image.tar   the operator's images, for `docker load`, `kind load image-archive` or `k3d image import`
+#   etcd-image.tar                      the server in place of etcd's image
 #   quorate-VERSION.tgz                 the Helm chart
 #   etcd-VERSION.tgz                    the Helm chart for one cluster, which contains the other
 #   install.yaml                        the same without Helm: kubectl apply --server-side -f install.yaml
@@ -29,12 +30,12 @@ trap 'rm -rf "$stage"' EXIT
 
 echo "1 of 4: binaries and images"
 IMAGE_PATH=$registry TAG=$version images/build.sh "$stage/images"
-for image in quorate quorate-server; do mv "$stage/images/$image.tar" "$out/$image-image.tar"; done
+for image in quorate quorate-server etcd; do mv "$stage/images/$image.tar" "$out/$image-image.tar"; done
 
 echo "2 of 4: archive"
 name=quorate-$version-linux-$architecture
 mkdir "$stage/$name"
-install -m 0755 "$stage"/images/context/*/usr/local/bin/quorate* "$stage/$name/"
+install -m 0755 "$stage"/images/context/quorate*/usr/local/bin/quorate* "$stage/$name/"
 install -m 0644 "$stage"/images/context/quorate/licenses/* README.md config/samples/quick-start.yaml "$stage/$name/"
 tar -C "$stage" --owner=0 --group=0 --sort=name --mtime=@0 -czf "$out/$name.tar.gz" "$name"
 

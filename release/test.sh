@@ -5,7 +5,7 @@
 # Parts (default: all):
 #   demo           runs the demo from the archive
 #   plugin         installs the archive with krew, and starts the plugin
-#   images         starts both images, and checks their licences
+#   images         starts the images, and checks their licences
 #   helm4, helm3   runs the main job on Kubernetes, with the packaged chart, the images and the archive's plugin
 # Environment:
 #   TOOLS   directory for e2e/tools/build.sh (default: target/e2e-tools)
@@ -45,7 +45,7 @@ test_plugin() {
 }
 
 test_images() {
-  local image container contents
+  local image container contents tag
   for image in quorate quorate-server; do
     container=$(buildah from --quiet "docker-archive:files/$image-image.tar")
     buildah run --isolation chroot "$container" "/usr/local/bin/$image" --version | grep -F "$version"
@@ -55,6 +55,14 @@ test_images() {
     cmp "archive/$image" "$contents/usr/local/bin/$image"
     check_licences "$contents/licenses"
   done
+
+  container=$(buildah from --quiet docker-archive:files/etcd-image.tar)
+  tag=$(tar -xOf files/etcd-image.tar manifest.json | jq -r '.[0].RepoTags[0] | sub(".*:"; "")')
+  [ "$tag" = "$("$root/images/etcd-tag.sh" "$version")" ] || fail "the etcd image has the tag $tag"
+  buildah run --isolation chroot "$container" etcd --version | grep -Fx "etcd Version: ${tag%%-*}"
+  contents=$(buildah mount "$container")
+  cmp archive/quorate-server "$contents/usr/local/bin/etcd"
+  check_licences "$contents/licenses"
 }
 
 test_helm3() { main_job helm helm; }

@@ -73,7 +73,7 @@ jobs:
       run: |
         mv ARM64/quorate-*-linux-arm64.tar.gz darwin-*/*.tar.gz X64/
         mv ARM64/sbom.cdx.json X64/sbom-arm64.cdx.json
-        for image in quorate quorate-server; do mv "ARM64/$image-image.tar" "X64/$image-image-arm64.tar"; done
+        for image in quorate quorate-server etcd; do mv "ARM64/$image-image.tar" "X64/$image-image-arm64.tar"; done
         release/index.sh X64 "$(sed -n 's/^  version: v//p' X64/quorate.krew.yaml)"
       env:
         BASE_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
@@ -95,8 +95,8 @@ jobs:
       run: |
         version=${GITHUB_REF_NAME#v}
         docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
-        for image in quorate quorate-server; do
-          name=$REGISTRY/$image:$version
+        for image in quorate quorate-server etcd; do
+          name=$(tar -xOf "$image-image.tar" manifest.json | jq -er '.[0].RepoTags[0]')
           for arch in -amd64 -arm64; do
             docker load -i "$image-image${arch#-amd64}.tar"
             docker tag "$name" "$name$arch"
