@@ -65,6 +65,6 @@ for image in quorate quorate-server etcd; do
     exit 1
   fi
   echo "$name ($platform): $(stat -c %s "$out/$image.tar" | numfmt --to=iec-i --suffix=B) in $out/$image.tar," \
-    "the program $(stat -L -c %s "$context/$image/usr/local/bin/$image" | numfmt --to=iec-i --suffix=B), $(echo "$held" | wc -l) files"
+    "the program $(stat -c %s "$context/$image/usr/local/bin/$image" | numfmt --to=iec-i --suffix=B), $(echo "$held" | wc -l) files"
 done
 [ "${PROFILE:-}" != dev ] || echo "These images are unoptimised. For production and benchmarks, run: make images"
