@@ -103,7 +103,9 @@ fn aimed_fault(script: &Script) -> Fault {
     let mut matching = (0..effects.len()).filter(|index| words.split(' ').all(|word| effects[*index].contains(word)));
     let index = matching.nth(ordinal.parse::<usize>().expect("an ordinal") - 1);
     let index = index.unwrap_or_else(|| panic!("{}: no side effect is {target}: {effects:#?}", script.name));
-    format!("{kind} {}", index + 1).parse().expect("valid fault")
+    // The caches stop at that side effect.
+    let lag = if kind == "stale" { " 0" } else { "" };
+    format!("{kind} {}{lag}", index + 1).parse().expect("valid fault")
 }
 
 #[test]

@@ -173,7 +173,7 @@ pub trait BackupRuntime: Send + Sync {
     /// Changes whenever the Secret with the encryption key does, and reveals nothing of it. Empty without encryption.
     fn key_version(&self, object: &EtcdBackup) -> impl Future<Output = Result<String, Error>> + Send;
 
-    /// Creates a backup of a policy, unless it exists.
+    /// Creates a backup of a policy, unless it exists, or was requested without knowing all of the policy's backups.
     fn create(&self, policy: &EtcdBackup, request: &Request) -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Creates `successor` unless it exists, and then prunes `outdated` unless it has changed since it was read.

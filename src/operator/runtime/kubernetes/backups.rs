@@ -41,11 +41,11 @@ use crate::operator::runtime::kubernetes::objects::pods::creation_time;
 use crate::operator::runtime::kubernetes::publish::events::Recorder;
 use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::Timestamp;
-use crate::planner::backup::Request;
+use crate::planner::backup::{Request, child_name};
 use crate::system::clock::{self, Instant};
 use crate::system::environment::Environment;
 use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource, ResourceExt};
 use parking_lot::Mutex;
 use pod::Origin;
@@ -381,6 +381,16 @@ impl BackupRuntime for KubernetesBackups<'_> {
     }
 
     async fn create(&self, policy: &EtcdBackup, request: &Request) -> Result<(), Error> {
+        // The backup of a tick has a fixed name. Any other is named after the current second, so a stale cache would
+        // add one in every reconciliation. The event that updates the cache starts the next one.
+        if request.name != child_name(&request.policy, request.scheduled) {
+            let selector = format!("{}={}", convert::SCHEDULED_BY_LABEL, self.name);
+            let children = self.api.list_metadata(&ListParams::default().labels(&selector)).await?;
+            let is_cached = |child| self.context.backups.get(&Key::of(child)).is_some();
+            if !children.items.iter().all(is_cached) {
+                return Ok(());
+            }
+        }
         Ok(create(&self.api, self.context.events, policy, request, false).await?)
     }
 
