@@ -21,12 +21,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents simulate-obstacles simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 \
-  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days clients ageing conformance robustness
+  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-kubeadm e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days clients ageing conformance robustness
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-obstacles simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo quick test lint \
-  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store life life-kube life-model soak overload chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness
+  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store e2e-kubeadm life life-kube life-model soak overload chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness
 
 EVERYDAY = demo|quick|test|lint|quick-images|images|ci
 TARGETS_HELP = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed 's/^/  /; s/:[^\#]*\#\# /\t/' | expand -t 24
@@ -75,7 +75,7 @@ explore: ## build all programs and simulators into target/explore: optimised, wi
 quick-images: ## build unoptimised images for the tutorial into target/quick-images, from the build of the demo
 	PROFILE=dev images/build.sh target/quick-images
 
-images: ## build both images, fully optimised, as localhost/quorate:dev and localhost/quorate-server:dev
+images: ## build the images, fully optimised: localhost/quorate, localhost/quorate-server and localhost/etcd
 	images/build.sh target/images
 
 site: ## build the manual, with search, into target/site/book (needs mdbook)
@@ -135,11 +135,12 @@ powercuts: release ## cut the power of a disk under load (COUNT=2000; needs root
 	$(E2E) power-cuts --cuts $(COUNT)
 
 e2e-local: release tools ## run the functional suites that need only local processes
-	e2e/tools/build.sh $(TOOLS) previous kube
+	e2e/tools/build.sh $(TOOLS) previous later kube
 	$(E2E) etcdctl
 	$(E2E) exchange
 	$(E2E) mixed
 	$(E2E) engines
+	$(E2E) later-versions
 	$(E2E) external
 	$(E2E) adoption
 	$(E2E) doctor
@@ -207,7 +208,7 @@ e2e-arm64: release ## run arm64 members and backups under qemu, beside amd64 one
 	e2e/tools/arm64.sh $(TOOLS)
 	$(E2E) arm64 target/arm64/aarch64-unknown-linux-gnu/debug
 
-e2e-dockerfile: ## build both images from a fresh clone with the Dockerfile's builder stage (needs root and buildah)
+e2e-dockerfile: ## build the images from a fresh clone with the Dockerfile's builder stage (needs root and buildah)
 	e2e/dockerfile.sh
 
 e2e-install: package ## install the binary outside the checkout, from the packages and from a git URL, and run its demo
@@ -219,6 +220,11 @@ e2e-gitops: kube-tools test-images ## let Argo CD, Flux and cert-manager manage 
 
 e2e-kubernetes-store: release kube-tools ## run a Kubernetes that stores its state in three of our members (needs root; NODES=0: without kubelets)
 	$(KUBE) kubernetes-store $(if $(NODES),--nodes $(NODES))
+
+e2e-kubeadm: test-images ## follow docs/drop-in.md: switch a kubeadm control plane to our server, operate it, and go back (needs root)
+	e2e/tools/packages.sh haproxy:haproxy pgrep:procps
+	e2e/tools/build.sh $(TOOLS) previous stacked helm s3
+	$(KUBE) kubeadm --images target/test-images
 
 life: release ## take clusters through random losses, rollbacks and drills, and compare their data with a record (LIVES=40, SEED=)
 	$(E2E) life --seed $(FIRST_SEED) --seeds $(or $(LIVES),40) --parallel 4

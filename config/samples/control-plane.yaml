@@ -1,4 +1,5 @@
-# The etcd of a kubeadm control plane: maintenance at night, and a verified backup every hour. Its static pods stay as they are.
+# The etcd of a kubeadm control plane: maintenance at night, a verified backup every hour, and every write in between.
+# Its static pods stay as they are.
 # docs/external.md shows how to create the Secret.
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
@@ -28,6 +29,7 @@ spec:
   schedule: "0 * * * *"
   immediate: true
   verify: Restore
+  continuous: {}
   destination:
     s3:
       bucket: etcd-backups

@@ -12,6 +12,9 @@
 #   cluster.sh volumes COUNT     add COUNT volumes of the StorageClass `zonal` to each zone; all its nodes can use them
 #   cluster.sh apiserver N HOSTS FLAGS...  run the Nth API server in the foreground, in the caller's network, with FLAGS for its
 #                                etcd and the file HOSTS as /etc/hosts
+#   cluster.sh machines COUNT    instead of `up`: start machines for kubeadm, without Kubernetes. machines.sh describes them
+#   cluster.sh on N CMD...       run CMD on machine N
+#   cluster.sh halt N | boot N   kill all processes of machine N, and start it again
 # Environment:
 #   STATE            directory of all state (/tmp/quorate-kube)
 #   BIN              directory of the programs, built by e2e/tools/build.sh DIR etcd kube in DIR/bin
@@ -120,13 +123,7 @@ image() { # name tag dockerfile: built from the files in $d
   buildah bud --isolation chroot -q -t "localhost/$1:$2" -f "$d/Dockerfile" "$d" > /dev/null
   buildah push -q "localhost/$1:$2" "docker-archive:img/$1-$2.tar:localhost/$1:$2"
 }
-images() {
-  # Rebuild them if this script or the programs are newer.
-  [ img/done -nt "$here/cluster.sh" ] && [ img/done -nt "$BIN" ] && return
-  rm -rf img
-  mkdir img
-  local d
-  d=$(mktemp -d)
+pause_image() { # in $d
   cat > "$d/pause.c" <<'C'
 #include <signal.h>
 #include <stdlib.h>
@@ -134,11 +131,25 @@ images() {
 #include <unistd.h>
 static void end(int s) { (void)s; exit(0); }
 static void reap(int s) { (void)s; while (waitpid(-1, 0, WNOHANG) > 0); }
-int main(void) { signal(SIGTERM, end); signal(SIGINT, end); signal(SIGCHLD, reap); for (;;) pause(); }
+int main(int argc, char **argv) {
+  (void)argv;
+  if (argc > 1) return 0; /* kubeadm's health check runs `pause -v` as a Job. */
+  signal(SIGTERM, end); signal(SIGINT, end); signal(SIGCHLD, reap);
+  for (;;) pause();
+}
 C
   gcc -static -Os -o "$d/pause" "$d/pause.c"
-  cp "$(command -v busybox)" "$BIN"/{coredns,local-path-provisioner,etcd,etcdctl,etcdutl} "$d/"
   image pause 1 $'FROM scratch\nCOPY pause /pause\nENTRYPOINT ["/pause"]'
+}
+images() {
+  # Rebuild them if this script or the programs are newer.
+  [ img/done -nt "$here/cluster.sh" ] && [ img/done -nt "$BIN" ] && return
+  rm -rf img
+  mkdir img
+  local d
+  d=$(mktemp -d)
+  pause_image
+  cp "$(command -v busybox)" "$BIN"/{coredns,local-path-provisioner,etcd,etcdctl,etcdutl} "$d/"
   image busybox 1 $'FROM scratch\nCOPY busybox /bin/busybox\nRUN ["/bin/busybox","--install","-s","/bin"]\nCMD ["/bin/sh"]'
   image coredns 1 $'FROM scratch\nCOPY coredns /coredns\nENTRYPOINT ["/coredns"]'
   image local-path 1 $'FROM scratch\nCOPY local-path-provisioner /local-path-provisioner\nENTRYPOINT ["/local-path-provisioner"]'
@@ -164,7 +175,7 @@ C
 
 # --- nodes ----------------------------------------------------------------------------------------------------------------
 
-make_node() { # N: network, cgroups and configuration of a node
+make_host() { # N: network, cgroups and container runtime of a node
   local n=$1 dir=$STATE/n$1 name=n$1 group
   mkdir -p "$dir"/{cni,containerd,state,kubelet,ipam,logs}
   ip netns add "$PREFIX-$name"
@@ -195,8 +206,6 @@ make_node() { # N: network, cgroups and configuration of a node
     done
     mkdir -p "/sys/fs/cgroup/$PREFIX-$name"
   fi
-  certificate "kubelet-$name" "/O=system:nodes/CN=system:node:$name" "subjectAltName=DNS:$name,IP:${HOSTS}1$n"
-  kubeconfig "$dir/kubelet.kubeconfig" "kubelet-$name"
   cat > "$dir/cni/10.conflist" <<J
 {"cniVersion": "0.4.0", "name": "pods", "plugins": [
   {"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
@@ -226,6 +235,12 @@ T
   local layouts=(shared dedicated)
   ctr oci spec | jq --arg variable "ETCD_THREAD_LAYOUT=${layouts[${name#n} % 2]}" \
     'del(.process.rlimits) | .process.env = [$variable]' > "$dir/container.json"
+}
+make_node() { # N: a host with the configuration of its kubelet and kube-proxy
+  local n=$1 dir=$STATE/n$1 name=n$1
+  make_host "$n"
+  certificate "kubelet-$name" "/O=system:nodes/CN=system:node:$name" "subjectAltName=DNS:$name,IP:${HOSTS}1$n"
+  kubeconfig "$dir/kubelet.kubeconfig" "kubelet-$name"
   cat > "$dir/kubelet.yaml" <<Y
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -440,8 +455,10 @@ Y
 }
 down() {
   local n name mounted pid
-  for n in $(nodes); do kill_node "$n" 2> /dev/null || true; done
-  for name in limited-volumes scheduler controller-manager $(cd pid 2> /dev/null && ls -d apiserver* 2> /dev/null) etcd; do stop "$name"; done
+  for n in $(nodes); do
+    if [ -d "n$n/disk" ]; then halt "$n"; else kill_node "$n" 2> /dev/null || true; fi
+  done
+  for name in balancer limited-volumes scheduler controller-manager $(cd pid 2> /dev/null && ls -d apiserver* 2> /dev/null) etcd; do stop "$name"; done
   for mounted in $(awk -v state="$STATE/" 'index($2, state) == 1 {print $2}' /proc/mounts | tac); do
     umount "$mounted" 2> /dev/null || umount -l "$mounted" || true
   done
@@ -453,6 +470,9 @@ down() {
   for name in $(ip netns list | awk -v p="^$PREFIX-" '$1 ~ p {print $1}'); do ip netns del "$name"; done
   rm -rf "$STATE"/{etcd,pid,pki,volumes,settings,admin.kubeconfig} "$STATE"/n[0-9]* "$STATE"/img/loaded-*
 }
+
+# shellcheck source=e2e/kube/machines.sh
+. "$here/machines.sh"
 
 command=${1:-}
 [ $# -eq 0 ] || shift
@@ -474,6 +494,10 @@ case $command in
   join) netns "n${1:?a node}" ip link set eth0 up; netns "n$1" ip route replace default via "$API" ;;
   kill) kill_node "${1:?a node}" ;;
   start) start_node "${1:?a node}" ;;
+  machines) machines "${1:?a number}" ;;
+  on) on "${1:?a machine}" "${@:2}" ;;
+  halt) halt "${1:?a machine}" ;;
+  boot) boot "${1:?a machine}" ;;
   denied) denied "${1:?drop or refuse}" ;;
   volumes) volumes "${1:?a number}" ;;
   apiserver)

@@ -8,6 +8,7 @@ pub mod engines;
 pub mod external;
 pub mod killed_recovery;
 pub mod large;
+pub mod later_versions;
 pub mod recovery;
 pub mod repair;
 pub mod rotation;

@@ -5,6 +5,7 @@
 mod bench;
 mod harness;
 mod kube;
+mod kubeadm;
 mod life;
 mod local;
 mod server;
@@ -51,6 +52,8 @@ enum Suite {
     },
     /// Members of a running cluster changed to upstream etcd, to its previous minor version, and back
     Engines,
+    /// Mixed clusters and engine changes with etcd's newest patch release and its next minor version
+    LaterVersions,
     /// Members killed and stalled under load: no acknowledged write is lost
     Chaos(server::chaos::Options),
     /// What the same clients notice on etcd and on our server when disks, CPUs and links are slow or fail. Needs root and strace
@@ -93,6 +96,8 @@ enum Suite {
     Kube(kube::Options),
     /// A real Kubernetes whose API servers store everything in three of our members. Needs root
     KubernetesStore(server::kubernetes_store::Options),
+    /// A control plane of the real kubeadm is switched to our server, operated, restored and switched back. Needs root
+    Kubeadm(kubeadm::Options),
     /// The load of Kubernetes and of upstream's benchmark on real etcd and ours, alternating
     Bench(bench::Options),
     /// Print the README's chart as SVG
@@ -164,6 +169,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Mixed => server::mixed::suite(&programs).await,
         Suite::Arm64 { binaries } => server::arm64::suite(&programs, &binaries).await,
         Suite::Engines => local::engines::suite(&programs).await,
+        Suite::LaterVersions => local::later_versions::suite(&programs).await,
         Suite::Chaos(options) => server::chaos::suite(&programs, &options).await,
         Suite::BadDays(options) => server::bad_days::suite(&programs, &options).await,
         Suite::Clients(options) => server::clients::suite(&programs, &options).await,
@@ -186,6 +192,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Bursts(options) => server::bursts::suite(&programs, &options).await,
         Suite::Mixes(options) => server::bursts::mixes::suite(&programs, &options).await,
         Suite::KubernetesStore(options) => server::kubernetes_store::suite(&programs, &options).await,
+        Suite::Kubeadm(options) => kubeadm::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,
         Suite::Chart { results } => bench::volumes::chart::print(&results),
         Suite::BenchPods(options) => bench::pods::suite(&programs, &options).await,

@@ -12,9 +12,12 @@
 #   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
 #   volume      the model of a cloud volume
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
+#   later       the servers of etcd's newest patch release and of its next minor version, as bin/etcd-3.7 and bin/etcd-3.8
 #   kube        Kubernetes with kubeadm, CoreDNS, local-path-provisioner and kube-router's NetworkPolicy controller.
 #               KUBERNETES selects the version: oldest (the default) or newest of those that Quorate supports, or one
 #               such as 1.34.3
+#   stacked     for `e2e kubeadm`: a Kubernetes whose kubeadm ships etcd 3.6 in bin/stacked, and an earlier patch release of
+#               its control plane in bin/stacked/previous
 #   newest      the newest supported API server, as bin/kube-apiserver-newest
 #   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
 #   stores      MinIO and SeaweedFS (needs micromamba, so it is not part of all)
@@ -38,9 +41,13 @@ QUICK='-gcflags=all=-l -dwarf=false'
 # The version of etcd is in etcd/go.mod.
 PREVIOUS=v3.6.8
 OLDEST=v3.5.37
+NEWEST_PATCH=v3.7.5
+NEXT=v3.8.0-alpha.0
 BENCHMARK=$PREVIOUS # the module of the benchmark tool has no installable 3.7 release
 KUBE_OLDEST=1.30.3
 KUBE_NEWEST=1.37.2
+STACKED=1.34.3
+STACKED_PREVIOUS=1.34.0
 case ${KUBERNETES:-oldest} in
   oldest) KUBE=$KUBE_OLDEST ;;
   newest) KUBE=$KUBE_NEWEST ;;
@@ -215,6 +222,16 @@ build_previous() {
   finished previous "$PREVIOUS $OLDEST"
 }
 
+build_later() {
+  up_to_date later "$NEWEST_PATCH $NEXT" && return
+  program etcd-3.7 go.etcd.io/etcd/server/v3 "go.etcd.io/etcd/server/v3@$NEWEST_PATCH"
+  # The server of a prerelease may require older versions of etcd's other modules, which would then determine its version.
+  program etcd-3.8 go.etcd.io/etcd/server/v3 "$(echo go.etcd.io/etcd/{server,api,pkg,client,client/pkg}/v3@$NEXT)"
+  # `quorate local` finds a prerelease only by its whole version.
+  ln -sf etcd-3.8 "$bin/etcd-$NEXT"
+  finished later "$NEWEST_PATCH $NEXT"
+}
+
 # Copies binaries from conda-forge packages. Fails if micromamba or a package is not available.
 from_conda() { # packages binary[:new-name]...
   local prefix=$dir/conda name
@@ -257,6 +274,17 @@ build_kube() {
   build_coredns
   program local-path-provisioner github.com/rancher/local-path-provisioner "$ADD_ON_MODULES" "$QUICK"
   finished add-ons "$COREDNS $LOCAL_PATH"
+}
+
+build_stacked() {
+  local plane=(kube-apiserver kube-controller-manager kube-scheduler kube-proxy) node=(kubelet kubectl kubeadm) bin=$bin/stacked
+  up_to_date stacked "$STACKED $STACKED_PREVIOUS" && return
+  mkdir -p "$bin/previous"
+  from_conda "kubernetes-server=$STACKED kubernetes-client=$STACKED" "${plane[@]}" "${node[@]}" ||
+    kubernetes_from_source "$STACKED" "$bin/" "${plane[@]}" "${node[@]}"
+  bin=$bin/previous
+  from_conda "kubernetes-server=$STACKED_PREVIOUS" "${plane[@]}" || kubernetes_from_source "$STACKED_PREVIOUS" "$bin/" "${plane[@]}"
+  finished stacked "$STACKED $STACKED_PREVIOUS"
 }
 
 build_policy_controller() {
@@ -359,7 +387,7 @@ build_deny() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd users go-client suite robustness benchmark volume previous kube newest helm helm4 krew s3 prom deny
+[ "$*" != all ] || set -- etcd users go-client suite robustness benchmark volume previous later kube stacked newest helm helm4 krew s3 prom deny
 for target in "$@"; do
   [ "$target" != kubeadm ] || target=kube
   declare -F "build_$target" > /dev/null ||

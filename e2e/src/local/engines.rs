@@ -34,7 +34,7 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
 }
 
 /// `None` is our server, the others are versions of etcd.
-async fn change_servers(programs: &Programs, servers: &[Option<&str>]) -> anyhow::Result<String> {
+pub async fn change_servers(programs: &Programs, servers: &[Option<&str>]) -> anyhow::Result<String> {
     let spec = |server: Option<&str>| {
         let engine = server.map_or(String::new(), |version| format!("\nengine: etcd\nversion: {version}"));
         format!("replicas: 3\nupdateStrategy: {{minReadySeconds: 1}}{engine}")

@@ -12,7 +12,7 @@ mod deployment;
 mod faults;
 mod requests;
 mod secrets;
-mod watch;
+pub mod watch;
 mod workload;
 
 use crate::harness::hanging_disk::HangingDisk;
