@@ -134,9 +134,11 @@ async fn doctor(plane: &Plane) -> anyhow::Result<String> {
         ensure!(verdict(check) == Some("pass"), "{check}: {report}");
     }
     let count = |name: &str| format!("{} {name}", report[name]);
+    let failed = findings.iter().filter(|finding| finding["verdict"] == "fail");
+    let failed = Vec::from_iter(failed.filter_map(|finding| finding["check"].as_str()));
     Ok(format!(
-        "doctor: {}",
-        ["passed", "warned", "failed", "unseen"].map(count).join(", ")
+        "doctor: {}; failed: {failed:?}",
+        ["passed", "warned", "unseen"].map(count).join(", ")
     ))
 }
 

@@ -57,7 +57,7 @@ pub async fn from_bucket(plane: &Plane, s3: &S3Server) -> anyhow::Result<String>
         std::fs::remove_file(machines.file(node, SNAPSHOT))?;
     }
     machines.all("boot").await?;
-    // A kubelet that is still starting its pods would start them after the guide has found that none runs.
+    // The guide's commands must also stop the pods of a kubelet that has not reached an API server since it started.
     let wait = "until pgrep -x kube-apiserver; do sleep 1; done";
     try_join_all(ALL.map(|node| machines.shell(node, wait))).await?;
 
