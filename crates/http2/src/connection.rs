@@ -146,11 +146,11 @@ impl Connection {
                 settings.extend_from_slice(&value.to_be_bytes());
             }
         }
-        frame::write(&mut output.buffer, frame::SETTINGS, 0, 0, &settings);
+        output.write_frame(frame::SETTINGS, 0, 0, &settings);
 
         // Settings do not affect the connection's window. Only a WINDOW_UPDATE can raise it from the default.
         let window = (CONNECTION_WINDOW - WINDOW_DEFAULT).to_be_bytes();
-        frame::write(&mut output.buffer, frame::WINDOW_UPDATE, 0, 0, &window);
+        output.write_frame(frame::WINDOW_UPDATE, 0, 0, &window);
 
         Connection {
             pings: PingLimit::new(config.ping_interval_min),
@@ -217,7 +217,7 @@ impl Connection {
         if self.shutdown == Shutdown::No {
             self.shutdown = Shutdown::Announced;
             self.write_goaway(STREAM_MAX, ErrorCode::NoError, "");
-            frame::write(&mut self.output.buffer, frame::PING, 0, 0, &SHUTDOWN_PING);
+            self.output.write_frame(frame::PING, 0, 0, &SHUTDOWN_PING);
         }
     }
 
@@ -228,7 +228,7 @@ impl Connection {
 
     /// Checks that the client is alive: any response counts.
     pub fn ping(&mut self) {
-        frame::write(&mut self.output.buffer, frame::PING, 0, 0, &[0; 8]);
+        self.output.write_frame(frame::PING, 0, 0, &[0; 8]);
     }
 
     /// When [`Connection::send_delayed_ack`] has to be called.
@@ -238,7 +238,7 @@ impl Connection {
 
     pub fn send_delayed_ack(&mut self) {
         if let Some((payload, _)) = self.delayed_ack.take() {
-            frame::write(&mut self.output.buffer, frame::PING, frame::ACK, 0, &payload);
+            self.output.write_frame(frame::PING, frame::ACK, 0, &payload);
         }
     }
 
@@ -249,20 +249,15 @@ impl Connection {
             reason.as_bytes(),
         ]
         .concat();
-        frame::write(&mut self.output.buffer, frame::GOAWAY, 0, 0, &payload);
+        self.output.write_frame(frame::GOAWAY, 0, 0, &payload);
     }
 
     /// Ends a stream that the client may still use.
     pub fn reset(&mut self, stream: u32, code: ErrorCode) {
         self.streams.remove(&stream);
         self.newest_reset = self.newest_reset.max(stream);
-        frame::write(
-            &mut self.output.buffer,
-            frame::RST_STREAM,
-            0,
-            stream,
-            &(code as u32).to_be_bytes(),
-        );
+        self.output
+            .write_frame(frame::RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
     }
 
     fn fail<T>(&mut self, error: ConnectionError) -> Result<T, ConnectionError> {

@@ -23,6 +23,11 @@ pub struct Output {
 }
 
 impl Output {
+    /// Appends a frame, and copies its payload.
+    pub(crate) fn write_frame(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+        frame::write(&mut self.buffer, kind, flags, stream, payload);
+    }
+
     /// Moves the first `len` bytes of `data` to a DATA frame.
     pub(crate) fn write_data(&mut self, flags: u8, stream: u32, data: &mut Bytes, len: usize) {
         let head = Head {

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::frame;
 use crate::hpack::Field;
+use crate::output::Output;
 
 /// RFC 9113, section 6.9.1.
 pub const WINDOW_MAX: i64 = (1 << 31) - 1;
@@ -57,7 +58,7 @@ impl Stream {
     }
 
     /// Returns received bytes to the client's window, once they make up half of its full size.
-    pub fn release(&mut self, id: u32, len: usize, full_window: u32, output: &mut BytesMut) {
+    pub fn release(&mut self, id: u32, len: usize, full_window: u32, output: &mut Output) {
         if !self.is_receiving {
             return;
         }
@@ -65,7 +66,7 @@ impl Stream {
         if self.released > full_window / 2 && !self.is_held {
             let released = std::mem::take(&mut self.released);
             self.receive_window += i64::from(released);
-            frame::write(output, frame::WINDOW_UPDATE, 0, id, &released.to_be_bytes());
+            output.write_frame(frame::WINDOW_UPDATE, 0, id, &released.to_be_bytes());
         }
     }
 

@@ -101,13 +101,8 @@ impl Connection {
         // Returning half a window at a time saves frames, and leaves the client room to send meanwhile.
         if self.released > CONNECTION_WINDOW / 2 {
             let released = std::mem::take(&mut self.released);
-            frame::write(
-                &mut self.output.buffer,
-                frame::WINDOW_UPDATE,
-                0,
-                0,
-                &released.to_be_bytes(),
-            );
+            self.output
+                .write_frame(frame::WINDOW_UPDATE, 0, 0, &released.to_be_bytes());
         }
 
         let is_last = head.has(frame::END_STREAM);
@@ -137,7 +132,7 @@ impl Connection {
         stream.received += data.len() as u64;
         // The caller never sees the padding, so it is released here.
         let padding = payload.len() - data.len();
-        stream.release(head.stream, padding, self.config.stream_window, &mut self.output.buffer);
+        stream.release(head.stream, padding, self.config.stream_window, &mut self.output);
         Ok((is_last || !data.is_empty()).then_some(Event::Data {
             stream: head.stream,
             data,
@@ -156,7 +151,7 @@ impl Connection {
     /// Returns received data to the stream's window.
     pub fn release(&mut self, stream: u32, len: usize) {
         if let Some(state) = self.streams.get_mut(&stream) {
-            state.release(stream, len, self.config.stream_window, &mut self.output.buffer);
+            state.release(stream, len, self.config.stream_window, &mut self.output);
         }
     }
 
@@ -313,7 +308,7 @@ impl Connection {
         for [a, b, value @ ..] in settings {
             self.on_setting(u16::from_be_bytes([*a, *b]), u32::from_be_bytes(*value))?;
         }
-        frame::write(&mut self.output.buffer, frame::SETTINGS, frame::ACK, 0, &[]);
+        self.output.write_frame(frame::SETTINGS, frame::ACK, 0, &[]);
         Ok(())
     }
 

@@ -179,7 +179,7 @@ impl Connection {
                 // The responses before this marker are sent, so the client may send `len` more bytes of requests.
                 Some(&mut Outgoing::Release(len)) => {
                     stream.queue.pop_front();
-                    stream.release(id, len, self.config.stream_window, &mut self.output.buffer);
+                    stream.release(id, len, self.config.stream_window, &mut self.output);
                 }
                 Some(Outgoing::Trailers(fields)) => {
                     let fields = std::mem::take(fields);
@@ -258,7 +258,7 @@ impl Connection {
             if parts.peek().is_none() {
                 head.flags |= frame::END_HEADERS;
             }
-            frame::write(&mut self.output.buffer, head.kind, head.flags, stream, part);
+            self.output.write_frame(head.kind, head.flags, stream, part);
             (head.kind, head.flags) = (frame::CONTINUATION, 0);
         }
     }

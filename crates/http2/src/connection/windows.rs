@@ -24,13 +24,8 @@ impl Connection {
         };
         state.is_held = false;
         state.receive_window += i64::from(bytes);
-        frame::write(
-            &mut self.output.buffer,
-            frame::WINDOW_UPDATE,
-            0,
-            stream,
-            &bytes.to_be_bytes(),
-        );
+        self.output
+            .write_frame(frame::WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
     }
 
     /// Makes the window of every stream this much larger than configured, until the next call.
@@ -38,7 +33,7 @@ impl Connection {
         self.extra_window_max = self.extra_window_max.max(bytes);
         let window = self.config.stream_window + bytes;
         let setting = [&SETTING_WINDOW.to_be_bytes()[..], &window.to_be_bytes()].concat();
-        frame::write(&mut self.output.buffer, frame::SETTINGS, 0, 0, &setting);
+        self.output.write_frame(frame::SETTINGS, 0, 0, &setting);
     }
 
     /// Whether a response may be waiting for a window. Only [`Connection::check_windows`] finds that none is.
