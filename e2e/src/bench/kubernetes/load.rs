@@ -283,6 +283,7 @@ impl ApiServers {
             shared: shared.clone(),
         });
         let writers: JoinSet<_> = writers.map(Writer::create_all).collect();
+        // Without the time limit of `join`: a large database takes many minutes to fill, and each write has its own limit.
         let writers = writers.join_all().await.into_iter().collect::<anyhow::Result<_>>()?;
         Ok(ApiServers {
             clients,
