@@ -53,7 +53,6 @@ pub fn messages(data: &[u8]) {
             if let Some(request) = round_trip::<pb::TxnRequest>(&bytes) {
                 let _ = txn::check_txn(&request, 128);
                 let _ = txn::is_read_only(&request);
-                let _ = txn::is_serializable(&request);
             }
         }
     }
