@@ -269,6 +269,8 @@ enum Case {
     Continuous,
     /// The production guide's manifests bring the data back three times, with a rollback and renamed credentials in between
     Rebuild,
+    /// Those manifests are deleted and applied again under a writer, also with SnapshotThenDelete, and no write is lost
+    LastWrites,
     /// The production guide's manifests: a member is lost, twenty backups are taken, and everything is lost
     Production,
     /// The same while the namespaces of the cluster and the operator deny ingress and egress by default
@@ -419,6 +421,7 @@ impl Suite {
             Case::Monitoring => monitoring::labels(k8s).await,
             Case::Continuous => continuous::restores(k8s).await,
             Case::Rebuild => rebuild::same_manifests(k8s).await,
+            Case::LastWrites => rebuild::last_writes(k8s).await,
             Case::Production => production::main_job(k8s).await,
             Case::DefaultDeny => production::default_deny(k8s).await,
             Case::Relocation => relocation::planned_move(k8s).await,

@@ -1,11 +1,11 @@
 //! `quorate local`: runs clusters as processes on this machine.
 
+mod deletion;
+
 use super::backend::{self, KnownCluster};
 use super::commands::{self, Format, Selection};
 use super::{DATA_DIRECTORY, interrupted, status_page};
-use crate::api::etcd_cluster::DeletionPolicy;
 use crate::api::status::EtcdClusterStatus;
-use crate::operator::runtime::local::records::Layout;
 use crate::operator::runtime::local::{lock, stop_directory, up};
 use crate::system::process::Programs;
 use crate::system::stdout::{self, print_line};
@@ -100,8 +100,8 @@ pub(super) async fn run(command: Local, exe: &Path) -> anyhow::Result<()> {
         #[cfg(feature = "local")]
         Local::ObjectStore { dir, bucket } => serve_objects(&dir, &bucket).await,
         Local::Status(show) => show_status(show).await,
-        Local::Delete { cluster, dir, dry_run } if dry_run => describe_deletion(&cluster, dir).await,
-        Local::Delete { cluster, dir, .. } => delete(&cluster, &dir).await,
+        Local::Delete { cluster, dir, dry_run } if dry_run => deletion::describe(&cluster, dir).await,
+        Local::Delete { cluster, dir, .. } => deletion::run(&cluster, &dir).await,
         Local::Down { dir } => down(&dir, exe).await,
     }
 }
@@ -144,52 +144,6 @@ async fn show_status(show: Show) -> anyhow::Result<()> {
             };
             commands::status::run(&selection, &Default::default(), show.output).await?;
         }
-    }
-    Ok(())
-}
-
-async fn describe_deletion(cluster: &str, directory: PathBuf) -> anyhow::Result<()> {
-    let selection = Selection {
-        dir: Some(directory),
-        ..Selection::default()
-    };
-    let backend = selection.backend().await?;
-    let spec = backend.spec(&backend.one(Some(cluster)).await?)?;
-    let data = match spec
-        .context("its deletionPolicy is unknown: start `quorate local up` first")?
-        .deletion_policy
-    {
-        DeletionPolicy::Retain => "keep its data",
-        DeletionPolicy::Delete => "delete its data",
-        DeletionPolicy::SnapshotThenDelete => "delete its data after a final backup",
-    };
-    print_line(format_args!("{cluster}: would stop all members, and {data} (dry run)"));
-    Ok(())
-}
-
-async fn delete(cluster: &str, directory: &Path) -> anyhow::Result<()> {
-    let layout = Layout::new(directory, cluster);
-    if !layout.root().is_dir() {
-        bail!("there is no cluster {cluster} in {}", directory.display());
-    }
-    if lock::holder(directory).is_none() {
-        bail!(
-            "no operator manages {}: start `quorate local up` first",
-            directory.display()
-        );
-    }
-    up::delete(&layout)?;
-    print_line(format_args!("deleting {cluster}"));
-    while up::is_being_deleted(&layout)? {
-        if lock::holder(directory).is_none() {
-            bail!("the operator stopped before {cluster} was deleted");
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    if layout.root().is_dir() {
-        print_line(format_args!("its data is kept in {}", layout.root().display()))
-    } else {
-        print_line("its data is deleted")
     }
     Ok(())
 }

@@ -303,6 +303,12 @@ async fn take_step<R: MemberRuntime>(
         warn_of(runtime, plan, ConditionType::VolumesLeft, EventReason::VolumesLeft).await;
     }
 
+    // The step's own event comes too late for a local cluster, whose log is deleted with its data.
+    if matches!((step, why), (Step::Release { .. }, Reason::DeletingUnsaved { .. })) {
+        let event = Event::warning(EventReason::LastWritesUnsaved, why.to_string());
+        runtime.emit(&event).await;
+    }
+
     // `effective` has the last settings that worked, but this step may start a member with other ones.
     runtime.use_spec(Arc::new(plan.settings.apply_to(&plan.effective)));
     let result = steps::execute(runtime, step).await;
@@ -369,7 +375,10 @@ impl Memory {
                 Event {
                     normal: !matches!(
                         why,
-                        Reason::ProcessDied { .. } | Reason::Replace { .. } | Reason::DeletingUnsaved { .. }
+                        Reason::ProcessDied { .. }
+                            | Reason::Replace { .. }
+                            | Reason::DeletingUnsaved { .. }
+                            | Reason::FinalBackupUnfenced { .. }
                     ),
                     ..Event::normal(EventReason::Step(step.kind()), format!("{step}: {why}"))
                 }

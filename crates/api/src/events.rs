@@ -34,6 +34,9 @@ pub enum EventReason {
     /// An earlier cluster with this name has left volumes.
     #[strum(props(object = "EtcdCluster"))]
     VolumesLeft,
+    /// The backups of a cluster that is being deleted may lack its last writes.
+    #[strum(props(object = "EtcdCluster"))]
+    LastWritesUnsaved,
     /// The record or the state of a volume cannot be read completely. The message names a copy of the original.
     #[strum(props(object = "EtcdCluster"))]
     StateUnreadable,

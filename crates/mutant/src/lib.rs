@@ -170,7 +170,14 @@ bugs! {
         TakeDryRunErrorAsPermission
         WaitHoldsEverything
         KeepPendingEditInOutage
-        JudgeNodesByTemplate;
+        JudgeNodesByTemplate
+        FenceWithoutDestination
+        FenceWithHeldEdit
+        FenceBesideLostMember
+        KeepUnreachableFence
+        TrustCompleteFence
+        TakeBackOffForProcess
+        RetryImageChangeForEver;
 }
 
 impl Bug {
@@ -213,10 +220,24 @@ mod switch {
     pub fn plant(bug: Option<Bug>) {
         PLANTED.set(bug);
     }
+
+    /// Runs `work` with this bug in place of the planted one.
+    pub fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
+        let before = PLANTED.replace(Some(bug));
+        let result = work();
+        PLANTED.set(before);
+        result
+    }
 }
 
 #[cfg(feature = "mutants")]
-pub use switch::{plant, planted};
+pub use switch::{plant, planted, with};
+
+/// Runs `work`: in this build, without the bug.
+#[cfg(not(feature = "mutants"))]
+pub fn with<T>(_: Bug, work: impl FnOnce() -> T) -> T {
+    work()
+}
 
 /// Whether this bug is planted in the current thread: never, in this build.
 #[cfg(not(feature = "mutants"))]

@@ -294,6 +294,8 @@ fn settings_of_step(view: &view::ClusterView<'_>, next: &Next, journal: &mut Jou
     let (member, settings) = match step {
         Step::StartMember { member, .. } => (member, updates.settings_for(view, view.member(&member.name)?)),
         Step::RestartMember { member, .. } => (member, updates.target()),
+        Step::FenceMember { member } if mutant::planted(mutant::Bug::FenceWithHeldEdit) => (member, updates.target()),
+        Step::FenceMember { member } => (member, updates.settings_in_use(view.member(&member.name)?)),
         _ => return None,
     };
     journal.updates.as_mut()?.note_planned(&member.name, settings);

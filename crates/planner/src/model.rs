@@ -438,10 +438,11 @@ impl World {
             scheduled: *scheduled,
             phase,
             completed: (!self.no_backups).then_some(self.now),
+            verifies: true,
             verified: !self.no_backups,
             stored: backup::Fingerprint {
                 cluster_id: self.journal.cluster_id,
-                revision: 1,
+                revision: self.journal.revision_high_water,
                 checksum: name.clone(),
             },
             ..Default::default()

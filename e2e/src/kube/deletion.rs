@@ -164,6 +164,7 @@ pub async fn deletion_policies(k8s: &Kubernetes) -> anyhow::Result<String> {
     if count_volumes(&last).await? != 1 {
         bail!("the volume was deleted before there was a backup");
     }
+    put(&last, "meanwhile").await?;
     last.patch(r#"{"spec":{"deletionPolicy":"Delete"}}"#).await?;
     k8s.wait_until(TIMEOUT, "the cluster is deleted", || async {
         match last.object().await {

@@ -176,6 +176,60 @@ pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
     ))
 }
 
+/// The fence: a cluster is deleted under a writer, first with an archive, and then with only a final backup.
+pub async fn last_writes(k8s: &Kubernetes) -> anyhow::Result<String> {
+    let s3 = S3Server::start(k8s).await?;
+    let with_archive = guide_manifests(&s3, "s3")?;
+    let mut with_final_backup = with_archive.clone();
+    with_final_backup[0]["spec"]["deletionPolicy"] = json!("SnapshotThenDelete");
+    with_final_backup[1]["spec"]["continuous"] = Value::Null;
+
+    let mut cluster = apply_anew(k8s, &with_archive).await?;
+    wait_for_archive(&cluster, put(&cluster, "first").await?).await?;
+    let mut results = Vec::new();
+    for (name, next) in [("archive", &with_final_backup), ("final backup", &with_archive)] {
+        let mut duration = Duration::ZERO;
+        let delete = async {
+            let start = Instant::now();
+            let arguments = [
+                "-n",
+                NAMESPACE,
+                "delete",
+                "etcdcluster.quorate.dev/db",
+                "etcdbackup/log",
+            ];
+            k8s.run_tool("kubectl", &arguments, TIMEOUT).await?.success()?;
+            duration = start.elapsed();
+            Ok(())
+        };
+        let written = write_until_stopped(&cluster, name, delete).await?;
+        let warnings = ["-n", NAMESPACE, "events", "--field-selector=reason=LastWritesUnsaved"];
+        let warnings = k8s.list(&warnings).await?;
+        ensure!(warnings.is_empty(), "{name}: {warnings:?}");
+
+        k8s.apply(NAMESPACE, &stream(next)).await?;
+        cluster = Cluster::new(k8s, NAMESPACE, "db");
+        cluster.wait_available(TIMEOUT).await?;
+        cluster.wait_settled(3, TIMEOUT).await?;
+        let found = keys(&cluster).await?;
+        let (count, missing) = (
+            written.len(),
+            written.iter().filter(|(key, _)| !found.contains(key)).count(),
+        );
+        ensure!(
+            count > 0 && missing == 0,
+            "{name}: {missing} of {count} writes are missing"
+        );
+        results.push(format!(
+            "the {name} has all {count} writes, after a deletion of {duration:.0?}"
+        ));
+    }
+
+    k8s.delete_namespace(NAMESPACE).await?;
+    s3.stop().await?;
+    Ok(results.join("; "))
+}
+
 pub async fn retained_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
     const NAMESPACE: &str = "e2e-retained";
     let manifest = |spec: &str| {

@@ -121,7 +121,7 @@ async fn run_worker(context: Arc<Context>, key: Key, mut requeue: Requeue) {
                 failures = 0;
                 let (pace, requeue) = match reconciled {
                     Reconciled::Done(outcome) => (outcome.pace, outcome.requeue),
-                    Reconciled::Invalid | Reconciled::Ignored => (Pace::Routine, Duration::ZERO),
+                    Reconciled::Invalid | Reconciled::Ignored | Reconciled::Orphaned => (Pace::Routine, Duration::ZERO),
                 };
                 if pace == Pace::Active {
                     last_activity = clock::now();
@@ -167,6 +167,8 @@ enum Reconciled {
     Invalid,
     /// The cluster is reserved for another release of the operator.
     Ignored,
+    /// The cluster is deleted, and its objects stay.
+    Orphaned,
 }
 
 /// The result as a metric label.
@@ -175,6 +177,7 @@ fn label(result: &anyhow::Result<Reconciled>) -> &'static str {
         Err(_) => "failed",
         Ok(Reconciled::Invalid) => "invalid",
         Ok(Reconciled::Ignored) => "ignored",
+        Ok(Reconciled::Orphaned) => "released",
         Ok(Reconciled::Done(outcome)) if outcome.released => "released",
         Ok(Reconciled::Done(outcome)) if outcome.settled => "settled",
         Ok(Reconciled::Done(outcome)) if outcome.step.is_some() => "stepped",
@@ -207,6 +210,9 @@ impl ClusterWorker {
     async fn reconcile(&mut self, context: &Context, object: Arc<EtcdCluster>) -> anyhow::Result<Reconciled> {
         if self.runtime.is_reserved_elsewhere(&object).await? {
             return Ok(Reconciled::Ignored);
+        }
+        if self.runtime.release_orphans(&object).await? {
+            return Ok(Reconciled::Orphaned);
         }
         let backups = backups_of(context, &object);
         let rejected = self

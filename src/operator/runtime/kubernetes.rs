@@ -39,6 +39,7 @@ pub use manifests::{network_policy, render};
 pub use objects::containers;
 pub use publish::events;
 
+use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
@@ -46,7 +47,7 @@ use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime}
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
 use crate::planner::backup::Request;
 use crate::planner::fleet::{MoveStatus, Turn};
-use crate::planner::step::{CreateMode, StartMode};
+use crate::planner::step::{CreateMode, StartMode, StepKind};
 use crate::planner::survey::SurveyJob;
 use crate::planner::update::Operator;
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan};
@@ -188,6 +189,21 @@ impl KubernetesRuntime {
     /// Whether the cluster is reserved for another release of the operator.
     pub async fn is_reserved_elsewhere(&self, cluster: &EtcdCluster) -> Result<bool, Failure> {
         self.ownership.is_reserved_elsewhere(&self.writer.client, cluster).await
+    }
+
+    /// Lets a cluster go whose deletion is to orphan its objects, whatever its deletion policy is. Nothing else is
+    /// changed, so its members keep serving. Returns whether that is the case.
+    pub async fn release_orphans(&mut self, cluster: &EtcdCluster) -> Result<bool, Failure> {
+        if !self.observer.is_orphaning(cluster).await? {
+            return Ok(false);
+        }
+        if cluster.finalizers().iter().any(|name| name == names::DATA_FINALIZER) {
+            finalizer::set(&self.writer, &self.observer.render.desired, false).await?;
+            let message = "the deletion orphans the pods and volumes: they stay as they are, and are no longer managed";
+            let event = Event::warning(EventReason::Step(StepKind::Release), message);
+            self.emit(&event).await;
+        }
+        Ok(true)
     }
 
     fn members(&mut self) -> Members<'_> {
@@ -479,7 +495,7 @@ impl MemberRuntime for KubernetesRuntime {
         let pod = self.writer.api::<Pod>().get_opt(member).await;
         Ok(pod
             .map_err(Failure::from)?
-            .is_some_and(|pod| !objects::pods::is_suspended(&pod)))
+            .is_some_and(|pod| !objects::suspension::is_suspended(&pod)))
     }
 
     async fn create_member(&mut self, member: &str, create: &CreateMode) -> Result<(), Error> {

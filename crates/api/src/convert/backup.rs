@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use planner::ClusterId;
 
 use super::{Checker, FieldError, pod_template, store::store};
-use crate::etcd_backup::{EtcdBackup, EtcdBackupSpec, Verify};
+use crate::etcd_backup::{EtcdBackup, EtcdBackupSpec, EtcdBackupStatus, Verify};
 use crate::schedule::{Schedule, parse_rfc3339};
 use planner::{Timestamp, backup};
 
@@ -189,6 +189,12 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
 
     Some(backup::Run {
         name: object.name_any(),
+        wait: wait(object, &status),
+        failures: status.failures.unsigned_abs(),
+        reached_no_member: object
+            .condition(ConditionType::Available)
+            .is_some_and(|one| one.is_false()),
+        verifies: object.spec.verify != Verify::None,
         policy: object.labels().get(SCHEDULED_BY_LABEL).cloned(),
         scheduled: tick.or(created(object)).unwrap_or_default(),
         phase: match object.phase() {
@@ -215,6 +221,19 @@ pub fn run(object: &EtcdBackup) -> Option<backup::Run> {
         } else {
             dispute
         },
+    })
+}
+
+/// A pending backup has waited since it was created, or since its last attempt has failed.
+fn wait(object: &EtcdBackup, status: &EtcdBackupStatus) -> Option<backup::Wait> {
+    if object.phase() != BackupPhase::Pending {
+        return None;
+    }
+    let retry = object.condition(ConditionType::Ready).filter(|_| status.failures > 0);
+    let failed = retry.and_then(|retry| parse_rfc3339(&retry.last_transition_time));
+    Some(backup::Wait {
+        since: failed.or(created(object))?,
+        cause: status.message.as_deref().unwrap_or("its job is starting").to_owned(),
     })
 }
 

@@ -55,6 +55,9 @@ pub struct Outcome {
     /// A Secret lacks an entry. Attempts are not limited then, because the entry may be added later.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waits_for_secret: bool,
+    /// The job could not connect to any member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reached_no_member: bool,
     /// The stored backup cannot be deleted yet, but perhaps after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locked_until: Option<jiff::Timestamp>,
@@ -243,7 +246,12 @@ pub async fn take(
     };
     let (cluster_id, members) = match source.members(object.spec.source).await {
         Ok(found) => found,
-        Err(error) => return Outcome::failure(&error.to_string(), true),
+        Err(error) => {
+            return Outcome {
+                reached_no_member: error.is_unreachable,
+                ..Outcome::failure(&error.to_string(), true)
+            };
+        }
     };
 
     // A retry recognizes an earlier attempt's manifest by the UID. An object without one must not match any manifest.

@@ -35,6 +35,8 @@ pub struct SourceCluster {
 #[error("no member can provide a snapshot: {}", .problems.join("; "))]
 pub(crate) struct NoSourceMember {
     problems: Vec<String>,
+    /// No endpoint has responded, not even with a rejection.
+    pub is_unreachable: bool,
 }
 
 /// Lower is better. A member whose disk is full or stalled comes last: it may give no snapshot, or a stale one.
@@ -55,6 +57,8 @@ impl SourceCluster {
         let mut members: Vec<(Voter, Status)> = Vec::new();
         let voter_found = CancellationToken::new();
         let responses = join_all(self.endpoints.iter().map(|url| self.wait_for_status(url, &voter_found))).await;
+        let is_silent = |response: &Result<_, Error>| response.as_ref().is_err_and(|error| !error.is_access_denied());
+        let is_unreachable = !responses.is_empty() && responses.iter().all(is_silent);
         for (url, response) in self.endpoints.iter().zip(responses) {
             match response {
                 Ok((_, status)) if cluster_id.is_some_and(|id| id != status.cluster_id) => {
@@ -76,7 +80,10 @@ impl SourceCluster {
         members.sort_by_key(|(_, status)| rank(status, preference));
         match cluster_id {
             Some(id) if !members.is_empty() => Ok((id, members.into_iter().map(|(member, _)| member).collect())),
-            _ => Err(NoSourceMember { problems }),
+            _ => Err(NoSourceMember {
+                problems,
+                is_unreachable,
+            }),
         }
     }
 

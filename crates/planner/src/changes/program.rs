@@ -269,7 +269,7 @@ impl SelectedProgram {
             return None;
         }
         let policy = missing_backup(view, journal)?;
-        backup::one_since(policy, view.state, journal.downgrade.as_ref()?.since, view.now)
+        backup::one_since(&policy.into(), view.state, journal.downgrade.as_ref()?.since, view.now)
     }
 }
 

@@ -16,7 +16,6 @@ use crate::prelude::*;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::input::spec::{ClusterSpec, DeletionPolicy};
 use crate::input::state::ClusterState;
 use crate::{ClusterId, Timestamp};
 
@@ -73,6 +72,14 @@ pub struct Run {
     pub scheduled: Timestamp,
     pub phase: Phase,
     pub completed: Option<Timestamp>,
+    /// Set while it is pending.
+    pub wait: Option<Wait>,
+    /// Its failed attempts.
+    pub failures: u32,
+    /// Its last attempt could not connect to any member.
+    pub reached_no_member: bool,
+    /// It is to be verified.
+    pub verifies: bool,
     /// The stored content was read back and its hash compared.
     pub verified: bool,
     /// A member had another hash than the snapshot, even if it was outvoted.
@@ -86,6 +93,13 @@ pub struct Run {
     pub problem: Option<String>,
     /// Describes the backups of an earlier cluster that were found beside it.
     pub predecessor: Option<String>,
+}
+
+/// The time before a backup's next attempt runs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Wait {
+    pub since: Timestamp,
+    pub cause: String,
 }
 
 impl Run {
@@ -234,7 +248,7 @@ impl Parent {
 #[derive(Clone, Copy, Debug)]
 pub struct Lineage {
     pub cluster_id: Option<ClusterId>,
-    /// See [`ClusterSpec::created`]. Later backups are its own, although every recovery changes the id.
+    /// See [`crate::ClusterSpec::created`]. Later backups are its own, although every recovery changes the id.
     pub since: Option<Timestamp>,
 }
 
@@ -271,17 +285,34 @@ impl Phase {
 /// Asks for a one-shot `EtcdBackup`. Fulfilled if the name exists.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Request {
+    /// The policy, or the backup, whose settings it gets.
     pub policy: String,
     pub name: String,
     /// The tick.
     pub scheduled: Timestamp,
 }
 
-impl Request {
-    fn new(policy: &Policy, scheduled: Timestamp) -> Request {
+/// Backups that have the same settings, and are named after their times.
+pub(crate) struct Series {
+    /// See [`Request::policy`].
+    pub settings: String,
+    pub prefix: String,
+}
+
+impl From<&Policy> for Series {
+    fn from(policy: &Policy) -> Series {
+        Series {
+            settings: policy.name.clone(),
+            prefix: policy.name.clone(),
+        }
+    }
+}
+
+impl Series {
+    fn request(&self, scheduled: Timestamp) -> Request {
         Request {
-            policy: policy.name.clone(),
-            name: child_name(&policy.name, scheduled),
+            policy: self.settings.clone(),
+            name: child_name(&self.prefix, scheduled),
             scheduled,
         }
     }
@@ -313,43 +344,28 @@ pub enum ScheduleState {
     Missed(Timestamp),
 }
 
-/// The final backup before a deletion, taken by the first policy that verifies its backups. The data is deleted
-/// afterwards, so an unverified backup is not enough.
-pub(crate) fn last_backup(
-    spec: &ClusterSpec,
-    state: &ClusterState,
-    since: Timestamp,
-    now: Timestamp,
-) -> Option<Request> {
-    if spec.deletion_policy != DeletionPolicy::SnapshotThenDelete {
-        return None;
-    }
-    let policy = spec.backups.iter().find(|policy| policy.verifies)?;
-    one_since(policy, state, since, now)
-}
-
 /// A backup that is newer than `since`, unless there is one or one is in progress. Retried a minute after a failure.
-pub(crate) fn one_since(policy: &Policy, state: &ClusterState, since: Timestamp, now: Timestamp) -> Option<Request> {
+pub(crate) fn one_since(series: &Series, state: &ClusterState, since: Timestamp, now: Timestamp) -> Option<Request> {
     let newest = state
         .backups
         .iter()
         .filter(|run| run.scheduled >= since && (run.verified || run.is_disputed() || run.phase != Phase::Completed))
         .max_by_key(|run| run.scheduled);
     match newest {
-        None => Some(request_since(policy, state, since)),
+        None => Some(request_since(series, state, since)),
         Some(run) if run.is_disputed() || matches!(run.phase, Phase::Failed | Phase::Unusable) => {
             let retry = run.scheduled.plus(Duration::from_secs(60));
-            (now >= retry).then(|| Request::new(policy, retry))
+            (now >= retry).then(|| series.request(retry))
         }
         Some(_) => None,
     }
 }
 
 /// Requests a backup that is not older than `since`. Names have minute resolution, so minutes in use are skipped.
-pub(crate) fn request_since(policy: &Policy, state: &ClusterState, since: Timestamp) -> Request {
-    let mut request = Request::new(policy, since);
+pub(crate) fn request_since(series: &Series, state: &ClusterState, since: Timestamp) -> Request {
+    let mut request = series.request(since);
     while state.backups.iter().any(|run| run.name == request.name) {
-        request = Request::new(policy, request.scheduled.plus(Duration::from_secs(60)));
+        request = series.request(request.scheduled.plus(Duration::from_secs(60)));
     }
     request
 }
@@ -358,7 +374,7 @@ pub(crate) fn request_since(policy: &Policy, state: &ClusterState, since: Timest
 pub fn plan(policy: &Policy, runs: &[Run], cluster_created: Option<Timestamp>, now: Timestamp) -> Due {
     let state = schedule_state(policy, runs, now);
     let create = match state {
-        ScheduleState::Due(tick) => Some(Request::new(policy, tick)),
+        ScheduleState::Due(tick) => Some(Series::from(policy).request(tick)),
         _ => None,
     };
 
@@ -618,7 +634,7 @@ mod tests {
             .extend([2, 3].map(|hour| run(hour * HOUR, Phase::Completed, true)));
         state.backups.extend([4, 5].map(disputed));
         assert!(plan(&policy(&[]), &state.backups, None, at(7 * HOUR)).prune.is_empty());
-        let next = one_since(&policy(&[]), &state, at(4 * HOUR), at(7 * HOUR));
+        let next = one_since(&Series::from(&policy(&[])), &state, at(4 * HOUR), at(7 * HOUR));
         assert_eq!(next.map(|request| request.scheduled), Some(at(5 * HOUR + MINUTE)));
     }
 
@@ -657,44 +673,33 @@ mod tests {
     }
 
     #[test]
-    fn deletion_takes_a_final_backup_and_retries_failures() {
-        let mut spec = ClusterSpec::new("db", "u", 3);
-        spec.backups = vec![policy(&[HOUR])];
-        let mut state = ClusterState::default();
-        assert_eq!(
-            last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)),
-            None,
-            "Retain takes none"
-        );
-        spec.deletion_policy = DeletionPolicy::SnapshotThenDelete;
+    fn requests_one_backup_and_retries_failures() {
+        let series = Series::from(&policy(&[HOUR]));
+        let request = |runs: &[Run], now| {
+            let state = ClusterState {
+                backups: runs.to_vec(),
+                ..ClusterState::default()
+            };
+            one_since(&series, &state, at(2 * HOUR), at(now))
+        };
         let create = |scheduled| Request {
             policy: "nightly".into(),
             name: child_name("nightly", at(scheduled)),
             scheduled: at(scheduled),
         };
-        assert_eq!(
-            last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)),
-            Some(create(2 * HOUR))
-        );
+        assert_eq!(request(&[], 2 * HOUR), Some(create(2 * HOUR)));
+
         // A backup from earlier in the same minute has the name.
-        state.backups = vec![Run {
+        let earlier = Run {
             scheduled: at(2 * HOUR - 1),
             ..run(2 * HOUR, Phase::Completed, true)
-        }];
-        assert_eq!(
-            last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)),
-            Some(create(2 * HOUR + MINUTE))
-        );
-        // An unverified backup does not allow the deletion of data.
-        spec.backups[0].verifies = false;
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR)), None);
-        spec.backups[0].verifies = true;
-        state.backups = vec![run(2 * HOUR, Phase::Running, false)];
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR + 9)), None);
-        state.backups = vec![run(2 * HOUR, Phase::Failed, false)];
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(2 * HOUR + 9)), None);
-        let retry = 2 * HOUR + MINUTE;
-        assert_eq!(last_backup(&spec, &state, at(2 * HOUR), at(retry)), Some(create(retry)));
+        };
+        assert_eq!(request(&[earlier], 2 * HOUR), Some(create(2 * HOUR + MINUTE)));
+
+        assert_eq!(request(&[run(2 * HOUR, Phase::Running, false)], 2 * HOUR + 9), None);
+        let (failed, retry) = ([run(2 * HOUR, Phase::Failed, false)], 2 * HOUR + MINUTE);
+        assert_eq!(request(&failed, 2 * HOUR + 9), None);
+        assert_eq!(request(&failed, retry), Some(create(retry)));
     }
 
     #[test]

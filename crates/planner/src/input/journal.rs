@@ -41,7 +41,7 @@ pub struct Journal {
     /// A recovery that has changed a survivor, and has given way to another source or misses that survivor's volume.
     /// Only this decision can use the survivor, so it is kept until a cluster serves.
     pub set_aside: Option<RecoveryDecision>,
-    /// Set once the cluster is being deleted, if its last writes have to be saved.
+    /// Set while the cluster is being deleted, if its last writes have to be saved.
     pub fence: Option<Fence>,
     /// Objects that could not be restored.
     pub rejected: Vec<Rejection>,
@@ -110,7 +110,22 @@ pub enum Fence {
         last_write: LastWrite,
     },
     /// Clients can write until the members stop.
+    Lifted {
+        /// A backup with an earlier scheduled time would lack more writes than necessary.
+        backups_since: Timestamp,
+        cause: LiftCause,
+    },
+    /// An earlier release has given it up, and has left members fenced.
     Abandoned,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum LiftCause {
+    #[strum(to_string = "the members could not be closed to clients first")]
+    Unfinished,
+    #[strum(to_string = "the members could not be reached while they were closed to clients, and were opened again")]
+    Unreachable,
 }
 
 /// What has worked against the current attempt of an adoption.

@@ -357,7 +357,7 @@ pub enum NodeState {
     Ready,
     /// Not ready since this time.
     NotReady(Timestamp),
-    /// Marked `node.kubernetes.io/out-of-service` by an administrator: everything that ran there has stopped.
+    /// Not ready, and marked `node.kubernetes.io/out-of-service` by an administrator: everything that ran there has stopped.
     OutOfService,
     Deleted,
 }

@@ -259,6 +259,8 @@ impl<'a> ClusterView<'a> {
         journal.verification = self.verification.clone();
         journal.updates = self.update.updates.clone();
         journal.replacements = self.replacements.clone();
+        // A local cluster can run again on the data and the journal that its deletion has retained.
+        journal.fence.take_if(|_| self.spec.deleting.is_none());
 
         let revision = reports(self.state).map(|a| a.revision).max().unwrap_or(0);
         journal.revision_high_water = journal.revision_high_water.max(revision);

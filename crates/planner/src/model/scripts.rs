@@ -309,6 +309,7 @@ impl Script {
                 scheduled: self.world.now,
                 phase: backup::Phase::Completed,
                 completed: Some(self.world.now),
+                verifies: true,
                 verified: true,
                 stored: backup::Fingerprint {
                     cluster_id: rest.get(2).map(|_| ClusterId(1)).or(self.world.journal.cluster_id),

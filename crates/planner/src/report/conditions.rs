@@ -15,7 +15,7 @@ use crate::data::verification::{self, Summary};
 use crate::data::{backup, commits, room};
 use crate::input::view::ClusterView;
 use crate::members::placement::{self, Spread};
-use crate::members::{evictions, hibernation, membership, migration, replacement};
+use crate::members::{deletion, evictions, hibernation, membership, migration, replacement};
 use crate::prelude::*;
 use crate::{Journal, Next};
 use mutant::Bug;
@@ -101,8 +101,9 @@ pub(crate) fn conditions(
     let has_obstacle = has_obstacle(view, planned);
     let matches_spec = ready && !has_obstacle && membership::required_replacements(view).is_empty();
     let is_overdue = progress::is_overdue(view, journal, next, matches_spec);
-    let advice = stall::advice(view, journal).filter(|_| in_progress(next));
-    // A cluster is stalled if a user must act, if it has not reached its spec by the deadline, or if `stall` has found
+    let advice = stall::advice(view, journal).or_else(|| deletion::stall(view, journal));
+    let advice = advice.filter(|_| in_progress(next));
+    // A cluster is stalled if a user must act, if it has not reached its spec by the deadline, or if there is advice on
     // work that is stuck. Overdue maintenance of a cluster that matches its spec does not count.
     let is_stalled = needs_action(next) || (is_overdue && !matches_spec) || advice.is_some();
     let ready = ready && !(has_obstacle && is_stalled);

@@ -12,7 +12,7 @@ use super::estimate;
 use super::reason::Reason;
 use crate::actions::resources;
 use crate::actions::step::{CreateMode, MemberRef, StartMode, Step};
-use crate::data::backup::{Phase, Request, Run};
+use crate::data::backup::{Fingerprint, Phase, Request, Run};
 use crate::data::survey::{Outcome, Progress, SurveyJob};
 use crate::data::verification::Comparison;
 use crate::input::spec::{ClusterSpec, Goal, MinorVersion, Program};
@@ -342,7 +342,12 @@ impl Expected<'_> {
                 scheduled: *scheduled,
                 phase: Phase::Completed,
                 completed: Some(self.now),
+                verifies: true,
                 verified: true,
+                stored: Fingerprint {
+                    revision: self.state.journal.revision_high_water,
+                    ..Fingerprint::default()
+                },
                 ..Run::default()
             });
         }

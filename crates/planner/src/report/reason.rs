@@ -70,8 +70,12 @@ pub enum Reason {
     },
     /// `SnapshotThenDelete` waits for a verified backup.
     FinalBackup {
-        /// No policy of the cluster takes verified backups.
+        /// No policy of the cluster takes verified backups, and no such one-off backup was created for the deletion.
         no_destination: bool,
+    },
+    /// The same, while clients can write.
+    FinalBackupUnfenced {
+        cause: crate::input::journal::LiftCause,
     },
     Bootstrap,
     Restore {
@@ -640,7 +644,7 @@ impl Reason {
             Reason::Deleting | Reason::DeletingUnsaved { .. } | Reason::Fencing { .. } | Reason::LastWrites { .. } => {
                 ConditionReason::Deleting
             }
-            Reason::FinalBackup { .. } => ConditionReason::FinalBackup,
+            Reason::FinalBackup { .. } | Reason::FinalBackupUnfenced { .. } => ConditionReason::FinalBackup,
             Reason::Bootstrap => ConditionReason::Bootstrap,
             Reason::Restore { .. } => ConditionReason::Restore,
             Reason::PredecessorRestored { .. } => ConditionReason::PredecessorRestored,
@@ -765,6 +769,11 @@ impl fmt::Display for Reason {
             Reason::FinalBackup { no_destination: false } => f.write_str(
                 "deletionPolicy SnapshotThenDelete: waiting for a final verified backup; to skip it, set \
                  deletionPolicy to Retain or Delete",
+            ),
+            Reason::FinalBackupUnfenced { cause } => write!(
+                f,
+                "deletionPolicy SnapshotThenDelete: waiting for a final verified backup, which may lack the last \
+                 writes, because {cause}; to keep the volumes instead, set deletionPolicy to Retain"
             ),
             Reason::FinalBackup { no_destination: true } => f.write_str(
                 "deletionPolicy SnapshotThenDelete needs a destination for the final backup: create an EtcdBackup for \

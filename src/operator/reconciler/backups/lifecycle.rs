@@ -303,6 +303,7 @@ pub fn record(
     // would keep the time of the previous failure.
     status.conditions.retain(|known| known.kind != ConditionType::Ready);
     let event = record_failure(&mut status, attempt, outcome, why, now);
+    note_connection(&mut status, outcome, now);
 
     status.message = Some(event.message.clone());
     if status.phase == Some(BackupPhase::Failed) {
@@ -334,6 +335,24 @@ pub fn record(
         );
     }
     (status, Some(event))
+}
+
+/// A deletion opens its fenced members again if its final backup cannot connect to them.
+fn note_connection(status: &mut EtcdBackupStatus, outcome: &Outcome, now: Timestamp) {
+    let kind = ConditionType::Available;
+    if outcome.reached_no_member {
+        let message = "the last attempt could not connect to any member";
+        set_condition(
+            status,
+            kind,
+            ConditionStatus::False,
+            ConditionReason::NoSource,
+            message,
+            now,
+        );
+    } else {
+        status.conditions.retain(|known| known.kind != kind);
+    }
 }
 
 fn completion_event(outcome: &Outcome) -> Event {

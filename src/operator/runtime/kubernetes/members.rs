@@ -22,6 +22,7 @@ use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs::on_volume::VolumeJobs;
 use crate::operator::runtime::kubernetes::manifests::placement;
 use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, INITIAL_CLUSTER};
+use crate::operator::runtime::kubernetes::objects::suspension::is_suspended;
 use crate::operator::runtime::kubernetes::objects::{containers, pods, quota, scheduling};
 use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::operator::runtime::kubernetes::publish::events::Recorder;
@@ -88,6 +89,7 @@ impl Members<'_> {
             uid: created.uid().unwrap_or_default(),
             created: pods::creation_time(&created).0,
             state,
+            node: None,
         };
         if let CreateMode::Restored { .. } = create {
             let jobs = VolumeJobs {
@@ -111,18 +113,18 @@ impl Members<'_> {
     pub(super) async fn start(&mut self, member: &str, start: &StartMode, state: VolumeState) -> Result<(), Error> {
         let pods: Api<Pod> = self.writer.api();
         let present = pods.list(&pods::of_member(member)).await?;
-        let mut kept = None;
+        let mut has_kept_pod = false;
         for pod in present {
             if !self.observer.is_ours(&pod) {
                 continue;
             }
             if *start == StartMode::Resume && self.keeps_pod(&pod).await {
-                kept = Some(pod);
+                has_kept_pod = true;
                 continue;
             }
             let ended = containers::have_all_ended(&pod)
                 || containers::termination(&pod, containers::JOB).is_some()
-                || pods::is_suspended(&pod);
+                || is_suspended(&pod);
             // A job that still runs belongs to an abandoned recovery and can be deleted. A running member must stay.
             if !ended && !pods::is_data_job(&pod) {
                 return Err(Error::refused(format!(
@@ -137,8 +139,11 @@ impl Members<'_> {
         }
 
         self.save_volume(member, state).await?;
-        if let Some(pod) = kept {
-            return self.resume(&pod).await;
+        if has_kept_pod {
+            if self.resume(member).await? {
+                return Ok(());
+            }
+            self.stop(member).await?;
         }
         // A resize that failed for the previous pod may be tried again for the new one.
         self.abandoned_resize.take_if(|(resized, _)| resized == member);

@@ -6,3 +6,4 @@ pub(super) mod pods;
 pub(super) mod quota;
 pub(super) mod resources;
 pub(super) mod scheduling;
+pub(crate) mod suspension;

@@ -12,6 +12,7 @@ pub(super) mod jobs;
 pub(super) mod labels;
 pub(super) mod nodes;
 pub(super) mod observer;
+mod orphans;
 pub(super) mod predecessor;
 pub(super) mod progress;
 pub(super) mod secrets;

@@ -45,6 +45,9 @@ pub struct VolumeRecord {
     pub created: u64,
     #[serde(rename = "note")]
     pub state: VolumeState,
+    /// The last node of its member. It is recorded only while the cluster is being deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// The state that is stored on a claim; `None` if there is none that can be read.

@@ -23,6 +23,15 @@ impl Updates {
         }))
     }
 
+    /// The settings that `member` runs with. Those of an edit that a later one has replaced are not stored, so the
+    /// working ones take their place.
+    pub(crate) fn settings_in_use(&self, member: &Member) -> &MemberSettings {
+        let previous = self.previous.as_ref().map(|previous| &previous.settings);
+        let mut others = [self.started()].into_iter().chain(previous);
+        let other = others.find(|settings| member.has(settings) && !member.has(&self.working));
+        other.unwrap_or(&self.working)
+    }
+
     /// The settings of jobs, and of members that need nothing else.
     pub(crate) fn default_settings(&self, view: &ClusterView<'_>) -> &MemberSettings {
         self.settings_of(self.active_candidate().filter(|one| self.is_default(view, one)))
@@ -32,8 +41,9 @@ impl Updates {
         // etcd finishes a change of the minor version only if no member returns to the previous one.
         let changes_version = candidate.settings.program.minor_version() != self.working.program.minor_version()
             && voters(view).any(|member| member.has(&candidate.settings) && serves(member));
-        // With `OnDelete`, deleting a pod is the way to apply an edit.
-        let is_default = candidate.scope == Scope::Everything || !view.spec.update.rolling || changes_version;
+        // With `OnDelete`, deleting a pod is the way to apply an edit, but deleting the cluster is not.
+        let applies_edit = !view.spec.update.rolling && view.spec.deleting.is_none();
+        let is_default = candidate.scope == Scope::Everything || applies_edit || changes_version;
         is_default || mutant::planted(Bug::StartLostPodsWithCandidate)
     }
 

@@ -4,67 +4,50 @@
 //! process, so nothing of it reaches a backup or a volume. It works with every engine, and for a single member too.
 //!
 //! Invariants:
-//! - A running member is fenced only if there is evidence that it can start again, and only while there is a quorum.
-//! - The last revision is read after every member that clients can reach has stopped.
-//! - The fence is abandoned after [`FENCE_TIME`].
+//! - A running member is fenced only if there is evidence that it can start again, only while there is a quorum, and
+//!   only while all members that were fenced before it have returned.
+//! - The last revision is read after every member that clients can reach has stopped, and again if one returns.
+//! - The fence is lifted only if it cannot be completed, or if the members behind it cannot be reached. It stays lifted.
 
 use core::time::Duration;
+use mutant::Bug;
 
+use super::final_backup;
 use crate::actions::step::{StartMode, Step};
-use crate::input::journal::{Fence, Journal};
+use crate::data::backup::Run;
+use crate::input::journal::{Fence, Journal, LiftCause};
 use crate::input::state::{Data, LastWrite, ListedMember, Member, Process};
 use crate::input::view::ClusterView;
-use crate::members::membership;
+use crate::members::{membership, processes};
 use crate::report::reason::Reason;
-use crate::{Next, Timestamp};
+use crate::{Next, Timestamp, safety};
 
+/// The fence is lifted if it is not complete after this time. A member that is opening its data extends it.
 const FENCE_TIME: Duration = Duration::from_secs(180);
-/// The next member is restarted even if a fenced one has not returned after this time. That one may be broken.
-const RESTART_TIME: Duration = Duration::from_secs(60);
+/// While a fence is lifted, an open member has this long to serve before a fenced one is stopped at the quorum's expense.
+const START_TIME: Duration = Duration::from_secs(60);
 
-/// Returns the next step or wait. `None` once the fence is complete or abandoned.
+/// Returns the next step or wait. `None` while the fence is complete, and once it is lifted.
 pub(super) fn advance(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
-    // The time counts from here, because the operator may have been down when the cluster was deleted.
-    let started = Fence::Restarting {
-        since: view.now,
-        closed: None,
+    let (since, closed) = match journal.fence {
+        Some(Fence::Restarting { since, closed }) => (last_progress(view, since), closed),
+        Some(Fence::Complete { last_write, .. }) if !has_changed(view, journal, last_write) => return None,
+        // The time counts from here, because the operator may have been down when the cluster was deleted.
+        None | Some(Fence::Complete { .. }) => (view.now, None),
+        Some(Fence::Abandoned) => return give_up(view, journal),
+        Some(Fence::Lifted { .. }) => return None,
     };
-    let Fence::Restarting { since, closed } = *journal.fence.get_or_insert(started) else {
-        return None;
-    };
+
+    let has_fenced_quorum = has_fenced_quorum(view);
+    let is_closed = has_fenced_quorum && stoppable_member(view, journal).is_none();
     let until = since.plus(FENCE_TIME);
-    if view.now >= until || !can_form_quorum(view, journal) {
-        journal.fence = Some(Fence::Abandoned);
-        return None;
+    if !can_form_quorum(view, journal) || (view.now >= until && !is_closed) {
+        return give_up(view, journal);
     }
-
-    let reason = Reason::Fencing { until };
-    let is_fenced_voter = |member: &&Member| member.is_fenced && member.healthy();
-    let has_fenced_quorum = view.quorate && view.voter_members().filter(is_fenced_voter).count() >= view.quorum();
-    let step = if has_fenced_quorum {
-        // The others are not needed, so it does not matter whether they could start again.
-        open_members(view).find(|member| is_reachable(member)).map(|member| {
-            let member = view.member_ref(member);
-            Step::StopMember { member }
-        })
-    } else if let Some(next) = start(view, journal) {
-        return Some(next);
-    } else {
-        restart_next(view, journal)
-    };
-
-    let is_closed = has_fenced_quorum && step.is_none();
-    let closed = closed.filter(|_| is_closed);
-    if let Some(last_write) = closed.and_then(|at| last_write(view, at)) {
-        // A user's EtcdBackup has its time in whole seconds, and an earlier one may be scheduled for the next minute.
-        let earlier = view
-            .state
-            .backups
-            .iter()
-            .map(|run| run.scheduled.plus(Duration::from_millis(1)));
+    if let Some(last_write) = closed.filter(|_| is_closed).and_then(|at| last_write(view, at)) {
         journal.fence = Some(Fence::Complete {
             at: view.now,
-            backups_since: earlier.fold(Timestamp::from_seconds(view.now.0 / 1000), Timestamp::max),
+            backups_since: after_all_backups(view),
             last_write,
         });
         return None;
@@ -72,6 +55,16 @@ pub(super) fn advance(view: &ClusterView<'_>, journal: &mut Journal) -> Option<N
     // If no member has stayed healthy since the last observation, the next one counts.
     let closed = is_closed.then_some(view.now);
     journal.fence = Some(Fence::Restarting { since, closed });
+
+    let step = if has_fenced_quorum {
+        // The others are not needed, so it does not matter whether they could start again.
+        stoppable_member(view, journal).map(|member| stop(view, member))
+    } else if let Some(start) = processes::start_as(view, journal, &StartMode::Fenced) {
+        return Some(start);
+    } else {
+        restart_next(view, journal)
+    };
+    let reason = Reason::Fencing { until };
     Some(match step {
         Some(step) => Next::Take { step, reason },
         None => Next::Wait {
@@ -79,6 +72,99 @@ pub(super) fn advance(view: &ClusterView<'_>, journal: &mut Journal) -> Option<N
             requeue_after: Duration::from_secs(1),
         },
     })
+}
+
+/// Whether a member that was out of reach has returned, or is now known to have stopped. Clients may have written
+/// through it in between.
+fn has_changed(view: &ClusterView<'_>, journal: &Journal, last_write: LastWrite) -> bool {
+    let has_stopped = !last_write.is_final && open_members(view).next().is_none();
+    (has_stopped || stoppable_member(view, journal).is_some()) && !mutant::planted(Bug::TrustCompleteFence)
+}
+
+/// A large database may take longer to open than the whole fence, and would take as long again if it were lifted.
+fn last_progress(view: &ClusterView<'_>, since: Timestamp) -> Timestamp {
+    let members = view.state.members.iter();
+    let opening = members.filter(|member| member.is_fenced && member.last_exit().is_none());
+    opening.fold(since, |since, member| member.last_start_progress(since))
+}
+
+fn has_fenced_quorum(view: &ClusterView<'_>) -> bool {
+    let fenced = view
+        .voter_members()
+        .filter(|member| member.is_fenced && member.healthy());
+    view.quorate && fenced.count() >= view.quorum()
+}
+
+/// A time that only backups created from now on have. A user's EtcdBackup has its time in whole seconds, and an earlier
+/// one may be scheduled for the next minute.
+fn after_all_backups(view: &ClusterView<'_>) -> Timestamp {
+    let runs = view.state.backups.iter();
+    let ends = runs.map(|run| run.scheduled.plus(Duration::from_millis(1)));
+    ends.fold(Timestamp::from_seconds(view.now.0 / 1000), Timestamp::max)
+}
+
+fn give_up(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    journal.fence = Some(Fence::Lifted {
+        backups_since: after_all_backups(view),
+        cause: LiftCause::Unfinished,
+    });
+    None
+}
+
+/// Lifts a complete fence if a firewall seems to block its port: the members run, but the final backup or the operator
+/// cannot connect to them. The final backup is then retried on the open members.
+pub(super) fn lift_if_unreachable(view: &ClusterView<'_>, journal: &mut Journal) {
+    let Some(Fence::Complete { backups_since, .. }) = journal.fence else {
+        return;
+    };
+
+    let is_cut_off = |run: &Run| run.reached_no_member && run.failures >= final_backup::FAILURES_MAX;
+    let blocks_job = has_fenced_quorum(view) && final_backup::attempts(view, journal).any(is_cut_off);
+    // No job starts without a healthy member, but one that is running may still finish.
+    let is_unanswered = |member: &&Member| {
+        let is_up = member.running_for(view.now).is_some_and(|time| time >= FENCE_TIME);
+        is_up && member.report.is_none() && member.health_for(view.now) >= FENCE_TIME && !member.is_opening(view.now)
+    };
+    let blocks_operator = view.voter_members().filter(is_unanswered).count() >= view.quorum()
+        && final_backup::attempts(view, journal).all(|run| run.wait.is_some() || !run.phase.open());
+
+    if (blocks_job || blocks_operator) && !mutant::planted(Bug::KeepUnreachableFence) {
+        journal.fence = Some(Fence::Lifted {
+            backups_since,
+            cause: LiftCause::Unreachable,
+        });
+    }
+}
+
+/// The next step that opens the members to clients: it starts a stopped one, or else stops a fenced one.
+pub(super) fn open(view: &ClusterView<'_>, journal: &Journal, reason: &Reason) -> Option<Next> {
+    let start = super::start_member(view, journal, &StartMode::Resume);
+    if start.as_ref().is_some_and(|start| start.is_due(view)) {
+        return start;
+    }
+
+    // One open voter is enough for clients and for the backup, so the quorum is not put at risk for another.
+    let is_enough =
+        |member: &Member| member.healthy() || (member.may_run() && member.health_for(view.now) < START_TIME);
+    let has_open_voter = view
+        .voter_members()
+        .any(|member| !member.is_fenced && is_enough(member));
+    let can_open = |member: &&Member| {
+        let is_safe = !has_open_voter || safety::reason_unsafe_to_stop_member(view, member).is_none();
+        member.is_fenced && member.may_run() && can_restart(member) && can_stop(view, journal, member) && is_safe
+    };
+    let fenced = view.state.members.iter().filter(can_open);
+    let next = fenced.min_by_key(|member| (member.healthy(), member.id() == view.leader));
+    let stop = next.map(|member| Next::Take {
+        step: stop(view, member),
+        reason: reason.clone(),
+    });
+    stop.or(start)
+}
+
+fn stop(view: &ClusterView<'_>, member: &Member) -> Step {
+    let member = view.member_ref(member);
+    Step::StopMember { member }
 }
 
 /// Whether a restart would keep the member's data.
@@ -101,22 +187,26 @@ fn open_members<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a Member> 
     members.filter(|member| !member.is_fenced && member.may_run())
 }
 
-/// A silent process on an unreachable node cannot be stopped.
-fn is_reachable(member: &Member) -> bool {
-    member.report.is_some() || !matches!(member.process, Process::Unknown { .. })
+fn stoppable_member<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a Member> {
+    open_members(view).find(|member| can_stop(view, journal, member))
 }
 
-/// Fences a healthy voter, unless the previous one is still starting. The leader comes last, to save an election.
+/// A silent process cannot be stopped if its node is unreachable, or if it hangs on its disk.
+fn can_stop(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> bool {
+    let is_beyond_reach =
+        matches!(member.process, Process::Unknown { .. }) || journal.failure_count(&stop(view, member)) > 0;
+    member.report.is_some() || !is_beyond_reach
+}
+
+/// Fences a healthy voter, once the previous ones have returned. The leader comes last, to save an election.
 fn restart_next(view: &ClusterView<'_>, journal: &Journal) -> Option<Step> {
-    let is_starting =
-        |member: &Member| member.is_fenced && !member.healthy() && member.health_for(view.now) < RESTART_TIME;
-    if !view.quorate || view.voter_members().any(is_starting) {
+    let is_missing = |member: &Member| member.is_fenced && !member.healthy();
+    if !view.quorate || (view.voter_members().any(is_missing) && !mutant::planted(Bug::FenceBesideLostMember)) {
         return None;
     }
     // The learner would take the room that the restart frees.
     if let Some(learner) = membership::waiting_learner(view) {
-        let member = view.member_ref(learner);
-        return Some(Step::StopMember { member });
+        return Some(stop(view, learner));
     }
 
     let step = |member| Step::FenceMember {
@@ -138,22 +228,5 @@ fn last_write(view: &ClusterView<'_>, closed: Timestamp) -> Option<LastWrite> {
         revision: revisions.max()?,
         // A member that is silent for the operator may still accept writes.
         is_final: open_members(view).next().is_none(),
-    })
-}
-
-/// Starts a stopped member behind the fence.
-pub(super) fn start(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
-    super::start_member(view, journal, &StartMode::Fenced)
-}
-
-/// Stops a fenced member that does not respond, so that it starts as before. A firewall may block the fence's port.
-pub(super) fn lift(view: &ClusterView<'_>) -> Option<Next> {
-    let is_stuck = |member: &&Member| {
-        member.is_fenced && member.may_run() && member.report.is_none() && is_reachable(member) && can_restart(member)
-    };
-    let member = view.member_ref(view.state.members.iter().find(is_stuck)?);
-    Some(Next::Take {
-        step: Step::StopMember { member },
-        reason: Reason::FinalBackup { no_destination: false },
     })
 }

@@ -68,10 +68,14 @@ pub fn select<C: Reported>(conditions: &[C]) -> impl Iterator<Item = &C> {
     let should_serve = !conditions
         .iter()
         .any(|condition| condition.is(ConditionType::Started, False));
+    // The members of a deleted cluster are taken out of service on purpose.
+    let is_deleting = conditions.iter().any(|condition| {
+        condition.is(ConditionType::Started, False) && condition.has_reason(ConditionReason::Deleting)
+    });
     let is_expected = move |condition: &C| {
         let is_stopped = condition.is(ConditionType::Available, False)
             && (!should_serve || condition.has_reason(ConditionReason::Hibernating))
-            && !condition.has_reason(ConditionReason::NotInService);
+            && (is_deleting || !condition.has_reason(ConditionReason::NotInService));
         // A new cluster has no backup yet.
         is_stopped || condition.has_reason(ConditionReason::NoneVerified)
     };

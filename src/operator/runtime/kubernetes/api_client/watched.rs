@@ -129,14 +129,22 @@ pub fn trim<K: Resource>(mut object: K) -> K {
     object
 }
 
-/// Of the spec, keeps the node and what selects it, the deadline, the scheduling gates, and which init containers are sidecars.
+/// Of the spec, keeps the node and what selects it, the deadline, the scheduling gates, which init containers are sidecars,
+/// and the images of a suspended member.
 pub fn trim_pod(mut pod: Pod) -> Pod {
     let init_container = |container: &Container| Container {
         name: container.name.clone(),
         restart_policy: container.restart_policy.clone(),
         ..Container::default()
     };
+    let image = |container: &Container| Container {
+        name: container.name.clone(),
+        image: container.image.clone(),
+        ..Container::default()
+    };
+    let needs_images = pod.annotations().contains_key(crate::api::keys::SUSPENDED);
     pod.spec = pod.spec.map(|spec| PodSpec {
+        containers: spec.containers.iter().filter(|_| needs_images).map(image).collect(),
         node_name: spec.node_name,
         node_selector: spec.node_selector,
         tolerations: spec.tolerations,

@@ -16,7 +16,7 @@ use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
 use crate::operator::runtime::kubernetes::manifests::cluster_jobs::{self, location_argument};
 use crate::operator::runtime::kubernetes::names::{MEMBER, Names};
-use crate::operator::runtime::kubernetes::objects::{pods, quota};
+use crate::operator::runtime::kubernetes::objects::{pods, quota, suspension};
 use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::backup::Provenance;
 use crate::planner::step::{CreateMode, RestoreData};
@@ -195,7 +195,7 @@ impl VolumeJobs<'_> {
         let member = pod.labels().get(MEMBER).cloned().unwrap_or_default();
         // The pod of a suspended member keeps its requests, and uses none of them.
         let has_reservation = self.observer.find::<Pod>(&member).await?;
-        if has_reservation.is_some_and(|kept| pods::is_suspended(&kept)) {
+        if has_reservation.is_some_and(|kept| suspension::is_suspended(&kept)) {
             match jobs::create(&self.writer.client, &cluster_jobs::without_requests(pod)).await {
                 // A LimitRange may have a minimum.
                 Err(kube::Error::Api(status)) if status.code == 403 => {}
@@ -207,7 +207,7 @@ impl VolumeJobs<'_> {
         if created.as_ref().is_err_and(quota::is_exceeded) {
             for kept in &self.observer.dispensable_pods {
                 let live = self.observer.find::<Pod>(&kept.name_any()).await?;
-                if let Some(live) = live.filter(pods::is_suspended) {
+                if let Some(live) = live.filter(suspension::is_suspended) {
                     apply::delete(&self.writer.api::<Pod>(), &live, Some(0)).await?;
                 }
             }

@@ -1,9 +1,10 @@
 //! What a pod shows about the member or job that runs in it. Pure.
 
+use super::suspension::{INVALID_IMAGE, is_suspended};
 use super::{containers, resources};
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::volume::Refusal;
-use crate::operator::runtime::kubernetes::names::{FENCED, MEMBER, ROLE, SUSPENDED, WORK, WORK_GATE};
+use crate::operator::runtime::kubernetes::names::{FENCED, MEMBER, ROLE, WORK, WORK_GATE};
 use crate::planner::Timestamp;
 use crate::planner::state::{Crash, NodeState, Process};
 use k8s_openapi::api::core::v1::{
@@ -16,7 +17,6 @@ use std::time::Duration;
 
 /// A container that exits sooner than this after its start counts as one that did not come up.
 const EARLY_EXIT: Duration = Duration::from_secs(30);
-const INVALID_IMAGE: &str = "InvalidImageName";
 /// The kubelet's reasons for a container that it cannot create.
 const CANNOT_CREATE: [&str; 6] = [
     INVALID_IMAGE,
@@ -326,14 +326,6 @@ pub fn is_resized(pod: &Pod, desired: &ResourceRequirements) -> bool {
 
 pub(crate) fn is_fenced(pod: &Pod) -> bool {
     pod.annotations().contains_key(FENCED)
-}
-
-/// Whether the kubelet has confirmed that a member's container is stopped and cannot start, as the operator has
-/// requested for a recovery.
-pub(crate) fn is_suspended(pod: &Pod) -> bool {
-    let obstacle =
-        container_of(pod).and_then(|container| container.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
-    pod.annotations().contains_key(SUSPENDED) && obstacle == Some(INVALID_IMAGE)
 }
 
 pub fn is_member(pod: &Pod) -> bool {

@@ -21,7 +21,7 @@ use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::pod_settings;
 use crate::operator::runtime::kubernetes::names::{CLUSTER_UID, INSTANCE, METRICS_PORT, RESIZED, SHAPE, TEMPLATE};
 use crate::operator::runtime::kubernetes::objects::claims::{self, is_unbound};
-use crate::operator::runtime::kubernetes::objects::{containers, pods};
+use crate::operator::runtime::kubernetes::objects::{containers, pods, suspension};
 use crate::operator::runtime::kubernetes::record::{Record, VolumeRecord, state_of, unreadable};
 use crate::planner::migration::restrained;
 use crate::planner::resources::template;
@@ -87,6 +87,7 @@ impl KubernetesObserver {
             self.add_unlabelled_claims(&mut claims).await?;
         }
         self.adopt_volumes(&claims);
+        self.record_nodes(&pods);
         self.find_claim_chores(&claims);
         let mut record = self.record.clone().unwrap_or_default();
         record.journal.fence = self.unstored_fence.or(record.journal.fence);
@@ -95,6 +96,7 @@ impl KubernetesObserver {
         self.nodes.admitted = Additions::of(pods.values(), &render.desired, record.journal.updates.as_ref());
         let mut members = self.observe_members(&record, &claims, &pods, at, &mut problems).await;
         self.find_dispensable_pods(&members, &pods, lacks_room);
+        self.find_pods_out_of_service(&members, &pods);
         let services = self.observe_adopted_services(record.journal.adopted).await?;
         let eligible_nodes = self.eligible_nodes(&members).await;
         match self.observe_external(&members, at).await {
@@ -138,7 +140,7 @@ impl KubernetesObserver {
         Ok(state)
     }
 
-    /// Returns this cluster's member pods by name, and notes a chore for each outdated eviction annotation.
+    /// Returns this cluster's member pods by name, and notes a chore for each outdated annotation.
     fn member_pods(&mut self, pods: Vec<Pod>) -> BTreeMap<String, Pod> {
         let pods: BTreeMap<String, Pod> = pods
             .into_iter()
@@ -146,11 +148,22 @@ impl KubernetesObserver {
             .map(|pod| (pod.name_any(), pod))
             .collect();
         for pod in pods.values().filter(|pod| pod.metadata.deletion_timestamp.is_none()) {
-            let patch = self.render.eviction_patch(pod);
+            let patch = suspension::confirmation(pod).or_else(|| self.render.eviction_patch(pod));
             self.chores
                 .extend(patch.map(|patch| Chore::Annotate(Box::new(pod.clone()), patch)));
         }
         pods
+    }
+
+    /// A deletion restarts members, which must be able to return to their nodes even if the operator restarts meanwhile.
+    fn record_nodes(&mut self, pods: &BTreeMap<String, Pod>) {
+        let Some(record) = self.record.as_mut().filter(|_| self.render.desired.deleting.is_some()) else {
+            return;
+        };
+        for (name, volume) in &mut record.volumes {
+            let node = pods.get(name).map(pods::node_name).filter(|node| !node.is_empty());
+            volume.node = node.or(volume.node.take());
+        }
     }
 
     /// Reads the recorded claims that the list lacks. A volume is not lost just because its labels were removed.
@@ -304,7 +317,13 @@ impl KubernetesObserver {
             };
             if adopt {
                 let created = pods::creation_time(claim).0;
-                let volume = VolumeRecord { uid, created, state };
+                let node = record.volumes.get(name).and_then(|known| known.node.clone());
+                let volume = VolumeRecord {
+                    uid,
+                    created,
+                    state,
+                    node,
+                };
                 record.volumes.insert(name.clone(), volume);
             }
         }
@@ -371,7 +390,8 @@ impl KubernetesObserver {
             node,
             in_service: pod.is_some_and(pods::in_service),
             is_fenced: pod.is_some_and(pods::is_fenced),
-            is_suspended: pod.is_some_and(|pod| pods::is_suspended(pod) && pod.metadata.deletion_timestamp.is_none()),
+            is_suspended: pod
+                .is_some_and(|pod| suspension::is_suspended(pod) && pod.metadata.deletion_timestamp.is_none()),
             has_unstarted_pod,
             data,
             disk_full: false,

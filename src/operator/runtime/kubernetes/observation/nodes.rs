@@ -164,15 +164,35 @@ impl KubernetesObserver {
         if !self.holds_drains() {
             return Ok(Vec::new());
         }
-        self.tolerations_to_return(member).await
+        match self.bound_node(member).await? {
+            Some(node) => self.tolerations_to_return(&node).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// What a member must tolerate to return to its node, whatever its volume is.
+    async fn tolerations_for_fence(&self, member: &str) -> Result<Vec<Toleration>, Failure> {
+        let last_node = self.recorded_volume(member).and_then(|volume| volume.node.clone());
+        let Some(node) = self.bound_node(member).await?.or(last_node) else {
+            return Ok(Vec::new());
+        };
+        match self.tolerations_to_return(&node).await {
+            // An operator that is limited to some namespaces may not read nodes.
+            Err(Failure::Api(kube::Error::Api(status))) if status.code == 403 => Ok(Vec::new()),
+            result => result,
+        }
     }
 
     /// The next pod of a member. It may return to a node that was cordoned or tainted since, if it has the data of a
-    /// recovery, or if it is fenced: without it, clients could write after the last backup.
+    /// recovery, or if a deletion restarts it to close it to clients, or to open it again.
     pub(crate) async fn next_pod(&self, member: &str, start: &StartMode) -> Result<Pod, Failure> {
         let volume = self.recorded_volume(member);
-        let tolerations = if *start == StartMode::Fenced {
-            self.tolerations_to_return(member).await?
+        let has_fence = self
+            .record
+            .as_ref()
+            .is_some_and(|record| record.journal.fence.is_some());
+        let tolerations = if *start == StartMode::Fenced || has_fence {
+            self.tolerations_for_fence(member).await?
         } else if volume.is_some_and(|volume| volume.state.recovering.is_some()) {
             self.tolerations_for_recovery(member).await?
         } else {
@@ -191,14 +211,15 @@ impl KubernetesObserver {
         desired.disruption_budget && desired.repair.leaves_cordoned_nodes
     }
 
-    /// Nothing for a volume that is not bound to a node.
-    async fn tolerations_to_return(&self, member: &str) -> Result<Vec<Toleration>, Failure> {
+    /// The only node on which a member's volume can be used, as of the last observation.
+    async fn bound_node(&self, member: &str) -> Result<Option<String>, Failure> {
         let claim = self.api::<PersistentVolumeClaim>().get_opt(member).await?;
         let volume = claim.and_then(|claim| claim.spec?.volume_name);
-        let Some(host) = volume.and_then(|name| self.nodes.bindings.get(&name)?.host.clone()) else {
-            return Ok(Vec::new());
-        };
-        let node = self.node(&host).await?;
+        Ok(volume.and_then(|name| self.nodes.bindings.get(&name)?.host.clone()))
+    }
+
+    async fn tolerations_to_return(&self, node: &str) -> Result<Vec<Toleration>, Failure> {
+        let node = self.node(node).await?;
         Ok(node.as_ref().map(scheduling::tolerations_to_return).unwrap_or_default())
     }
 
@@ -244,20 +265,31 @@ impl KubernetesObserver {
         let nodes = || nodes.iter().map(Arc::as_ref);
         let is_occupied = |node: &&Node| placed().any(|own| Some(&own.name) == node.metadata.name.as_ref());
         let occupied: Vec<&Node> = nodes().filter(is_occupied).collect();
-        // An added selector is no evidence against a member's own node, but no new member would land outside of it.
-        let (mut template, at) = (self.placement(), self.now());
+        let at = self.now();
+        let eligible = |template: &PodSpec| -> Vec<state::Node> {
+            let eligible = nodes().filter(|node| scheduling::is_eligible(node, template, &occupied));
+            let described = eligible.map(|node| {
+                let mut described = describe(&node.name_any(), Some(node), template, at);
+                // A taint such as that for disk pressure keeps new pods away too.
+                if !scheduling::admits(node, template) {
+                    described.scheduling = Scheduling::Cordoned;
+                }
+                described
+            });
+            described.collect()
+        };
+
+        // An added selector is no evidence against a member's own node, but a new member is likely to get it too.
+        let mut template = self.placement();
         let selector = std::mem::replace(&mut template.node_selector, self.nodes.admitted.node_selector.clone());
         template.node_selector.extend(selector);
-        let eligible = nodes().filter(|node| scheduling::is_eligible(node, &template, &occupied));
-        let described = eligible.map(|node| {
-            let mut described = describe(&node.name_any(), Some(node), &template, at);
-            // A taint such as that for disk pressure keeps new pods away too.
-            if !scheduling::admits(node, &template) {
-                described.scheduling = Scheduling::Cordoned;
-            }
-            described
-        });
-        Some(described.collect())
+        let selected = eligible(&template);
+        // Admission may select other nodes by now. Only a new pod shows that, and a drain must not evict without one.
+        let is_free = |node: &state::Node| node.is_usable() && placed().all(|own| own.name != node.name);
+        if may_have_to_leave && !selected.iter().any(is_free) {
+            return Some(eligible(&self.placement()));
+        }
+        Some(selected)
     }
 
     /// All nodes, from the watch cache if there is one. `None` if they cannot be listed.
@@ -413,16 +445,11 @@ pub(crate) fn is_ready(node: &Node, at: Timestamp) -> bool {
 }
 
 fn state_of(node: &Node, at: Timestamp) -> NodeState {
-    let taints = node
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.taints.clone())
-        .unwrap_or_default();
-    if taints.iter().any(|taint| taint.key == OUT_OF_SERVICE) {
-        return NodeState::OutOfService;
-    }
+    let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     match ready_condition(node) {
+        // Its kubelet runs, so its pods may too, whatever a taint says.
         Some(ready) if ready.status == "True" => NodeState::Ready,
+        _ if taints.any(|taint| taint.key == OUT_OF_SERVICE) => NodeState::OutOfService,
         Some(ready) => NodeState::NotReady(ready.last_transition_time.as_ref().map_or(at, timestamp)),
         None => NodeState::NotReady(creation_time(node)),
     }

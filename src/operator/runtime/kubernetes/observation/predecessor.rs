@@ -1,7 +1,7 @@
 //! What is left of an earlier cluster with the same name: retained volumes, or everything that a backup tool has
 //! restored.
 //!
-//! Invariant: an object without an owner was restored. Those of a cluster that was deleted still name it, until they
+//! Invariant: an object without an owner was restored or orphaned. Those of a cluster that was deleted still name it, until they
 //! are gone.
 
 use super::observer::KubernetesObserver;
@@ -15,7 +15,7 @@ use kube::{Resource, ResourceExt};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-fn has_no_owner(object: &impl Resource) -> bool {
+pub(super) fn has_no_owner(object: &impl Resource) -> bool {
     object.meta().owner_references.as_ref().is_none_or(Vec::is_empty)
 }
 

@@ -18,7 +18,7 @@ use crate::operator::runtime::kubernetes::objects::claims::{classes, is_unbound,
 use crate::operator::runtime::kubernetes::objects::pods::{is_data_job, is_gated, is_member, node_name, timestamp};
 use crate::operator::runtime::kubernetes::record::state_of;
 use crate::planner::journal::Shortage;
-use crate::planner::state::{Member, Scheduling};
+use crate::planner::state::{Member, NodeState, Scheduling};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use std::collections::BTreeMap;
@@ -129,6 +129,21 @@ impl KubernetesObserver {
             let pods = self.dispensable_pods.iter().cloned();
             self.chores.extend(pods.map(|pod| Chore::DeletePod(Box::new(pod))));
         }
+    }
+
+    /// Kubernetes removes the pods of a node that is out of service only once they are terminating, and a taint with
+    /// the effect `NoSchedule` evicts none. The member starts again when its pod is gone.
+    pub(crate) fn find_pods_out_of_service(&mut self, members: &[Member], pods: &BTreeMap<String, Pod>) {
+        if self.render.desired.paused && self.render.desired.deleting.is_none() {
+            return;
+        }
+        let stopped = members
+            .iter()
+            .filter(|member| member.node.state == NodeState::OutOfService);
+        let pods = stopped.filter_map(|member| pods.get(&member.name));
+        let left = pods.filter(|pod| pod.metadata.deletion_timestamp.is_none() && !node_name(pod).is_empty());
+        self.chores
+            .extend(left.map(|pod| Chore::DeletePod(Box::new(pod.clone()))));
     }
 
     fn is_of_retired_member(&self, pod: &Pod, claims: &BTreeMap<String, PersistentVolumeClaim>) -> bool {

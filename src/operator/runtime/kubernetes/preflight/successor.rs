@@ -140,19 +140,18 @@ impl Preflight<'_> {
     /// Fails unless a node could run the next pod of a member.
     pub(crate) async fn check_nodes(&mut self, member: &str, live: &Pod, next: &Admitted) -> Result<(), Failure> {
         let bound_node = self.only_node(member).await?;
+        let is_deleting = self.observer.render.desired.deleting.is_some();
+        let has_other_members = self.observer.render.desired.replicas > 1;
         let mut candidates: Vec<Node> = match &bound_node {
             Some(name) => self.observer.node(name).await?.into_iter().collect(),
             // The volume is not bound to one node, and other members serve meanwhile, so the pod may wait for a node.
-            // An autoscaler adds one only for a pending pod.
-            None if self.observer.render.desired.replicas > 1 => return Ok(()),
-            None => {
-                self.observer
-                    .reader
-                    .all::<Node>()
-                    .list(&ListParams::default())
-                    .await?
-                    .items
-            }
+            // An autoscaler adds one only for a pending pod. A fence has no time for that, and may need every voter.
+            None if has_other_members && !is_deleting => return Ok(()),
+            None => match self.observer.reader.all::<Node>().list(&ListParams::default()).await {
+                // An operator that is limited to some namespaces cannot tell.
+                Err(kube::Error::Api(status)) if status.code == 403 && has_other_members => return Ok(()),
+                listed => listed?.items,
+            },
         };
         // A quota rejected the dry run, so it is unknown what the new RuntimeClass requires of a node.
         if let Some(class) = &next.unknown_class {
@@ -169,8 +168,8 @@ impl Preflight<'_> {
         candidates.retain(|node| nodes::is_ready(node, now));
         let has_ready_node = !candidates.is_empty();
         // A fenced pod tolerates a cordon. Deleting the current pod would end a drain, however, and only the user can tell
-        // that the node then keeps its volume.
-        let may_return = self.observer.render.desired.deleting.is_some() && !self.observer.holds_drains();
+        // that the node then keeps a volume that is bound to it.
+        let may_return = is_deleting && (bound_node.is_none() || !self.observer.holds_drains());
         candidates.retain(|node| {
             scheduling::admits(node, &template) || (may_return && scheduling::schedules(node, &template))
         });
