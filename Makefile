@@ -105,8 +105,9 @@ simulate-operator: explore ## run the operator simulator: every fault in every s
 simulate-accidents: explore ## run the operator simulator with combined accidents and little room (SEEDS=2000, SEED=)
 	target/explore/simulate-operator --accidents --from $(FIRST_SEED) --seeds $(SEEDS)
 
-simulate-obstacles: explore ## run the operator simulator with an obstacle that does not end, and an unrelated need (SEEDS=2000, SEED=)
-	target/explore/simulate-operator --obstacles --from $(FIRST_SEED) --seeds $(SEEDS)
+simulate-obstacles: ## run the operator simulator with an obstacle that does not end, beside an operator without precautions (SEEDS=2000, SEED=)
+	cargo run --profile simulate -p simulator-operator --features mutants --target-dir target/mutants -- \
+	  --obstacles --from $(FIRST_SEED) --seeds $(SEEDS)
 
 simulate-updates: ## run the operator simulator with old settings that stop working, beside an operator without a fallback (SEEDS=2000, SEED=)
 	cargo run --profile simulate -p simulator-operator --features mutants --target-dir target/mutants -- \

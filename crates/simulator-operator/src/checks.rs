@@ -2,7 +2,7 @@
 //!
 //! `Converges` and `IdleWithoutWrites` are checked by [`crate::run`], and the operator's log by [`crate::logs`].
 
-mod last_copy;
+pub mod last_copy;
 pub mod placement;
 pub mod repair;
 pub mod updates;
@@ -48,7 +48,7 @@ pub enum Invariant {
     LeaseHeld,
     /// Acknowledged writes survive, unless their loss is proven or accepted.
     AcknowledgedWritesSurvive,
-    /// The last copy of an acknowledged write is deleted only if the deletion policy or an approved plan says so.
+    /// The last copy of an acknowledged write is deleted only if the deletion policy, an approved plan or a warning says so.
     LastWriteKept,
     /// No server starts on data of a later version.
     DataReadable,
@@ -80,6 +80,8 @@ pub enum Invariant {
     FallbackIsHarmless,
     /// An obstacle hardly delays unrelated work.
     NeedIsMet,
+    /// A deletion or a recovery is hardly slower, and loses no more, than without the fence and the survivor's kept pod.
+    PrecautionIsHarmless,
     /// No more members are added than the script allows.
     MovesBounded,
     /// The only working member is not evicted from the node of its volume, and its pod holds a drain during a recovery.
@@ -136,6 +138,10 @@ pub struct Checks {
     pub updates: updates::UpdateChecks,
     /// How long the `timed` lines of the script took.
     pub timed: Duration,
+    /// The acknowledged writes that the stores lacked at the line `saved`.
+    pub unsaved_writes: usize,
+    /// A deletion may lose writes without a warning.
+    pub tolerates_loss: bool,
     /// How many more volumes the script allows.
     pub new_volumes_left: Option<u32>,
     /// Uid and version of each object as each caller last read them from the API server, not from a cache.

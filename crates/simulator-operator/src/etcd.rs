@@ -252,6 +252,18 @@ impl Etcd {
         acknowledged.filter(|write| !kept.contains(write)).count()
     }
 
+    /// The number of acknowledged writes that no backup and no archive has.
+    pub fn unsaved_writes(&self) -> usize {
+        let saved: BTreeSet<u64> = self.stored_data().flat_map(DataDir::writes).collect();
+        let acknowledged = self.acknowledged.values().flatten();
+        acknowledged.filter(|write| !saved.contains(write)).count()
+    }
+
+    fn stored_data(&self) -> impl Iterator<Item = &DataDir> {
+        let archives = self.archives.values().map(|archive| &archive.data);
+        self.backups.values().map(|backup| &backup.data).chain(archives)
+    }
+
     /// The acknowledged writes that a volume has, and no other volume of its EtcdCluster, no backup and no archive.
     pub fn last_copies(&self, id: &str) -> usize {
         let Some(volume) = self.volumes.get(id) else { return 0 };
@@ -259,8 +271,7 @@ impl Etcd {
         let others = self.volumes.iter().filter(|(other, _)| *other != id);
         let copies = others
             .filter_map(|(_, other)| other.data.as_ref().filter(|_| other.owner == volume.owner))
-            .chain(self.backups.values().map(|backup| &backup.data))
-            .chain(self.archives.values().map(|archive| &archive.data));
+            .chain(self.stored_data());
         for write in copies.flat_map(DataDir::writes) {
             writes.remove(&write);
         }

@@ -16,8 +16,8 @@ pub mod scheduler;
 mod surveys;
 pub mod zones;
 
-pub use controllers::delete_dependents;
-pub use kubelet::{container_exited, reboot, shut_down};
+pub use controllers::{OUT_OF_SERVICE, delete_dependents, orphan_dependents};
+pub use kubelet::{container_exited, power_off, reboot, shut_down};
 
 use crate::api::admission::own_container;
 use crate::api::object::{field, uid};
@@ -60,6 +60,12 @@ pub struct Kubernetes {
     pub jobs_hang: bool,
     /// A firewall refuses the connections to recorders.
     pub recorders_blocked: bool,
+    /// A NetworkPolicy lets jobs reach only the ports 2379 and 2380 of members.
+    pub restricts_jobs: bool,
+    /// The same for the operator.
+    pub restricts_operator: bool,
+    /// Backups take their snapshot, but do not finish.
+    pub is_store_slow: bool,
     /// The addresses of the recorders that were told to use the port of fenced members.
     fenced_recorders: BTreeSet<String>,
     /// The store accepts only pods with this ServiceAccount.
@@ -110,6 +116,7 @@ pub fn tick(state: &mut State) {
     {
         controllers::update_nodes(state);
         controllers::delete_orphaned_pods(state);
+        controllers::remove_pods_out_of_service(state);
     }
     controllers::expand_volumes(state);
     drain::evict(state);

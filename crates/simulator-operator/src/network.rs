@@ -170,7 +170,8 @@ impl SimConnection {
         if state.etcd.is_silent(&process) {
             return None;
         }
-        if process.client_port != self.port {
+        let is_denied = state.kubernetes.restricts_operator && self.port != crate::etcd::CLIENT_PORT;
+        if process.client_port != self.port || is_denied {
             return Some(transport_error("connection refused"));
         }
         let accepted = match &process.tls {

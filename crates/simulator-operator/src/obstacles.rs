@@ -1,7 +1,9 @@
 //! Generates the script of a seed: a cluster meets an obstacle that does not end, and then has an unrelated need.
 //!
-//! Invariant: the need is met about as soon as in a control run without the obstacle, unless [`why_excluded`] names
-//! what forbids that.
+//! Invariant: the need is met about as soon as in a control run, unless [`why_excluded`] names what forbids that. The
+//! control run lacks the obstacle. For a deletion or a recovery, it lacks the operator's [`precautions`] instead.
+
+mod precautions;
 
 use crate::checks::{Invariant, Violation};
 use crate::faults::Fault;
@@ -30,6 +32,16 @@ enum Obstacle {
     UnschedulableEdit,
     /// Only what admission adds lets a pod run on any node.
     Admission,
+    /// All nodes that the members may use are cordoned.
+    CordonedPool,
+    /// A policy opens only the ports 2379 and 2380.
+    ClosedPorts,
+    /// Admission rejects or undoes the change of a pod's image.
+    FixedImages,
+    /// `OnDelete` holds back an edit with which no member starts.
+    HeldEdit,
+    /// A node is cut off, and returns while the need is being met.
+    ReturningNode,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,27 +51,50 @@ enum Need {
     NoSpace,
     Rotation,
     Restore,
+    /// With this `deletionPolicy`.
+    Deletion(&'static str),
+    LostQuorum,
 }
 
-const OBSTACLES: [Obstacle; 6] = [
+impl Need {
+    fn has_precaution(self) -> bool {
+        matches!(self, Need::Deletion(_) | Need::LostQuorum)
+    }
+}
+
+const OBSTACLES: [Obstacle; 11] = [
     Obstacle::FixedVolumes,
     Obstacle::FullQuota,
     Obstacle::LastClaim,
     Obstacle::UnschedulableLearner,
     Obstacle::UnschedulableEdit,
     Obstacle::Admission,
+    Obstacle::CordonedPool,
+    Obstacle::ClosedPorts,
+    Obstacle::FixedImages,
+    Obstacle::HeldEdit,
+    Obstacle::ReturningNode,
 ];
-const NEEDS: [Need; 5] = [
+const NEEDS: [Need; 9] = [
     Need::Edit,
     Need::LostMember,
     Need::NoSpace,
     Need::Rotation,
     Need::Restore,
+    Need::Deletion("Retain"),
+    Need::Deletion("Delete"),
+    Need::Deletion("SnapshotThenDelete"),
+    Need::LostQuorum,
 ];
 
-/// Why a need has to wait for the end of an obstacle.
+/// Why a need has to wait for the end of an obstacle, or has nothing to do with it.
 fn why_excluded(obstacle: Obstacle, need: Need) -> Option<&'static str> {
+    use Obstacle::{ClosedPorts, CordonedPool, FixedImages, HeldEdit, ReturningNode};
     match (obstacle, need) {
+        (CordonedPool | ClosedPorts | FixedImages | HeldEdit | ReturningNode, _) if !need.has_precaution() => {
+            Some("the obstacle is aimed at the precautions")
+        }
+        (Obstacle::UnschedulableEdit, Need::LostQuorum) => Some("the survivor may be the member without a node"),
         (Obstacle::UnschedulableEdit, Need::Edit) => Some("a member gets the settings of a spec as a whole"),
         (Obstacle::UnschedulableEdit, Need::Rotation) => Some("no voter is restarted while another one is down"),
         (Obstacle::FullQuota | Obstacle::UnschedulableLearner, Need::Restore) => {
@@ -74,6 +109,8 @@ struct Generator {
     lines: Vec<String>,
     obstacle: Obstacle,
     need: Need,
+    /// Whether the members can be closed to clients, and then be read by a job.
+    can_fence: bool,
 }
 
 pub fn script(seed: u64) -> Script {
@@ -88,6 +125,7 @@ pub fn script(seed: u64) -> Script {
         lines: Vec::new(),
         obstacle,
         need,
+        can_fence: true,
     };
 
     generator.create();
@@ -102,10 +140,16 @@ pub fn script(seed: u64) -> Script {
     }
 }
 
-/// Runs a script, and compares the time of its `timed` lines with that of a run without its `obstacle` lines.
+fn once(script: &Script) -> Outcome {
+    crate::run::run(script, script.seed, Fault::None, IdleCheck::Skip)
+}
+
+/// Runs a script, and compares the time of its `timed` lines with that of a control run.
 pub fn run(script: &Script) -> Outcome {
-    let once = |script: &Script| crate::run::run(script, script.seed, Fault::None, IdleCheck::Skip);
     let mut outcome = once(script);
+    if let Some(precaution) = precautions::of(script) {
+        return precautions::compare_without(precaution, script, outcome);
+    }
     if outcome.timed <= DELAY_MAX || !outcome.violations.is_empty() {
         return outcome;
     }
@@ -146,9 +190,11 @@ impl Generator {
         let class = match self.obstacle {
             // The operator does not restart a member whose only node has no room.
             Obstacle::UnschedulableEdit => self.pick(&["network", "zonal"]),
+            // Only a member with such a volume keeps its pod.
+            _ if self.need == Need::LostQuorum => "local",
             _ => self.pick(&["local", "network", "zonal"]),
         };
-        let spec = json!({
+        let mut spec = json!({
             "replicas": 3,
             "tls": {"insecure": self.need != Need::Rotation},
             "storage": {"storageClassName": class},
@@ -161,7 +207,17 @@ impl Generator {
         match self.obstacle {
             Obstacle::Admission => self.configure_admission(),
             Obstacle::UnschedulableLearner => self.push("cordon node-4 node-5 node-6"),
+            Obstacle::CordonedPool => {
+                self.push("label-node pool node-1 node-2 node-3");
+                spec["podTemplate"] = json!({"spec": {"nodeSelector": {"pool": "true"}}});
+                // A drain could take the volume of a member that is restarted.
+                self.can_fence = class != "local";
+            }
+            Obstacle::HeldEdit => spec["updateStrategy"] = json!({"type": "OnDelete"}),
             _ => {}
+        }
+        if let Need::Deletion(policy) = self.need {
+            return self.create_with_backups(spec, policy);
         }
         self.push(format!("create db {spec}"));
         self.push("settle");
@@ -190,8 +246,10 @@ impl Generator {
                 self.obstructing_edit(&json!({"storage": {"size": "64Gi"}}));
             }
             Obstacle::FullQuota => {
-                let (resource, hard) =
-                    self.pick(&[("pods", "3"), ("requests.cpu", "2"), ("persistentvolumeclaims", "3")]);
+                let quotas = [("pods", "3"), ("requests.cpu", "2"), ("persistentvolumeclaims", "3")];
+                // The final backup needs a pod, with or without a fence.
+                let needs_pod = self.need == Need::Deletion("SnapshotThenDelete");
+                let (resource, hard) = self.pick(&quotas[usize::from(needs_pod)..]);
                 self.obstacle(format!("quota {}", json!({resource: hard})));
                 self.obstructing_edit(&json!({"replicas": 5}));
             }
@@ -201,7 +259,21 @@ impl Generator {
                 self.obstructing_edit(&json!({"resources": {"requests": {"cpu": "2"}}}));
                 self.obstacle("until db Unschedulable");
             }
-            Obstacle::Admission => {}
+            Obstacle::CordonedPool => self.obstacle("cordon node-1 node-2 node-3"),
+            Obstacle::ClosedPorts => {
+                let clients = self.pick(&["jobs", "jobs", "operator", "jobs operator"]);
+                self.obstacle(format!("restrict-ports {clients}"));
+                self.can_fence = false;
+            }
+            Obstacle::FixedImages => {
+                let how = self.pick(&["403", "500", "revert", "once"]);
+                self.obstacle(format!("image-changes {how}"));
+            }
+            Obstacle::HeldEdit => {
+                let flaw = self.pick(&["crash", "pending"]);
+                self.obstacle(format!("flaw db {flaw}"));
+            }
+            Obstacle::Admission | Obstacle::ReturningNode => {}
         }
         let seconds = self.pick(&[0, 1, 3, 8, 25, 45]);
         self.push(format!("wait {seconds}"));
@@ -242,12 +314,18 @@ impl Generator {
                 self.push("jobs resume");
                 self.push(r#"timed until db "restoreRequest":"old 1""#);
             }
+            Need::Deletion(policy) => self.delete(policy),
+            Need::LostQuorum => self.lose_quorum(),
         }
     }
 
     fn end_obstacle(&mut self) {
         use Obstacle::{FixedVolumes, FullQuota, UnschedulableLearner};
-        if matches!(self.obstacle, FixedVolumes | FullQuota | UnschedulableLearner) && self.need != Need::Restore {
+        if matches!(self.need, Need::Deletion(_)) {
+            return;
+        }
+        let keeps_waiting = !matches!(self.need, Need::Restore | Need::LostQuorum);
+        if matches!(self.obstacle, FixedVolumes | FullQuota | UnschedulableLearner) && keeps_waiting {
             self.obstacle(r#"within 240 until db "status":"True","type":"Stalled""#);
         }
 
@@ -256,6 +334,8 @@ impl Generator {
         match self.obstacle {
             UnschedulableLearner => self.obstructing_edit(&json!({"replicas": 3})),
             Obstacle::UnschedulableEdit => self.obstructing_edit(&json!({"resources": {"requests": {"cpu": "600m"}}})),
+            Obstacle::CordonedPool => self.obstacle("uncordon node-1 node-2 node-3"),
+            Obstacle::HeldEdit => self.obstructing_edit(&json!({"podTemplate": null})),
             _ => {}
         }
         self.push("settle");

@@ -45,6 +45,8 @@ pub struct Outcome {
     pub downtime: Duration,
     /// How long the `timed` lines took.
     pub timed: Duration,
+    /// The acknowledged writes that the stores lacked at the line `saved`.
+    pub unsaved_writes: usize,
 }
 
 /// How long the operator must stay idle at the end.
@@ -112,6 +114,7 @@ where
         simulated,
         downtime: state.checks.updates.downtime,
         timed: state.checks.timed,
+        unsaved_writes: state.checks.unsaved_writes,
     }
 }
 

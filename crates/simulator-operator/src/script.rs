@@ -5,7 +5,7 @@
 //! create NAME {spec}           an EtcdCluster                edit NAME {spec}     merge patch of its spec
 //! delete NAME                                                acknowledge NAME     approves the published recovery
 //! backup NAME CLUSTER          an EtcdBackup                 upgrade IMAGE VERSION  of all members
-//! create-object PLURAL {...}   any other object              delete-object PLURAL NAME
+//! create-object PLURAL {...}   any other object              delete-object PLURAL NAME        delete-backups   all EtcdBackups
 //! settle [SECONDS]             until all is up to date       until NAME TEXT ...  until the status contains the text
 //! wait SECONDS                                               until-object PLURAL NAME [TEXT]  until it exists and contains the text
 //! kill N ...                   processes exit                delete-pod N ...
@@ -16,7 +16,7 @@
 //! fragment N MIB               mostly free database          corrupt-record       of all clusters
 //! hang N ...                   processes stop responding     damage N ...         no server starts on their data
 //! damage-unnoticed N ...       the same, but their processes keep running
-//! spoil BACKUP damaged|sealed|foreign|missing                store down|up        the store of backups
+//! spoil BACKUP damaged|sealed|foreign|missing                store down|slow|up   the store of backups
 //! annotate NAME KEY VALUE...   an EtcdCluster                check BACKUP         requests a check of the stored backup
 //! spoil-archive [unnoticed]    damages the newest segment    no-loss NAME         it has every write that was acknowledged
 //! inherits NAME [or-warns]     it has the writes of all earlier clusters, or else its status says so, as it may after a fault
@@ -61,18 +61,21 @@
 //! unannotate PLURAL NAME KEY   removes an annotation
 //! until-ready COUNT [TEXT]     until that many members are ready, and contain the text        until-disarmed   no alarm is left
 //! timed LINE                   obstacle LINE             see `obstacles::run`
+//! until-open                   until a member accepts writes        delete-orphan NAME [unnoticed]   the collector is faster than the operator
+//! saved [or-warns]             the stores have every acknowledged write, or else a status has warned, as it may after a fault
+//! tolerate-loss                a deletion may lose writes without a warning        warned   one has given that warning
 //! preview NAME {spec} STEP ... END     the plan for a changed spec, which must write nothing
 //! ```
 //! Claims of storage class `local` are bound to one node, those of class `zonal` to one zone, and those of class `none` never.
-//! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader`, `follower` and `pending` select
-//! members too. The module `platform` has further commands.
+//! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader`, `follower`, `pending` and
+//! `ready-but-one` select members too. The module `platform` has further commands.
 
 mod platform;
 
 use crate::api::object::{Key, secret_data, text, uid};
 use crate::api::resources::Kind;
 use crate::api::store::DeleteOptions;
-use crate::checks::{Invariant, Violation, placement, repair};
+use crate::checks::{Invariant, Violation, last_copy, placement, repair};
 use crate::convergence::{self, CONVERGENCE_TIMEOUT};
 use crate::etcd::data::DatabaseSize;
 use crate::etcd::{Etcd, Process};
@@ -148,6 +151,7 @@ fn select_pods(state: &State, selectors: &[&str]) -> Vec<(Key, Arc<Value>)> {
         })
     };
     let follower = pods.iter().position(|(_, pod)| drain::is_ready(pod) && !is_leader(pod));
+    let last_ready = pods.iter().rposition(|(_, pod)| drain::is_ready(pod));
     let is_selected = |index: usize, pod: &Value| {
         selectors.iter().any(|selector| match *selector {
             "all" => true,
@@ -155,6 +159,7 @@ fn select_pods(state: &State, selectors: &[&str]) -> Vec<(Key, Arc<Value>)> {
             "majority" => index < count / 2 + 1,
             "leader" => is_leader(pod),
             "follower" => follower == Some(index),
+            "ready-but-one" => drain::is_ready(pod) && last_ready != Some(index),
             "pending" => text(pod, "/spec/nodeName").is_empty(),
             number => number.parse() == Ok(index + 1),
         })
@@ -235,6 +240,20 @@ pub async fn execute(line: &str, world: &World, operators: &OperatorDeployment) 
                 state.store.list(kind.plural, Some(NAMESPACE)).len() == count
             })
             .await;
+        }
+        ["until-open"] => {
+            let is_open = |state: &State| state.etcd.leaders.keys().any(|cluster| state.etcd.is_open(*cluster));
+            return wait_for(world, line, is_open).await;
+        }
+        ["delete-orphan", name, how @ ..] => {
+            let is_noticed = how.is_empty();
+            world
+                .update(|state| start_orphaning(state, name, is_noticed))
+                .map_err(script_error)?;
+            if is_noticed {
+                clock::sleep(Duration::from_secs(3)).await;
+                world.update(|state| finish_orphaning(state, name));
+            }
         }
         ["until-drained"] => return wait_for(world, "the nodes are drained", drain::is_done).await,
         ["until-spread"] => return wait_for(world, "the members are spread", placement::is_spread).await,
@@ -350,6 +369,30 @@ fn delete(state: &mut State, key: &Key) -> Result<(), String> {
     deleted.map(drop).map_err(|error| error.message)
 }
 
+/// Deletes a cluster with the finalizer `orphan`. Unless the operator is to notice that, the collector finishes at once.
+fn start_orphaning(state: &mut State, name: &str, is_noticed: bool) -> Result<(), String> {
+    state.store.edit(&cluster_key(name), |cluster| {
+        if let Some(finalizers) = cluster["metadata"]["finalizers"].as_array_mut() {
+            finalizers.push(json!("orphan"));
+        }
+    });
+    delete(state, &cluster_key(name))?;
+    if !is_noticed {
+        finish_orphaning(state, name);
+    }
+    Ok(())
+}
+
+fn finish_orphaning(state: &mut State, name: &str) {
+    let cluster = state.store.get(&cluster_key(name)).unwrap_or_default();
+    kubernetes::orphan_dependents(state, uid(&cluster));
+    state.store.edit(&cluster_key(name), |cluster| {
+        if let Some(finalizers) = cluster["metadata"]["finalizers"].as_array_mut() {
+            finalizers.retain(|finalizer| finalizer != "orphan");
+        }
+    });
+}
+
 /// Executes a line that takes no time.
 fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), String> {
     // The JSON after the first two words, which may contain spaces.
@@ -407,6 +450,11 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             let kind = Kind::from_plural(plural).ok_or("unknown resource")?;
             delete(state, &Key::new(kind.plural, NAMESPACE, name))?;
         }
+        ["delete-backups"] => {
+            for (key, _) in state.store.list("etcdbackups", Some(NAMESPACE)) {
+                delete(state, &key)?;
+            }
+        }
         ["namespace", "delete"] => delete(state, &Key::new("namespaces", "", NAMESPACE))?,
         ["spoil-archive"] => state
             .etcd
@@ -442,7 +490,12 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
                 volume.data = volume.data.take().or(volume.unmounted.take());
             }
         }
-        ["store", how] => state.etcd.store_down = *how == "down",
+        ["store", how] => (state.etcd.store_down, state.kubernetes.is_store_slow) = (*how == "down", *how == "slow"),
+        ["saved", alternative @ ..] => last_copy::check_saved(state, *alternative == ["or-warns"])?,
+        ["warned"] => last_copy::has_warned(state)
+            .then_some(())
+            .ok_or("no status has warned")?,
+        ["tolerate-loss"] => state.checks.tolerates_loss = true,
         ["spoil", name, "missing"] => drop(state.etcd.backups.remove(*name).ok_or("backup not found")?),
         ["spoil", name, defect] => {
             let backup = state.etcd.backups.get_mut(*name).ok_or("backup not found")?;

@@ -75,9 +75,7 @@ fn compare_without_fallback(run: impl Fn() -> Outcome) -> Outcome {
     if outcome.downtime <= RESTART_TIME || !outcome.violations.is_empty() {
         return outcome;
     }
-    mutant::plant(Some(mutant::Bug::NeverGoBack));
-    let control = run();
-    mutant::plant(None);
+    let control = mutant::with(mutant::Bug::NeverGoBack, run);
 
     if outcome.downtime > control.downtime + RESTART_TIME {
         let message = format!(

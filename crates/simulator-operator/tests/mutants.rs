@@ -46,6 +46,13 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::WaitHoldsEverything, "learner-blocks-nothing", ""),
     (Bug::KeepPendingEditInOutage, "pending-edit-in-outage", ""),
     (Bug::JudgeNodesByTemplate, "admitted-toleration", ""),
+    (Bug::FenceWithoutDestination, "delete-without-destination", ""),
+    (Bug::FenceWithHeldEdit, "delete-with-held-edit", ""),
+    (Bug::FenceBesideLostMember, "delete-while-restarts-fail", ""),
+    (Bug::KeepUnreachableFence, "delete-behind-closed-port", ""),
+    (Bug::TrustCompleteFence, "delete-beside-returning-node", ""),
+    (Bug::TakeBackOffForProcess, "survivor-in-back-off", ""),
+    (Bug::RetryImageChangeForEver, "survivor-with-fixed-image", ""),
 ];
 
 fn env_number<T: std::str::FromStr>(name: &str) -> Option<T> {

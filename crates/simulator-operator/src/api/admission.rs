@@ -20,9 +20,23 @@ pub enum Expansion {
     Offline,
 }
 
+/// What happens when the image of a pod is changed.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum ImageChange {
+    #[default]
+    Allowed,
+    /// With this status code.
+    Rejected(u16),
+    /// The request succeeds, but a webhook writes the previous image back.
+    Reverted,
+    /// The next change is allowed, and all later ones are rejected.
+    AllowedOnce,
+}
+
 #[derive(Debug, Default)]
 pub struct Admission {
     pub expansion: Expansion,
+    pub image_change: ImageChange,
     /// Every new pod tolerates the taint with this key.
     pub toleration: Option<String>,
     /// Every new pod selects the nodes on which this label is `true`.
@@ -102,6 +116,19 @@ impl Admission {
             }
         }
         Ok(())
+    }
+
+    /// Whether a patch that changes an image has that effect.
+    pub fn admit_image_change(&mut self) -> Result<bool, ApiError> {
+        match self.image_change {
+            ImageChange::Allowed => Ok(true),
+            ImageChange::Reverted => Ok(false),
+            ImageChange::Rejected(code) => Err(ApiError::new(code, "Denied", "the image is no valid reference")),
+            ImageChange::AllowedOnce => {
+                self.image_change = ImageChange::Rejected(403);
+                Ok(true)
+            }
+        }
     }
 
     /// Rejects a patch of a claim that requests an expansion, if the StorageClass forbids that.

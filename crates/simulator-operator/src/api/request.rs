@@ -119,8 +119,9 @@ impl ApiRequest {
                 let pod = store.get(&key).ok_or_else(|| ApiError::not_found(&key))?;
                 let (mut patch, changed) = (body.clone(), &body["spec"]["containers"][0]);
                 patch["spec"]["containers"] = pod["spec"]["containers"].clone();
+                let has_effect = store.admission.admit_image_change()?;
                 let containers = patch["spec"]["containers"].as_array_mut().into_iter().flatten();
-                for container in containers.filter(|container| container["name"] == changed["name"]) {
+                for container in containers.filter(|container| has_effect && container["name"] == changed["name"]) {
                     container["image"] = changed["image"].clone();
                 }
                 store.patch(kind, &key, &patch, manager, subresource)?

@@ -55,4 +55,34 @@ fn may_lose_writes(state: &State, key: &Key, cluster: &Value) -> bool {
     cluster["spec"]["deletionPolicy"] != "SnapshotThenDelete"
         || namespace.is_none_or(|namespace| is_deleting(&namespace))
         || state.faults.triggered
+        || state.checks.tolerates_loss
+        || has_warned(state)
+}
+
+/// Whether the status of a deleted cluster has said that its backups may be incomplete.
+pub fn has_warned(state: &State) -> bool {
+    let mut changes = state
+        .store
+        .history
+        .iter()
+        .filter(|change| change.key.plural == "etcdclusters");
+    changes.any(|change| change.object["status"].to_string().contains("may lack the last writes"))
+}
+
+/// Call it after a deletion. Unless `may_warn` is set, it must have been complete, and must not have warned.
+pub fn check_saved(state: &mut State, may_warn: bool) -> Result<(), String> {
+    let (unsaved, has_warned) = (state.etcd.unsaved_writes(), has_warned(state));
+    state.checks.unsaved_writes = unsaved;
+    let is_true = if has_warned {
+        may_warn || state.faults.triggered
+    } else {
+        unsaved == 0
+    };
+    if is_true || state.checks.tolerates_loss {
+        return Ok(());
+    }
+    let how = if has_warned { "with" } else { "without" };
+    Err(format!(
+        "the stores lack {unsaved} acknowledged writes, {how} a warning"
+    ))
 }

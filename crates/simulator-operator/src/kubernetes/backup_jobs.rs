@@ -2,12 +2,14 @@
 
 use super::argument;
 use crate::api::object::{Key, field, text, timestamp};
+use crate::etcd::CLIENT_PORT;
 use crate::etcd::data::{DataDir, hash_id};
 use crate::world::State;
 use quorate::backup::Manifest;
 use serde_json::{Value, json};
 
 pub(super) const STORE_DOWN: &str = "the store refuses connections";
+pub(super) const NO_MEMBER: &str = "no endpoint is reachable";
 
 #[derive(Debug, Clone)]
 pub struct StoredBackup {
@@ -120,17 +122,21 @@ pub(super) fn take(state: &mut State, key: &Key, pod: &Value) -> Result<String, 
         return Err(failed(STORE_DOWN));
     }
     let endpoints = argument(pod, "--endpoints").unwrap_or_default();
-    let etcd = &mut state.etcd;
+    let (etcd, is_restricted) = (&mut state.etcd, state.kubernetes.restricts_jobs);
     let process = etcd.processes.values().find(|process| {
         let hosts = [format!("//{}.", process.name), format!("//{}:", process.address)];
         endpoints
             .split(',')
             .any(|url| hosts.iter().any(|host| url.contains(host)) && crate::network::port(url) == process.client_port)
+            && (!is_restricted || process.client_port == CLIENT_PORT)
             && !etcd.is_silent(process)
             && etcd.data(process).is_some()
     });
     let data = process.and_then(|process| etcd.data(process)).cloned();
-    let data = data.ok_or_else(|| failed("no endpoint is reachable"))?;
+    let data = data.ok_or_else(|| {
+        let status = json!({"phase": "Failed", "failures": 0, "message": NO_MEMBER});
+        json!({"status": status, "mayPass": true, "reachedNoMember": true}).to_string()
+    })?;
     let expected = argument(pod, "--cluster-id").and_then(|id| u64::from_str_radix(id, 16).ok());
     if expected.is_some_and(|id| id != data.cluster_id) {
         return Err(failed("the cluster id does not match"));

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 /// Time without a heartbeat until a node is NotReady.
 pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
+pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// Time until the pods of a missing node are deleted.
 const ORPHANED_POD_GRACE_PERIOD: Duration = Duration::from_secs(20);
 
@@ -51,6 +52,20 @@ pub fn delete_dependents(state: &mut State, owner: &str) {
     for (key, object) in objects.collect::<Vec<_>>() {
         if owners(&object).iter().any(|reference| text(reference, "/uid") == owner) {
             let _ = state.store.delete(&key, &DeleteOptions::default());
+        }
+    }
+}
+
+/// Removes the references to an owner, as an orphaning deletion does.
+pub fn orphan_dependents(state: &mut State, owner: &str) {
+    let objects = KINDS.iter().flat_map(|kind| state.store.list(kind.plural, None));
+    for (key, object) in objects.collect::<Vec<_>>() {
+        if owners(&object).iter().any(|reference| text(reference, "/uid") == owner) {
+            state.store.edit(&key, |object| {
+                if let Some(metadata) = object["metadata"].as_object_mut() {
+                    metadata.remove("ownerReferences");
+                }
+            });
         }
     }
 }
@@ -162,6 +177,19 @@ pub fn delete_orphaned_pods(state: &mut State) {
         let orphaned = &mut state.kubernetes.orphaned_pods;
         let since = *orphaned.entry(uid(&pod).to_owned()).or_insert_with(clock::now);
         if clock::since(since) >= ORPHANED_POD_GRACE_PERIOD {
+            state.store.remove(&key);
+        }
+    }
+}
+
+/// Removes the terminating pods of nodes that are out of service and not ready.
+pub fn remove_pods_out_of_service(state: &mut State) {
+    for (key, pod) in state.store.list("pods", None) {
+        let node = state.store.get(&Key::new("nodes", "", text(&pod, "/spec/nodeName")));
+        let is_out_of_service = |node: Arc<Value>| {
+            text(&node, "/spec/taints/0/key") == OUT_OF_SERVICE && text(&node, "/status/conditions/0/status") != "True"
+        };
+        if is_deleting(&pod) && node.is_some_and(is_out_of_service) {
             state.store.remove(&key);
         }
     }

@@ -1,10 +1,11 @@
 //! Kubelets: they run the pods of their node and report their status.
 //!
 //! An image with the tag `missing` cannot be pulled. With the tag `crashes-after-SECONDS`, a member exits that long after each start.
-//! A container is stopped when its image changes to one with an invalid digest.
+//! A container is stopped when its image changes to one with an invalid digest. It then shows that cause only briefly after each attempt to
+//! start it, and `CrashLoopBackOff` in between.
 
 use super::flaws::{self, Flaw};
-use super::{argument, claim_of, container, jobs};
+use super::{argument, backup_jobs, claim_of, container, jobs};
 use crate::api::admission::{SIDECAR, own_container};
 use crate::api::object::{Key, field, is_deleting, resource_version, secret_data, text, timestamp, uid};
 use crate::checks::{Invariant, updates};
@@ -24,6 +25,11 @@ const POD_STOP_DELAY: Duration = Duration::from_millis(600);
 const UNSAFE_SYSCTL: &str = "net.core.somaxconn";
 /// How often changed Secrets are updated in running pods.
 const SECRET_SYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// How long the cause of a failed start is shown, and the first back-off after it.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+const BACK_OFF_MAX: Duration = Duration::from_secs(300);
+/// How long a job tries to connect to members.
+const CONNECT_TIME: Duration = Duration::from_secs(30);
 const BOOT_TIME: Duration = Duration::from_secs(30);
 const DEFAULT_ETCD_VERSION: &str = "3.7.3";
 
@@ -38,6 +44,10 @@ pub(super) struct PodRecord {
     secrets_synced: Instant,
     /// Since when the pod is being deleted.
     terminating: Option<Instant>,
+    /// The last attempt to start a container with an invalid image, and the back-off after it.
+    failed_start: Option<(Instant, Duration)>,
+    /// The result of a job that has not ended yet.
+    result: Option<Result<String, String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,6 +76,8 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
             reported: None,
             secrets_synced: clock::now(),
             terminating: None,
+            failed_start: None,
+            result: None,
         }
     });
     if is_deleting(pod) {
@@ -81,6 +93,8 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
     if finished || record.next_start > clock::now() {
         return;
     }
+    // The back-off applies only to the image that has failed.
+    record.failed_start.take_if(|_| !has_invalid_image(pod));
     let record = record.clone();
     if text(pod, "/spec/securityContext/sysctls/0/name") == UNSAFE_SYSCTL {
         state.store.edit(key, |pod| {
@@ -96,12 +110,7 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
     } else if super::recorder::is_recorder(pod) {
         super::recorder::run(state, key, pod, &record.address);
     } else if pod["metadata"]["labels"]["quorate.dev/role"] != "member" {
-        if state.kubernetes.jobs_hang {
-            let status = json!({"name": container(pod)["name"], "state": {"running": {}}});
-            state.store.edit(key, |pod| set_container_status(pod, status));
-        } else if let Some(result) = jobs::run(state, key, pod) {
-            report_finished(state, key, &result);
-        }
+        sync_job(state, key, pod, record);
     } else if state.etcd.processes.contains_key(id) {
         sync_member(state, key, pod, &record);
     } else {
@@ -127,13 +136,54 @@ fn has_invalid_image(pod: &Value) -> bool {
 
 fn stop_container(state: &mut State, key: &Key, id: &str) {
     state.etcd.processes.remove(id);
+    let Some(record) = state.kubernetes.pods.get_mut(id) else {
+        return;
+    };
+    let (attempt, back_off) = record.failed_start.get_or_insert((clock::now(), SYNC_INTERVAL * 2));
+    if clock::since(*attempt) >= *back_off {
+        (*attempt, *back_off) = (clock::now(), (*back_off * 2).min(BACK_OFF_MAX));
+    }
+    let reason = if clock::since(*attempt) < SYNC_INTERVAL {
+        "InvalidImageName"
+    } else {
+        "CrashLoopBackOff"
+    };
+
+    let now = timestamp(state.store.now());
     state.store.edit(key, |pod| {
         let mut status = container_status(pod).clone();
+        if let Some(started) = status["state"]["running"].get("startedAt").cloned() {
+            let ended = json!({"exitCode": 0, "reason": "Completed", "startedAt": started, "finishedAt": now});
+            status["lastState"] = json!({"terminated": ended});
+        }
         (status["name"], status["ready"]) = (json!("etcd"), json!(false));
-        status["state"] = json!({"waiting": {"reason": "InvalidImageName"}});
+        status["state"] = json!({"waiting": {"reason": reason}});
         pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
         set_container_status(pod, status);
     });
+}
+
+/// A job does its work at once, but may take longer to end.
+fn sync_job(state: &mut State, key: &Key, pod: &Value, mut record: PodRecord) {
+    if !state.kubernetes.jobs_hang && record.result.is_none() {
+        record.result = jobs::run(state, key, pod);
+        if record.result.is_none() {
+            return;
+        }
+    }
+
+    let is_late = |result: &Result<String, String>| match result {
+        Ok(_) => state.kubernetes.is_store_slow && argument(pod, "--endpoints").is_some(),
+        Err(error) => error.contains(backup_jobs::NO_MEMBER) && clock::since(record.next_start) < CONNECT_TIME,
+    };
+    match record.result.as_ref().filter(|result| !is_late(result)) {
+        Some(result) => report_finished(state, key, result),
+        None => {
+            let status = json!({"name": container(pod)["name"], "state": {"running": {}}});
+            state.store.edit(key, |pod| set_container_status(pod, status));
+            state.kubernetes.pods.insert(uid(pod).to_owned(), record);
+        }
+    }
 }
 
 /// Checks on a running member.
@@ -372,6 +422,12 @@ pub fn shut_down(state: &mut State, node: &str) {
     let since = clock::now() - super::controllers::NODE_MONITOR_GRACE_PERIOD;
     state.kubernetes.silent_nodes.insert(node.to_owned(), since);
     super::controllers::update_nodes(state);
+}
+
+/// Ends the members on a node without a report. The node then stays silent.
+pub fn power_off(state: &mut State, node: &str) {
+    state.etcd.processes.retain(|_, process| process.node != node);
+    state.etcd.partitioned_nodes.insert(node.to_owned());
 }
 
 /// Reports the termination message of a pod that ran to completion.

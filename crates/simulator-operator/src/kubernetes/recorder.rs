@@ -87,6 +87,9 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value, address: &str) {
         });
     }
     let follows_fence = state.kubernetes.fenced_recorders.contains(address);
+    if follows_fence && state.kubernetes.restricts_jobs {
+        return;
+    }
     let (etcd, time) = (&mut state.etcd, timestamp(state.store.now()));
     let leaders = etcd
         .leaders

@@ -6,10 +6,14 @@
 //! admit-toleration KEY                  admit-selector KEY           admission adds it to every new pod
 //! default-limit RESOURCE QUANTITY       as a LimitRange without a maximum
 //! shut-down N ...                       their nodes shut down gracefully, until `heal`
+//! power-off N ...                       the same without a report
+//! out-of-service N ...                  their nodes get that taint
+//! image-changes allow|revert|once|CODE  admission allows them, undoes them, allows only the next, or rejects them with the code
+//! restrict-ports [jobs] [operator]      these reach only the ports 2379 and 2380 of members
 //! ```
 
-use super::for_each_node;
-use crate::api::admission::Expansion;
+use super::{for_each_node, parse};
+use crate::api::admission::{Expansion, ImageChange};
 use crate::api::object::Key;
 use crate::kubernetes;
 use crate::world::State;
@@ -27,9 +31,19 @@ pub(super) fn change_state(state: &mut State, words: &[&str]) -> Result<(), Stri
         ["default-limit", resource, quantity] => {
             admission.default_limit = Some(((*resource).to_owned(), (*quantity).to_owned()));
         }
-        ["taint", key, nodes @ ..] => edit_nodes(state, nodes, |node| {
-            node["spec"]["taints"] = json!([{"key": key, "value": "true", "effect": "NoSchedule"}]);
+        ["image-changes", "allow"] => admission.image_change = ImageChange::Allowed,
+        ["image-changes", "revert"] => admission.image_change = ImageChange::Reverted,
+        ["image-changes", "once"] => admission.image_change = ImageChange::AllowedOnce,
+        ["image-changes", code] => admission.image_change = ImageChange::Rejected(parse(code)?),
+        ["restrict-ports", clients @ ..] => {
+            state.kubernetes.restricts_jobs = clients.contains(&"jobs");
+            state.kubernetes.restricts_operator = clients.contains(&"operator");
+        }
+        ["taint", key, nodes @ ..] => taint(state, key, nodes),
+        ["out-of-service", members @ ..] => for_each_node(state, members, |state, node| {
+            taint(state, kubernetes::OUT_OF_SERVICE, &[node]);
         }),
+        ["power-off", members @ ..] => for_each_node(state, members, kubernetes::power_off),
         ["label-node", key, nodes @ ..] => {
             edit_nodes(state, nodes, |node| node["metadata"]["labels"][*key] = json!("true"));
         }
@@ -37,6 +51,12 @@ pub(super) fn change_state(state: &mut State, words: &[&str]) -> Result<(), Stri
         _ => return Err("unknown command".to_owned()),
     }
     Ok(())
+}
+
+fn taint(state: &mut State, key: &str, nodes: &[&str]) {
+    edit_nodes(state, nodes, |node| {
+        node["spec"]["taints"] = json!([{"key": key, "value": "true", "effect": "NoSchedule"}]);
+    });
 }
 
 fn edit_nodes(state: &mut State, nodes: &[&str], change: impl Fn(&mut Value)) {
