@@ -24,6 +24,7 @@ mod http2_debug;
 mod hung_disks;
 mod incarnation;
 mod kv_paths;
+mod large_revisions;
 mod member;
 mod metrics;
 mod misaddressed;

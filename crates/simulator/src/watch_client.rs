@@ -226,6 +226,15 @@ impl World {
             return Err(format!("{response:?} came before \"created\""));
         }
 
+        let response = match response.into_read() {
+            Ok(Some(response)) => response,
+            Ok(None) => return Ok(()),
+            // The server ends a stream whose events it cannot read.
+            Err(_) => {
+                watcher.stream = None;
+                return Ok(());
+            }
+        };
         match response {
             Delivery::Created { .. } if watcher.created => Err("created twice".into()),
             Delivery::Created { revision, .. } => {
@@ -267,7 +276,7 @@ impl World {
                 watcher.next = watcher.next.max(revision + 1);
                 Ok(())
             }
-            Delivery::Unread { .. } => Err("a small revision was delivered unread".into()),
+            Delivery::Unread { .. } => unreachable!("it has been read"),
             Delivery::Events {
                 revision,
                 events,

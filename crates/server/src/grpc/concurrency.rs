@@ -19,11 +19,12 @@ use proto::etcdserverpb::{
 };
 use proto::range::prefix_end;
 use replica::state_machine::Error as Refusal;
-use replica::state_machine::mvcc::{Delivery, Event, StreamOptions};
+use replica::state_machine::mvcc::{Delivery, Event, StreamOptions, UnreadEvents};
 use tonic::metadata::MetadataMap;
 
 use super::Api;
-use super::watch::{ClientWatchers, Events};
+use super::barrier::Precondition;
+use super::watch::{ClientWatchers, Unread};
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
 use crate::error::Error;
@@ -227,7 +228,7 @@ pub(super) fn client_error(error: Error) -> Error {
 pub(super) struct Watcher {
     watchers: ClientWatchers,
     /// The rest of a large revision, and the store's revision at its delivery.
-    unread: (Events, i64),
+    unread: (Unread, i64),
 }
 
 impl Watcher {
@@ -244,7 +245,8 @@ impl Watcher {
 
     async fn next_events(&mut self) -> Result<(i64, Vec<Arc<Event>>), Error> {
         loop {
-            if let Some(events) = self.unread.0.next_batch(&self.watchers.api.member).await? {
+            let member = &self.watchers.api.member;
+            if let Some(events) = self.unread.0.next(member, UnreadEvents::read_decoded).await? {
                 return Ok((self.unread.1, events));
             }
             match self.watchers.next().await {

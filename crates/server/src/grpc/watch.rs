@@ -16,13 +16,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use mutant::failpoint::{self, Point};
+use prost::Message as _;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::watch_server::Watch;
 use proto::etcdserverpb::{WatchRequest, WatchResponse};
 use replica::state_machine::mvcc::{Delivery, StreamOptions};
 use tonic::{Code, Request, Response, Status, Streaming};
 
-pub(super) use self::events::Events;
+use self::events::Events;
+pub(super) use self::events::Unread;
 use self::message::{EventView, Messages};
 use self::output::Output;
 pub(super) use self::watchers::ClientWatchers;
@@ -37,8 +39,6 @@ use crate::method::Method;
 
 /// Queued deliveries above which no more requests are read from the client.
 const QUEUED_MAX: usize = 1024;
-/// Deliveries with more events are measured on another thread, because heartbeats and probes share the async threads.
-const INLINE_EVENTS_MAX: usize = 4096;
 
 /// The stream of one client.
 struct Session {
@@ -167,12 +167,23 @@ impl Session {
             self.call.sent();
             self.output.start(&head)?;
 
-            for n in 0..head.events {
-                let event = events.next(&self.member).await.map_err(resumable)?;
-                if let Some(lag) = self.lag.as_mut().filter(|_| n == 0) {
-                    lag.sent(Instant::now(), &self.call.client, &event.kv.key, head.len as u64);
+            if let Some(lag) = self.lag.as_mut().filter(|_| head.events > 0) {
+                lag.sent(Instant::now(), &self.call.client, events.changed_key(), head.len as u64);
+            }
+            match &mut events {
+                Events::Read(events) => {
+                    for event in events.take(head.events) {
+                        self.output.write(EventView { event: &event, prev_kv }).await;
+                    }
                 }
-                self.output.write(EventView { event: &event, prev_kv }).await;
+                Events::Unread(events) => {
+                    let mut missing = head.len - head.response.encoded_len();
+                    while missing > 0 {
+                        let bytes = events.next(&self.member, missing).await.map_err(resumable)?;
+                        self.output.write_encoded(&bytes).await;
+                        missing -= bytes.len();
+                    }
+                }
             }
             self.output.end().await;
         }
@@ -188,23 +199,14 @@ fn resumable(error: Error) -> Status {
 
 async fn to_messages(member: &Member, delivery: Delivery) -> Result<Messages, Error> {
     let (started, metrics) = (Instant::now(), &member.metrics);
-    let (is_unread, is_large, histogram) = match &delivery {
-        Delivery::Events { events, .. } => (false, events.len() > INLINE_EVENTS_MAX, &metrics.watch_send),
-        Delivery::Unread { .. } => (true, true, &metrics.watch_send),
-        Delivery::Progress { .. } => (false, false, &metrics.watch_send_progress),
-        _ => (false, false, &metrics.watch_send_control),
+    let histogram = match &delivery {
+        Delivery::Events { .. } | Delivery::Unread { .. } => &metrics.watch_send,
+        Delivery::Progress { .. } => &metrics.watch_send_progress,
+        _ => &metrics.watch_send_control,
     };
 
-    let header = member.header_without_revision();
-    let fragment_bytes = message_bytes_max(&member.config);
-    let messages = move || message::of_delivery(delivery, header, fragment_bytes);
-    let messages = if is_unread {
-        member.read_threads.select(u64::MAX, messages).await??
-    } else if is_large {
-        member.read_threads.encode(messages).await??
-    } else {
-        messages()?
-    };
+    let (header, fragment_bytes) = (member.header_without_revision(), message_bytes_max(&member.config));
+    let messages = message::of_delivery(delivery, header, fragment_bytes, &member.read_threads).await?;
 
     let events: usize = messages.heads.iter().map(|head| head.events).sum();
     let duration = started.elapsed();

@@ -182,6 +182,9 @@ impl World {
         let now = self.now;
         let budget = watch::StepBudget {
             revisions_max: self.config.catch_up_window,
+            // With the smallest window, every revision with several changes is large, and has a piece for each.
+            records_max: self.config.catch_up_window,
+            piece_bytes: self.config.catch_up_window,
             ..watch::StepBudget::default()
         };
         let Some(process) = self.process(pid.member) else {

@@ -325,6 +325,18 @@ impl Index {
         collector.is_complete
     }
 
+    /// Whether a main revision has changed a key in a range. To bound the search, it also returns `true` if later
+    /// revisions have changed many of them.
+    pub(crate) fn may_have_changed(&self, range: KeyRange<'_>, revision: i64) -> bool {
+        let mut finder = ChangeFinder {
+            revision,
+            later_keys: 0,
+            is_found: false,
+        };
+        self.visit(range, &mut finder);
+        finder.is_found
+    }
+
     fn visit(&self, range: KeyRange<'_>, visitor: &mut impl Visitor<Totals>) {
         match range {
             KeyRange::Key(key) => {
@@ -449,6 +461,34 @@ impl Visitor<Totals> for ChangeCollector<'_> {
             return ControlFlow::Break(());
         }
         self.changes.extend(positions.map(|position| history.get(position)));
+        ControlFlow::Continue(())
+    }
+}
+
+struct ChangeFinder {
+    revision: i64,
+    /// The keys that only later revisions have changed.
+    later_keys: usize,
+    is_found: bool,
+}
+
+impl Visitor<Totals> for ChangeFinder {
+    fn subtree(&mut self, summary: &Totals) -> bool {
+        summary.newest < self.revision
+    }
+
+    fn entry(&mut self, _: &Bytes, history: &History) -> ControlFlow<()> {
+        const LATER_KEYS_MAX: usize = 256;
+
+        if history.newest().revision.main < self.revision {
+            return ControlFlow::Continue(());
+        }
+        let is_changed = history.count_until(self.revision) > history.count_until(self.revision - 1);
+        if is_changed || self.later_keys == LATER_KEYS_MAX {
+            self.is_found = true;
+            return ControlFlow::Break(());
+        }
+        self.later_keys += 1;
         ControlFlow::Continue(())
     }
 }

@@ -226,8 +226,16 @@ pub(super) fn read_compact_revision<D: Disk>(backend: &Reader<D>, name: &[u8]) -
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The records that this thread has read, for the tests of what an operation costs.
+    pub(super) static RECORDS_READ: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// Decodes a record of the `key` bucket.
 pub(super) fn decode_record(revision: Revision, record: Bytes) -> Result<KeyValue, Error> {
+    #[cfg(test)]
+    RECORDS_READ.set(RECORDS_READ.get() + 1);
     KeyValue::decode(record).map_err(|error| {
         let Revision { main, sub } = revision;
         Error::StorageCorrupt(format!(

@@ -9,6 +9,8 @@
 //!   it missed from the store. Slow clients therefore neither block the store nor use more memory.
 //! - An event is charged to the account once, however many watchers share it. As the account fills, queues get shorter
 //!   first. Then new watchers stop reading history, and watchers that were current stop last.
+//! - A revision costs what it changes. A step does a bounded amount of work, so it never reads a large revision: the
+//!   streams of its watchers do that together, and other watchers do not wait for them.
 //! - `prev_kv` is read from the same view as the event. A compaction takes neither from a watcher that was current and
 //!   has room in its queue.
 //! - There are no threads or clocks: the caller runs [`WatchHub::step`] with the current time, and [`Notify`] signals
@@ -18,12 +20,15 @@
 //! notify (each transaction)  -> synced watchers   -> queue of their stream -> WatchStream::pop
 //! step (when notified)       -> the same, for transactions with many events or watchers
 //!                            -> unsynced watchers -> the same, until they have caught up
+//!                            -> a large revision  -> the same, unread     -> UnreadEvents::read
 //! ```
 
 mod catch_up;
 mod delivery;
 mod dispatch;
+mod large;
 mod matcher;
+mod piece;
 mod queue;
 mod unread;
 mod watchers;
@@ -108,15 +113,26 @@ impl<D: Disk> WatchHub<D> {
     /// [`Error::Storage`]: the member must stop.
     pub fn step(&self, now: Uptime, budget: StepBudget) -> Result<CatchUpStatus, Error> {
         self.shared.watchers().send_progress(now);
-        self.shared.watchers().pins.expire(now);
+        self.shared.watchers().release_large_revisions(now);
         let _one_at_a_time = self.shared.catching_up.lock();
         dispatch::drain(&self.shared);
         let status = catch_up::step(&self.shared, budget)?;
-        Ok(if self.shared.backlog.is_empty() {
+        let is_copying = self.copy_large_revision();
+        Ok(if self.shared.backlog.is_empty() && !is_copying {
             status
         } else {
             CatchUpStatus::More
         })
+    }
+
+    /// Reads one piece of a large revision that a slow watcher has not taken yet. Returns whether there was one.
+    fn copy_large_revision(&self) -> bool {
+        let Some((revision, piece)) = self.shared.watchers().large.next_to_copy() else {
+            return false;
+        };
+        let next = revision.copy_piece(piece).then_some(piece + 1);
+        self.shared.watchers().large.set_next_copied(&revision, next);
+        true
     }
 
     /// The time until the next [`WatchHub::step`], unless the driver is notified sooner.

@@ -1,20 +1,25 @@
 //! The messages of a delivery. They refer to its events, which all watchers share, and do not copy them.
 
+use std::sync::Arc;
+
 use prost::Message as _;
 use proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use proto::fields::field_len;
 use proto::mvccpb::event::EventType;
 use proto::mvccpb::{self, KeyValue};
-use replica::state_machine::Error;
-use replica::state_machine::mvcc::{Delivery, Event};
+use replica::state_machine::mvcc::{Delivery, Event, UnreadEvents};
 
-use super::events::Events;
+use super::events::{EncodedEvents, Events};
+use crate::error::Error;
+use crate::member::ReadThreads;
 
 /// The fields of `Event`.
 const KV_FIELD: u32 = 2;
 const PREVIOUS_FIELD: u32 = 3;
 /// The size of the field `fragment` of a response.
 const FRAGMENT_MARK_BYTES: usize = 2;
+/// Deliveries with more events are measured on another thread, because heartbeats and probes share the async threads.
+const INLINE_EVENTS_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct Messages {
@@ -91,9 +96,27 @@ impl Layout {
         }
     }
 
-    fn add(&mut self, event: &Event) {
+    fn with_read(mut self, events: Vec<Arc<Event>>) -> Messages {
         let prev_kv = self.prev_kv;
-        let len = field_len(EventView { event, prev_kv }.encoded_len());
+        for event in &events {
+            self.add(field_len(EventView { event, prev_kv }.encoded_len()));
+        }
+        self.finish(Events::Read(events.into_iter()))
+    }
+
+    /// A message starts with its size, so all events are measured before the first is sent.
+    async fn with_unread(mut self, mut events: Box<UnreadEvents>, threads: &ReadThreads) -> Result<Messages, Error> {
+        loop {
+            let is_complete;
+            let measure = move || (events.measure(|len| self.add(len)), self, events);
+            (is_complete, self, events) = threads.stream(measure).await?;
+            if is_complete? {
+                return Ok(self.finish(Events::Unread(Box::new(EncodedEvents::new(events)))));
+            }
+        }
+    }
+
+    fn add(&mut self, len: usize) {
         if self.last.0 > 0 && self.last.1 + len > self.room {
             self.full.push(std::mem::take(&mut self.last));
         }
@@ -101,7 +124,7 @@ impl Layout {
     }
 
     /// All messages but the last are marked as fragments. Without events, there is none.
-    fn finish(self, events: impl Into<Events>) -> Messages {
+    fn finish(self, events: Events) -> Messages {
         let head = |(events, bytes): (usize, usize), fragment| {
             let response = WatchResponse {
                 fragment,
@@ -116,7 +139,7 @@ impl Layout {
         let last = (self.last.0 > 0).then(|| head(self.last, false));
         Messages {
             heads: self.full.iter().map(|full| head(*full, true)).chain(last).collect(),
-            events: events.into(),
+            events,
             prev_kv: self.prev_kv,
         }
     }
@@ -124,10 +147,11 @@ impl Layout {
 
 /// There are several messages if the delivery is larger than `fragment_bytes` and the watcher allows fragments.
 /// `header` is the member's response header; its revision is replaced. For unread events, this waits for the disk.
-pub(super) fn of_delivery(
+pub(super) async fn of_delivery(
     delivery: Delivery,
     header: ResponseHeader,
     fragment_bytes: usize,
+    threads: &ReadThreads,
 ) -> Result<Messages, Error> {
     let head = |watch_id, revision| WatchResponse {
         header: Some(ResponseHeader { revision, ..header }),
@@ -172,11 +196,12 @@ pub(super) fn of_delivery(
             prev_kv,
             fragment,
         } => {
-            let mut layout = Layout::new(head(watch_id, revision), prev_kv, fragment.then_some(fragment_bytes));
-            events.iter().for_each(|event| layout.add(event));
-            return Ok(layout.finish(events));
+            let layout = Layout::new(head(watch_id, revision), prev_kv, fragment.then_some(fragment_bytes));
+            if events.len() > INLINE_EVENTS_MAX {
+                return threads.encode(move || layout.with_read(events)).await;
+            }
+            return Ok(layout.with_read(events));
         }
-        // A message starts with its size, so these events are read twice.
         Delivery::Unread {
             watch_id,
             revision,
@@ -184,12 +209,8 @@ pub(super) fn of_delivery(
             prev_kv,
             fragment,
         } => {
-            let mut layout = Layout::new(head(watch_id, revision), prev_kv, fragment.then_some(fragment_bytes));
-            let mut first_pass = events.clone();
-            while let Some(batch) = first_pass.read()? {
-                batch.iter().for_each(|event| layout.add(event));
-            }
-            return Ok(layout.finish(events));
+            let layout = Layout::new(head(watch_id, revision), prev_kv, fragment.then_some(fragment_bytes));
+            return Box::pin(layout.with_unread(events, threads)).await;
         }
     };
 
@@ -200,7 +221,7 @@ pub(super) fn of_delivery(
     };
     Ok(Messages {
         heads: vec![head],
-        events: Events::default(),
+        events: Events::Read(Vec::new().into_iter()),
         prev_kv: false,
     })
 }

@@ -58,6 +58,13 @@ impl Output {
         }
     }
 
+    pub async fn write_encoded(&mut self, bytes: &[u8]) {
+        for part in bytes.chunks(self.frame_bytes()) {
+            self.make_room(part.len()).await;
+            self.buffer.extend_from_slice(part);
+        }
+    }
+
     /// The end of the message may stay in the buffer until [`Output::flush`].
     pub async fn end(&mut self) {
         self.make_room(0).await;
@@ -78,10 +85,7 @@ impl Output {
         }
         .encode_raw(&mut self.buffer);
         put_field_prefix(VALUE_FIELD, kv.value.len(), &mut self.buffer);
-        for piece in kv.value.chunks(self.frame_bytes()) {
-            self.make_room(piece.len()).await;
-            self.buffer.extend_from_slice(piece);
-        }
+        self.write_encoded(&kv.value).await;
         KeyValue {
             lease: kv.lease,
             ..KeyValue::default()
@@ -135,9 +139,11 @@ mod tests {
     use replica::state_machine::mvcc::{Delivery, Event};
     use tokio_stream::StreamExt as _;
 
+    use super::super::events::Events;
     use super::super::message::of_delivery;
     use super::*;
     use crate::grpc::generator::Generator;
+    use crate::member::ReadThreads;
     use crate::memory::Memory;
 
     /// What a client receives for a delivery, with fragments of 1,000 bytes.
@@ -161,8 +167,11 @@ mod tests {
         };
         let frames = Generator::new(|items| async move {
             let mut output = Output::new(items, Memory::default().flow());
-            let messages = of_delivery(delivery, ResponseHeader::default(), 1000).unwrap();
-            let mut events = messages.events.into_read();
+            let (header, threads) = (ResponseHeader::default(), ReadThreads::default());
+            let messages = of_delivery(delivery, header, 1000, &threads).await.unwrap();
+            let Events::Read(mut events) = messages.events else {
+                panic!("the events are unread")
+            };
             for head in messages.heads {
                 output.start(&head).unwrap();
                 for event in events.by_ref().take(head.events) {

@@ -36,6 +36,9 @@ impl Client {
     fn read(&mut self, model: &Model, limit: usize) {
         for _ in 0..limit {
             let Some(delivery) = self.stream.pop() else { return };
+            let Some(delivery) = delivery.into_read().unwrap() else {
+                continue;
+            };
             match delivery {
                 Delivery::Created { watch_id, revision } => {
                     let mut watched = self.requested.remove(0);
@@ -80,7 +83,7 @@ impl Client {
                         );
                     }
                 }
-                Delivery::Unread { .. } => panic!("a small revision was delivered unread"),
+                Delivery::Unread { .. } => unreachable!("it has been read"),
                 Delivery::Events {
                     watch_id,
                     revision,
@@ -219,6 +222,8 @@ fn watchers_receive_every_event_once_or_a_compaction() {
                     watchers_max: 3,
                     revisions_max: 1 + rng.below(20) as usize,
                     bytes_max: 2000,
+                    records_max: 1 + rng.below(4) as usize,
+                    piece_bytes: rng.below(300) as usize,
                 };
                 hub.step(now, budget).unwrap();
             }

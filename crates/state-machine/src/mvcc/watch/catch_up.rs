@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Each step reads one window of revisions for all watchers that need it, without blocking the store.
+//! - A large revision is not read here. Its watchers get it unread, and the others pass it.
 //! - If a window reaches the last dispatched revision, dispatching pauses until it is delivered. Watchers can therefore
 //!   catch up with a busy store.
 //! - Windows start at different watchers in turn, so a watcher that is far behind does not delay the others.
@@ -12,7 +13,7 @@ use std::sync::Arc;
 
 use disk::Disk;
 
-use super::super::read::{KvReader, ReadView};
+use super::super::read::ReadView;
 use super::super::store::Shared;
 use super::dispatch::Overtaking;
 use super::matcher::WatcherId;
@@ -23,8 +24,6 @@ use crate::error::Error;
 
 /// The events that one step delivers to all its watchers together, so that the backlog does not wait long.
 const STEP_EVENTS_MAX: usize = 1 << 20;
-/// A larger window is still delivered this many times, because reading it again would cost more.
-const DELIVERIES_MIN: usize = 16;
 
 /// Limits of one step.
 #[derive(Debug, Clone, Copy)]
@@ -35,15 +34,21 @@ pub struct StepBudget {
     pub revisions_max: usize,
     /// Size of the records in one window, while there is enough memory.
     pub bytes_max: usize,
+    /// Number of records that are read of one revision. One that needs more is large.
+    pub records_max: usize,
+    /// Size of the pieces in which watchers read a large revision.
+    pub piece_bytes: usize,
 }
 
 impl Default for StepBudget {
-    /// etcd's limits; etcd has none for the size.
+    /// etcd's limits; etcd has none for sizes.
     fn default() -> Self {
         StepBudget {
             watchers_max: 512,
             revisions_max: 1000,
             bytes_max: 2 << 20,
+            records_max: 1024,
+            piece_bytes: 128 << 10,
         }
     }
 }
@@ -124,8 +129,7 @@ fn step_before_compaction<D: Disk>(
     read_and_deliver(shared, view, &group, first.next..=*revision, budget)
 }
 
-/// Reads one window and delivers it to the group. If the events of the first revision do not fit in memory, their
-/// watchers get them unread.
+/// Reads one window and delivers it to the group, unless its first revision is large.
 fn read_and_deliver<D: Disk>(
     shared: &Arc<Shared<D>>,
     view: &ReadView<D>,
@@ -133,31 +137,47 @@ fn read_and_deliver<D: Disk>(
     revisions: RangeInclusive<i64>,
     budget: StepBudget,
 ) -> Result<(), Error> {
-    let (account, from) = (shared.watchers().account.clone(), *revisions.start());
-    if let Some(window) = Window::read(view, group, revisions, budget, &account)? {
+    let from = *revisions.start();
+    let watchers = shared.watchers();
+    let (account, is_large) = (watchers.account.clone(), watchers.large.contains(from));
+    drop(watchers);
+
+    if !is_large && let Some(window) = Window::read(view, group, revisions, budget, &account)? {
         deliver(shared, group, &window);
-        return Ok(());
-    }
-
-    // The first revision is too large for the whole group, but some watchers may need less. So retry with
-    // those that need the same events as the first watcher. The others get their turn in the next steps.
-    let Some((_, first)) = group.first() else { return Ok(()) };
-    let is_alike = |other: &Watcher| (other.next, &other.keys, other.prev_kv) == (from, &first.keys, first.prev_kv);
-    let alike: Group = group.iter().filter(|(_, other)| is_alike(other)).cloned().collect();
-    if alike.len() < group.len() {
-        return read_and_deliver(shared, view, &alike, from..=from, budget);
-    }
-
-    let mut watchers = shared.watchers();
-    let source = watchers.pins.pin(view.clone(), KvReader::new(shared.clone()), account);
-    let current = watchers.current;
-    for (id, before) in group {
-        let events = Box::new(UnreadEvents::new(source.clone(), before.clone()));
-        if !has_changed(&watchers, *id, before) && watchers.deliver(*id, current, Due::Unread(events)) {
-            watchers.advance(*id, from + 1);
-        }
+    } else {
+        deliver_unread(shared, view, group, from, budget);
     }
     Ok(())
+}
+
+/// Moves the watchers that have reached a large revision past it. The others get their turn in the next steps.
+fn deliver_unread<D: Disk>(
+    shared: &Arc<Shared<D>>,
+    view: &ReadView<D>,
+    group: &[(WatcherId, Watcher)],
+    revision: i64,
+    budget: StepBudget,
+) {
+    let view = Arc::new(view.clone());
+    for (id, before) in group.iter().filter(|(_, watcher)| watcher.next == revision) {
+        let is_affected = view.index.may_have_changed(before.keys.range(), revision);
+        let mut watchers = shared.watchers();
+        if has_changed(&watchers, *id, before) {
+            continue;
+        }
+
+        if is_affected {
+            let (current, account) = (watchers.current, watchers.account.clone());
+            let large = watchers
+                .large
+                .share(before, &view, shared, budget.piece_bytes, &account);
+            let events = Box::new(UnreadEvents::new(large, before.clone()));
+            if !watchers.deliver(*id, current, Due::Unread(events)) {
+                continue;
+            }
+        }
+        watchers.advance(*id, revision + 1);
+    }
 }
 
 /// The lock is not held during a read, so a watcher may have moved on, or its id may belong to a new one.
@@ -203,7 +223,7 @@ fn choose(watchers: &Watchers, from: i64, budget: StepBudget) -> Group {
 
 /// Delivers a window to its watchers, except to those that have changed since or have no room.
 fn deliver<D: Disk>(shared: &Shared<D>, group: &[(WatcherId, Watcher)], window: &Window) {
-    let mut events_left = STEP_EVENTS_MAX.max(DELIVERIES_MIN * window.len());
+    let mut events_left = STEP_EVENTS_MAX;
     let mut full_stream = None;
     for (id, before) in group {
         if events_left == 0 || full_stream == Some(id.0) {

@@ -8,6 +8,7 @@ use proto::mvccpb::KeyValue;
 
 use super::unread::UnreadEvents;
 use crate::account::{Account, Charge};
+use crate::error::Error;
 
 /// The approximate size in memory of a delivery without its events.
 pub(super) const DELIVERY_BYTES: usize = 128;
@@ -88,7 +89,7 @@ pub enum Delivery {
         /// Whether large deliveries may be split.
         fragment: bool,
     },
-    /// Like `Events`, for one revision that is too large for the memory. It may turn out to have no events.
+    /// Like `Events`, for one large revision, which is read while it is sent. It may turn out to have no events.
     Unread {
         watch_id: i64,
         revision: i64,
@@ -99,6 +100,35 @@ pub enum Delivery {
 }
 
 impl Delivery {
+    /// Reads all events of an unread delivery, for checks that need a whole revision. `None` if it has none.
+    ///
+    /// # Errors
+    /// See [`UnreadEvents`].
+    pub fn into_read(self) -> Result<Option<Delivery>, Error> {
+        let Delivery::Unread {
+            watch_id,
+            revision,
+            events: mut unread,
+            prev_kv,
+            fragment,
+        } = self
+        else {
+            return Ok(Some(self));
+        };
+
+        let mut events = Vec::new();
+        while let Some(batch) = unread.read_decoded()? {
+            events.extend(batch);
+        }
+        Ok((!events.is_empty()).then_some(Delivery::Events {
+            watch_id,
+            revision,
+            events,
+            prev_kv,
+            fragment,
+        }))
+    }
+
     /// The approximate size in memory in bytes.
     pub(super) fn cost(&self) -> usize {
         match self {

@@ -26,7 +26,7 @@ use super::matcher::WatcherId;
 use super::previous_of;
 use super::queue::Notify;
 use super::watchers::{Due, Watchers};
-use super::window::revision_bytes_max;
+use super::window::REVISION_BYTES_MAX;
 use crate::txn::Budget;
 
 /// The changes and matches of one transaction that the writer handles itself.
@@ -176,8 +176,13 @@ pub(super) fn drain<D: Disk>(shared: &Shared<D>) {
     for Batch { transactions, view } in batches {
         let work = DRIVER_WORK / transactions.len();
         for changes in transactions {
-            if !deliver_from_disk(shared, &view, &changes, work) {
-                unsync_watchers(shared, &changes);
+            if deliver_from_disk(shared, &view, &changes, work) {
+                continue;
+            }
+            if changes.is_complete {
+                unsync_by_changes(shared, &changes);
+            } else {
+                unsync_by_index(shared, &view, changes.revision);
             }
         }
     }
@@ -273,7 +278,7 @@ fn match_events(
         if reads_previous {
             budget.spend(cost::work(PREVIOUS_WORK, event.cost() as u64));
             previous_bytes += event.cost();
-            if previous_bytes > revision_bytes_max(&watchers.account) {
+            if previous_bytes > REVISION_BYTES_MAX {
                 return None;
             }
         }
@@ -286,15 +291,7 @@ fn match_events(
 
 /// Marks the watchers of all changed keys as unsynced. Watchers that are created meanwhile are synced only if they
 /// start after this transaction.
-fn unsync_watchers<D: Disk>(shared: &Shared<D>, changes: &Changes) {
-    if !changes.is_complete {
-        let mut watchers = shared.watchers();
-        if watchers.current < changes.revision {
-            watchers.mark_all_unsynced(changes.revision);
-        }
-        return watchers.dispatched(changes.revision);
-    }
-
+fn unsync_by_changes<D: Disk>(shared: &Shared<D>, changes: &Changes) {
     let (mut rest, mut matching) = (changes.changes.as_slice(), Vec::new());
     while !rest.is_empty() {
         let (mut watchers, mut budget) = (shared.watchers(), Budget::new(DRIVER_WORK));
@@ -319,6 +316,21 @@ fn unsync_watchers<D: Disk>(shared: &Shared<D>, changes: &Changes) {
         }
     }
     shared.watchers().dispatched(changes.revision);
+}
+
+/// The same for a transaction that has not kept its changes. The index shows which ranges it has changed.
+fn unsync_by_index<D: Disk>(shared: &Shared<D>, view: &ReadView<D>, revision: i64) {
+    let mut affected = shared.watchers().due_at(revision);
+    affected.retain(|(_, keys)| view.index.may_have_changed(keys.range(), revision));
+
+    let mut watchers = shared.watchers();
+    for (id, _) in affected {
+        // Meanwhile a snapshot may have overtaken the transaction, or a new watcher may have taken the id.
+        if watchers.current < revision && watchers.watcher(id).is_some_and(|watcher| watcher.is_due_at(revision)) {
+            watchers.mark_unsynced(id, revision);
+        }
+    }
+    watchers.dispatched(revision);
 }
 
 fn until_spent(budget: &Budget) -> ControlFlow<()> {

@@ -1,5 +1,6 @@
 //! Tests of watch streams from the client's perspective.
 
+mod large;
 mod memory;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -125,9 +126,10 @@ fn read(stream: &WatchStream<RealDisk>) -> Vec<String> {
             let events: Vec<_> = events.iter().map(|e| event(e, prev_kv)).collect();
             format!("{watch_id}: {}", events.join(", "))
         }
-        Delivery::Unread { watch_id, .. } => format!("{watch_id} unread"),
+        Delivery::Unread { .. } => unreachable!("it has been read"),
     };
-    std::iter::from_fn(|| stream.pop()).map(say).collect()
+    let deliveries = std::iter::from_fn(|| stream.pop()).filter_map(|delivery| delivery.into_read().unwrap());
+    deliveries.map(say).collect()
 }
 
 #[test]

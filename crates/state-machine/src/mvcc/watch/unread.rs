@@ -1,54 +1,45 @@
-//! The events of a revision that is too large for the memory. Each watcher reads them while it sends them.
+//! One watcher's way through the pieces of a large revision.
 //!
-//! Invariants:
-//! - Every pass over the events returns the same ones, or fails.
-//! - A compaction does not affect them for [`PINNED_TIME_MAX`]. The pinned pages would otherwise let the file grow up
-//!   to the quota.
+//! Invariant: a call reads about one piece from the store, so that many watchers can share a few threads.
 
-use std::collections::VecDeque;
-use std::fmt::Debug;
-use std::ops::ControlFlow;
-use std::sync::{Arc, Weak};
+use std::ops::Range;
+use std::sync::Arc;
 
-use disk::Disk;
-use parking_lot::Mutex;
+use bytes::Bytes;
+use prost::Message as _;
+use proto::etcdserverpb::WatchResponse;
+use proto::mvccpb::event::EventType;
 
-use super::super::read::{KvReader, ReadView};
-use super::super::revision::Revision;
-use super::super::store::decode_record;
 use super::delivery::Event;
+use super::large::LargeRevision;
 use super::matcher::Keys;
+use super::piece::Need;
 use super::watchers::Watcher;
-use super::window::read_event;
-use crate::account::Account;
 use crate::error::Error;
-use crate::lease::Uptime;
 
-/// The request timeout of Kubernetes.
-const PINNED_TIME_MAX: Uptime = Uptime::from_secs(60);
-/// The memory of the events that are read at a time.
-const BATCH_BYTES: usize = 128 << 10;
-
-/// A position in the events. Clone it to read them twice.
+/// The events of one watcher in a large revision. They can be measured once and read once.
+///
+/// # Errors
+/// All reads wait for the disk. They fail with [`Error::Storage`] or [`Error::StorageCorrupt`], and with
+/// [`Error::Compacted`] once the revision is no longer protected.
 #[derive(Debug, Clone)]
 pub struct UnreadEvents {
-    source: Arc<dyn Source>,
+    shared: Arc<LargeRevision>,
     watcher: Watcher,
-    next: Option<Revision>,
-}
-
-pub(super) trait Source: Debug + Send + Sync {
-    /// Reads a batch, and returns where the next one starts.
-    fn read(&self, watcher: &Watcher, from: Revision) -> Result<(Vec<Arc<Event>>, Option<Revision>), Error>;
-    fn unpin(&self);
+    /// The numbers of the next pieces.
+    next_measured: usize,
+    next_read: usize,
+    changed_key: Option<Bytes>,
 }
 
 impl UnreadEvents {
-    pub(super) fn new(source: Arc<dyn Source>, watcher: Watcher) -> UnreadEvents {
+    pub(super) fn new(shared: Arc<LargeRevision>, watcher: Watcher) -> UnreadEvents {
         UnreadEvents {
-            source,
-            next: Some(Revision::start_of(watcher.next)),
+            shared,
             watcher,
+            next_measured: 0,
+            next_read: 0,
+            changed_key: None,
         }
     }
 
@@ -56,94 +47,90 @@ impl UnreadEvents {
         &self.watcher.keys
     }
 
-    /// Reads the next events, which may be none; `None` at the end. This waits for the disk.
-    ///
-    /// # Errors
-    /// [`Error::Storage`], [`Error::StorageCorrupt`], and [`Error::Compacted`] once the pages are no longer pinned.
-    pub fn read(&mut self) -> Result<Option<Vec<Arc<Event>>>, Error> {
-        let Some(from) = self.next else { return Ok(None) };
-        let events;
-        (events, self.next) = self.source.read(&self.watcher, from)?;
-        Ok(Some(events))
+    /// The key of one of the events that have been measured.
+    pub fn changed_key(&self) -> &[u8] {
+        self.changed_key.as_deref().unwrap_or_default()
+    }
+
+    /// Passes the encoded sizes of the next events to `add`. Returns whether all have been measured.
+    pub fn measure(&mut self, mut add: impl FnMut(usize)) -> Result<bool, Error> {
+        let reads = self.shared.reads();
+        while self.shared.reads() == reads {
+            let Some(piece) = self.shared.piece(self.next_measured)? else {
+                return Ok(true);
+            };
+            self.next_measured += 1;
+
+            let need = piece.outline.need_of(&self.watcher);
+            if need == Need::Nothing {
+                continue;
+            }
+            if let Some(sizes) = piece.sizes().filter(|_| need == Need::All) {
+                self.changed_key.get_or_insert_with(|| piece.outline.lowest_key.clone());
+                sizes.iter().for_each(|size| add(*size as usize));
+                continue;
+            }
+            for (key, place) in self.shared.load(&piece)?.select(&self.watcher, self.shared.revision()) {
+                self.changed_key.get_or_insert_with(|| Bytes::copy_from_slice(key));
+                add(place.len());
+            }
+        }
+        Ok(false)
+    }
+
+    /// The next events as fields of a `WatchResponse`, which may be none; `None` at the end.
+    pub fn read(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
+        let reads = self.shared.reads();
+        while self.shared.reads() == reads {
+            let Some(piece) = self.shared.piece(self.next_read)? else {
+                return Ok(None);
+            };
+            self.next_read += 1;
+
+            let need = piece.outline.need_of(&self.watcher);
+            if need == Need::Nothing {
+                continue;
+            }
+            let encoded = self.shared.load(&piece)?;
+            let bytes = encoded.clone().into_bytes();
+            if need == Need::All {
+                return Ok(Some(vec![bytes]));
+            }
+
+            let mut runs: Vec<Range<usize>> = Vec::new();
+            for (_, place) in encoded.select(&self.watcher, self.shared.revision()) {
+                match runs.last_mut() {
+                    Some(run) if run.end == place.start => run.end = place.end,
+                    _ => runs.push(place),
+                }
+            }
+            return Ok(Some(runs.into_iter().map(|run| bytes.slice(run)).collect()));
+        }
+        Ok(Some(Vec::new()))
+    }
+
+    /// Like [`UnreadEvents::read`], for a caller that does not pass the events on to a client.
+    pub fn read_decoded(&mut self) -> Result<Option<Vec<Arc<Event>>>, Error> {
+        let Some(runs) = self.read()? else { return Ok(None) };
+        let mut response = WatchResponse::default();
+        for run in runs {
+            let merged = response.merge(run);
+            merged.map_err(|error| Error::StorageCorrupt(format!("cannot decode an event: {error}")))?;
+        }
+
+        // The events refer to their piece, which is charged already.
+        let uncharged = Arc::default();
+        let events = response.events.into_iter().map(|event| {
+            let deleted = event.r#type() == EventType::Delete;
+            Event::new(event.kv.unwrap_or_default(), deleted, event.prev_kv, &uncharged)
+        });
+        Ok(Some(events.collect()))
     }
 }
 
 impl PartialEq for UnreadEvents {
     fn eq(&self, other: &UnreadEvents) -> bool {
-        (self.watcher.serial, self.next) == (other.watcher.serial, other.next)
-    }
-}
-
-#[derive(Debug)]
-struct PinnedView<D: Disk> {
-    view: Mutex<Option<ReadView<D>>>,
-    /// The compacted revision of that view.
-    compacted: i64,
-    store: KvReader<D>,
-    account: Arc<Account>,
-}
-
-impl<D: Disk> Source for PinnedView<D> {
-    fn read(&self, watcher: &Watcher, from: Revision) -> Result<(Vec<Arc<Event>>, Option<Revision>), Error> {
-        let pinned = self.view.lock().clone();
-        let view = pinned.unwrap_or_else(|| self.store.view());
-        // A later compaction at the revision itself takes the previous values, whose size was announced already.
-        let oldest_needed = from.main - i64::from(watcher.prev_kv);
-        if view.compact_revision() > oldest_needed.max(self.compacted) {
-            return Err(Error::Compacted);
-        }
-
-        let (mut events, mut bytes, mut next) = (Vec::new(), 0, None);
-        let end = Revision::start_of(from.main + 1).encode();
-        view.records.for_each(&from.encode(), Some(&end), |key, record| {
-            let (revision, deleted) = Revision::decode(&key)?;
-            if bytes >= BATCH_BYTES {
-                next = Some(revision);
-                return Ok(ControlFlow::Break(()));
-            }
-
-            let record_bytes = record.len();
-            let kv = decode_record(revision, record)?;
-            if watcher.keys.range().contains(&kv.key) && watcher.wants(revision.main, deleted) {
-                let event = read_event(&view, kv, revision.main, deleted, watcher.prev_kv, &self.account)?;
-                bytes += event.cost();
-                events.push(event);
-            } else {
-                bytes += record_bytes;
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        Ok((events, next))
-    }
-
-    fn unpin(&self) {
-        self.view.lock().take();
-    }
-}
-
-/// The views of unread events, oldest first.
-#[derive(Debug, Default)]
-pub(super) struct Pins {
-    views: VecDeque<(Uptime, Weak<dyn Source>)>,
-    now: Uptime,
-}
-
-impl Pins {
-    pub fn pin<D: Disk>(&mut self, view: ReadView<D>, store: KvReader<D>, account: Arc<Account>) -> Arc<dyn Source> {
-        let source: Arc<dyn Source> = Arc::new(PinnedView {
-            compacted: view.compact_revision(),
-            view: Mutex::new(Some(view)),
-            store,
-            account,
-        });
-        self.views.push_back((self.now, Arc::downgrade(&source)));
-        source
-    }
-
-    pub fn expire(&mut self, now: Uptime) {
-        self.now = now;
-        while let Some((_, source)) = self.views.pop_front_if(|(since, _)| *since + PINNED_TIME_MAX <= now) {
-            source.upgrade().inspect(|source| source.unpin());
-        }
+        let position = |events: &UnreadEvents| (events.watcher.serial, events.shared.revision(), events.next_read);
+        position(self) == position(other)
     }
 }

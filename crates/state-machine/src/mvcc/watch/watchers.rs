@@ -16,9 +16,10 @@ use proto::etcdserverpb::WatchCreateRequest;
 use proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::delivery::{Delivery, Event};
+use super::large::LargeRevisions;
 use super::matcher::{Keys, Matcher, WatcherId};
 use super::queue::{Notify, Queue, StreamOptions};
-use super::unread::{Pins, UnreadEvents};
+use super::unread::UnreadEvents;
 use crate::account::{Account, Waiting};
 use crate::error::Error;
 use crate::lease::Uptime;
@@ -56,7 +57,7 @@ pub(crate) struct Watchers {
     progress_requests: BTreeSet<(i64, u64)>,
     pub(super) driver: Arc<dyn Notify>,
     pub(super) account: Arc<Account>,
-    pub(super) pins: Pins,
+    pub(super) large: LargeRevisions,
 }
 
 struct Stream {
@@ -104,6 +105,10 @@ impl Watcher {
             } else {
                 self.puts
             }
+    }
+
+    pub(super) fn is_due_at(&self, revision: i64) -> bool {
+        self.synced && self.next <= revision
     }
 
     /// Whether progress may be reported at a revision: it is neither before the watcher's start nor before its
@@ -162,7 +167,7 @@ impl Watchers {
             progress_requests: BTreeSet::new(),
             driver: Arc::new(NoDriver),
             account: Arc::default(),
-            pins: Pins::default(),
+            large: LargeRevisions::default(),
         }
     }
 
@@ -477,19 +482,26 @@ impl Watchers {
         self.unsynced.insert((watcher.next, id));
     }
 
-    /// Marks all watchers that may need `revision` as unsynced, without knowing its keys.
-    pub(super) fn mark_all_unsynced(&mut self, revision: i64) {
-        let mut ids = Vec::new();
+    /// The synced watchers that need `revision` if it changes their keys.
+    pub(super) fn due_at(&self, revision: i64) -> Vec<(WatcherId, Keys)> {
+        let mut due = Vec::new();
         for (stream_id, stream) in &self.streams {
-            let due = stream
+            let watchers = stream
                 .watchers
                 .iter()
-                .filter(|(_, watcher)| watcher.synced && watcher.next <= revision);
-            ids.extend(due.map(|(watch_id, _)| (*stream_id, *watch_id)));
+                .filter(|(_, watcher)| watcher.is_due_at(revision));
+            due.extend(watchers.map(|(watch_id, watcher)| ((*stream_id, *watch_id), watcher.keys.clone())));
         }
-        for id in ids {
-            self.mark_unsynced(id, revision);
-        }
+        due
+    }
+
+    /// See [`LargeRevisions::release`].
+    pub(super) fn release_large_revisions(&mut self, now: Uptime) {
+        let is_awaited = |revision| {
+            let first = self.unsynced.range((revision, (0, i64::MIN))..).next();
+            first.is_some_and(|(next, _)| *next == revision)
+        };
+        self.large.release(now, is_awaited);
     }
 
     /// Records that an unsynced watcher has received all events below `next`; it becomes synced if there are no more.

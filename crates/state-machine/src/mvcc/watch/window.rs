@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A window never splits a revision, and its size does not depend on the number of watchers.
+//! - A window ends before a revision of which it would have to read much, so reading one takes a bounded time.
 //! - If the watched keys have few changes, the index finds them, and the history of other keys is not read.
 
 use std::collections::BTreeSet;
@@ -31,8 +32,8 @@ const DENSE_CHANGES_MAX: usize = 1024;
 const BYTES_MIN: usize = 128 << 10;
 /// A window takes this fraction of the spare memory, so that many watchers can catch up at different revisions.
 const WINDOWS: usize = 64;
-/// A revision of this size is always read at once. That covers a request of the default size and its previous values.
-const REVISION_BYTES_MIN: u64 = 4 << 20;
+/// A revision with more events than this is large. It covers a request of the default size and its previous values.
+pub(super) const REVISION_BYTES_MAX: usize = 4 << 20;
 
 pub(super) struct Window {
     /// The last revision that was read completely.
@@ -46,9 +47,9 @@ pub(super) struct Window {
 struct Reader<'a, D: Disk> {
     view: &'a ReadView<D>,
     account: &'a Arc<Account>,
-    /// The size of the events of the `current` revision.
+    /// The records that were read of the `current` revision, and the size of its events.
+    revision_records: usize,
     revision_bytes: usize,
-    revision_bytes_max: usize,
     watched: Matcher,
     with_previous: Matcher,
     /// What is left of the budget.
@@ -60,8 +61,7 @@ struct Reader<'a, D: Disk> {
 }
 
 impl Window {
-    /// Reads the first of these revisions, as many as the budget allows. Returns `None` if not even the first one
-    /// fits in memory.
+    /// Reads the first of these revisions, as many as the budget allows. Returns `None` if the first one is large.
     pub fn read<D: Disk>(
         view: &ReadView<D>,
         group: &[(WatcherId, Watcher)],
@@ -75,8 +75,8 @@ impl Window {
         let mut reader = Reader {
             view,
             account,
+            revision_records: 0,
             revision_bytes: 0,
-            revision_bytes_max: revision_bytes_max(account),
             watched: Matcher::default(),
             with_previous: Matcher::default(),
             budget,
@@ -109,10 +109,6 @@ impl Window {
         Ok(Some(Window { end, events, by_key }))
     }
 
-    pub fn len(&self) -> usize {
-        self.events.len()
-    }
-
     /// The events that a watcher of the group has not received yet, and the number of all events of its keys.
     pub fn events_for(&self, watcher: &Watcher) -> (Vec<Arc<Event>>, usize) {
         let key = |position: &usize| self.events[*position].kv.key.as_ref();
@@ -126,13 +122,8 @@ impl Window {
     }
 }
 
-/// The most memory for the events of one revision. Watchers read a larger one while they send it.
-pub(super) fn revision_bytes_max(account: &Account) -> usize {
-    usize::try_from(REVISION_BYTES_MIN.max(account.spare() / 2)).unwrap_or(usize::MAX)
-}
-
 /// The event for a decoded record.
-pub(super) fn read_event<D: Disk>(
+fn read_event<D: Disk>(
     view: &ReadView<D>,
     kv: KeyValue,
     revision: i64,
@@ -227,7 +218,7 @@ impl<D: Disk> Reader<'_, D> {
                 self.end = revision.main - 1;
                 return Ok(ControlFlow::Break(()));
             }
-            (self.current, self.revision_bytes) = (revision.main, 0);
+            (self.current, self.revision_records, self.revision_bytes) = (revision.main, 0, 0);
             self.budget.revisions_max -= 1;
         }
 
@@ -242,8 +233,9 @@ impl<D: Disk> Reader<'_, D> {
         }
         self.budget.bytes_max = self.budget.bytes_max.saturating_sub(bytes);
 
-        // This revision alone is too large for the memory, so the window ends without any of its events.
-        if self.revision_bytes > self.revision_bytes_max {
+        // A window must not split a large revision either, so it ends without any of its events.
+        self.revision_records += 1;
+        if self.revision_records > self.budget.records_max || self.revision_bytes > REVISION_BYTES_MAX {
             self.events.retain(|event| event.kv.mod_revision < revision.main);
             self.end = revision.main - 1;
             return Ok(ControlFlow::Break(()));
