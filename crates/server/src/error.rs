@@ -23,6 +23,9 @@ pub enum Error {
     /// The client's deadline has passed, or a write has timed out while it waited for a leader.
     #[error("context deadline exceeded")]
     DeadlineExceeded,
+    /// A timeout that clients must not retry by themselves, so its code is not `Unavailable`.
+    #[error("etcdserver: request timed out, waiting for a quorum: {0}")]
+    NoQuorum(&'static str),
     #[error("etcdserver: request timed out, leader transfer took too long")]
     TimeoutLeaderTransfer,
     /// Too many committed entries are not applied yet, or the admission queue is full.
@@ -103,7 +106,11 @@ impl Error {
     pub(crate) fn is_timeout(&self) -> bool {
         matches!(
             self,
-            Error::Timeout | Error::TimeoutLeaderFailure | Error::TimeoutConnectionLost | Error::DeadlineExceeded
+            Error::Timeout
+                | Error::TimeoutLeaderFailure
+                | Error::TimeoutConnectionLost
+                | Error::DeadlineExceeded
+                | Error::NoQuorum(_)
         )
     }
 
@@ -126,6 +133,7 @@ impl Error {
             Error::Limited(Limit::Storage | Limit::History) => Refusal::NoSpace.code(),
             Error::Limited(_) => Error::TooManyRequests.code(),
             Error::TimeoutLeaderTransfer
+            | Error::NoQuorum(_)
             | Error::TooManyRequests
             | Error::MismatchedMember
             | Error::RemovedMember

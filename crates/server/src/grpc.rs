@@ -6,6 +6,7 @@
 //! - Every method is authorized in one place, by [`crate::auth::policy`], before its handler runs.
 
 mod auth;
+mod barrier;
 pub(crate) mod call;
 mod clients;
 mod cluster;

@@ -218,8 +218,8 @@ impl Handle {
         &self.shared.limits
     }
 
-    /// Transfers leadership to `target` and waits until this member sees it as the leader.
-    pub async fn transfer_leader(&self, target: u64) -> Result<(), Error> {
+    /// Refuses a transfer unless this member leads and `target` is a voter.
+    pub fn check_transfer(&self, target: u64) -> Result<(), Error> {
         if self.leader() != self.member_id() {
             return Err(Error::NotLeader);
         }
@@ -231,6 +231,12 @@ impl Handle {
         {
             return Err(Error::BadLeaderTransferee);
         }
+        Ok(())
+    }
+
+    /// Transfers leadership to `target` and waits until this member sees it as the leader.
+    pub async fn transfer_leader(&self, target: u64) -> Result<(), Error> {
+        self.check_transfer(target)?;
         let mut leadership = self.leadership();
         self.send(Command::TransferLeader { target })?;
         // etcd polls at the heartbeat interval within its request timeout; the watch channel wakes at once.

@@ -41,6 +41,7 @@ use crate::metrics::Metrics;
 use crate::peer::Transport;
 
 pub(crate) use self::listings::{BUFFER_BYTES, Order, Reply, Stage};
+pub(crate) use self::membership::parse_peer_urls;
 pub(crate) use self::read_threads::ReadThreads;
 pub(crate) use self::reads::is_short;
 pub(crate) use self::renewals::{ForwardLimit, ForwardedRenewals};

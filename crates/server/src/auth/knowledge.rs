@@ -3,7 +3,7 @@
 //! Invariants:
 //! - Unless a call is [`Knows::Local`], it reflects everything that was acknowledged before it, or it fails. That
 //!   includes revoked permissions, changed passwords and the enabling of authentication.
-//! - A local call succeeds without a quorum.
+//! - A local call succeeds without a quorum. Other calls may be refused without one, but only as etcd does.
 //! - The match below has no wildcard, and `tests/behind` sends every method to a member that is behind.
 
 use proto::etcdserverpb::request_op::Request as Op;

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use prost::Message as _;
 use proto::etcdserverpb::auth_server::Auth;
 use proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
@@ -24,6 +25,7 @@ use replica::state_machine::{AuthInfo, Error as Refusal};
 use tonic::{Request, Response, Status};
 
 use super::Api;
+use super::barrier::Precondition;
 use super::call::current_record;
 use super::propose::{propose, unexpected};
 use crate::auth::Caller;
@@ -36,7 +38,8 @@ use crate::method::Method;
 macro_rules! propose_request {
     ($api:expr, $request:expr, $method:ident, $kind:ident, $field:ident) => {{
         let (metadata, _, request) = $request.into_parts();
-        $api.unary(Method::$method, &metadata, |caller| async move {
+        let precondition = Precondition::EntryBytes(request.encoded_len());
+        $api.unary_if(precondition, Method::$method, &metadata, |caller| async move {
             propose!($api, &caller, $kind, $field: request)
         })
         .await
@@ -160,7 +163,8 @@ impl Auth for Api {
         request: Request<AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<AuthRoleGrantPermissionResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::RoleGrantPermission, &metadata, |caller| {
+        let precondition = Precondition::EntryBytes(request.encoded_len());
+        self.unary_if(precondition, Method::RoleGrantPermission, &metadata, |caller| {
             self.grant(caller, request)
         })
         .await

@@ -12,6 +12,7 @@ use replica::state_machine::Error as Refusal;
 use tonic::{Code, Response, Status};
 
 use super::Api;
+use super::barrier::Precondition;
 use crate::auth::knowledge::{self, Knows, Through};
 use crate::auth::policy::{self, Charged, Rule};
 use crate::auth::{Caller, Credentials};
@@ -231,7 +232,20 @@ impl Api {
         metadata: impl Into<Metadata>,
         handler: impl FnOnce(Caller) -> H,
     ) -> Result<Response<T>, Status> {
-        let (call, caller) = self.start_unary(method, &metadata.into(), Subject::default()).await?;
+        self.unary_if(Precondition::None, method, metadata, handler).await
+    }
+
+    /// The same for a request that may be refused without a quorum. The handler must check the precondition too.
+    pub(super) async fn unary_if<T, H: Future<Output = Result<T, Error>>>(
+        &self,
+        precondition: Precondition,
+        method: Method,
+        metadata: impl Into<Metadata>,
+        handler: impl FnOnce(Caller) -> H,
+    ) -> Result<Response<T>, Status> {
+        let (call, caller) = self
+            .start_unary(method, &metadata.into(), Subject::default(), &precondition)
+            .await?;
         match call.scope(handler(caller)).await {
             Ok(response) => {
                 self.finish_unary(call);
@@ -247,12 +261,13 @@ impl Api {
         method: Method,
         metadata: &Metadata,
         subject: Subject,
+        precondition: &Precondition,
     ) -> Result<(Call, Caller), Status> {
         let mut call = Call::start(self, method);
         call.subject = subject;
         call.deadline = metadata.deadline;
         call.received();
-        match self.check(&mut call, metadata, "unary").await {
+        match self.check(&mut call, metadata, "unary", precondition).await {
             Ok(caller) => Ok((call, caller)),
             Err(error) => Err(self.fail_unary(call, error)),
         }
@@ -293,14 +308,20 @@ impl Api {
         let metadata = metadata.into();
         let mut call = Call::start(self, method);
         call.requires_leader = metadata.requires_leader;
-        match self.check(&mut call, &metadata, "stream").await {
+        match self.check(&mut call, &metadata, "stream", &Precondition::None).await {
             Ok(caller) => Ok((call, caller)),
             Err(error) => Err(call.fail(error)),
         }
     }
 
     /// Makes the checks that all methods share, and returns the caller.
-    async fn check(&self, call: &mut Call, metadata: &Metadata, kind: &str) -> Result<Caller, Error> {
+    async fn check(
+        &self,
+        call: &mut Call,
+        metadata: &Metadata,
+        kind: &str,
+        precondition: &Precondition,
+    ) -> Result<Caller, Error> {
         let version = self.check_client(call.method, metadata)?;
         self.member.metrics.client_requests.with(&[kind, version]).inc();
         self.check_leader(metadata)?;
@@ -309,13 +330,18 @@ impl Api {
             return Ok(Caller::AuthDisabled);
         }
 
-        let caller = match knowledge::of(call.method) {
-            Knows::Acknowledged(Through::Barrier) => self.caller_after_barrier(metadata).await?,
-            Knows::Acknowledged(Through::BarrierBeforeEntry) => self.caller_before_write(metadata).await?,
-            Knows::Acknowledged(Through::Read | Through::Log | Through::Leader) | Knows::Local => {
-                self.caller(metadata).await
-            }
+        let needs_barrier = match knowledge::of(call.method) {
+            Knows::Acknowledged(Through::Barrier | Through::BarrierBeforeEntry) => true,
+            Knows::Acknowledged(Through::Read | Through::Log | Through::Leader) | Knows::Local => false,
         };
+        // The future is boxed, so that it does not enlarge that of every other call.
+        if needs_barrier && let Err(error) = Box::pin(self.pass_barrier(call.method, metadata, precondition)).await {
+            // The audit log names the caller, as far as this member knows it.
+            call.client = self.client(&self.caller_now(metadata).unwrap_or(Caller::InvalidToken));
+            return Err(error);
+        }
+
+        let caller = self.caller(metadata).await;
         call.client = self.client(&caller);
         let caller = self.authorize(policy.rule, caller)?;
         if policy.charged == Charged::AsEntry {
@@ -351,7 +377,7 @@ impl Api {
         Ok(())
     }
 
-    fn authorize(&self, rule: Rule, caller: Caller) -> Result<Caller, Error> {
+    pub(super) fn authorize(&self, rule: Rule, caller: Caller) -> Result<Caller, Error> {
         match rule {
             Rule::Open | Rule::Keys | Rule::OnApply => {}
             Rule::User => {
@@ -370,12 +396,6 @@ impl Api {
     /// Identifies the caller once this member has applied everything that was acknowledged before.
     pub(super) async fn caller_after_barrier(&self, metadata: &Metadata) -> Result<Caller, Error> {
         self.member.handle.read_barrier().await?;
-        Ok(self.caller(metadata).await)
-    }
-
-    /// The same, but a timeout has the error of a write.
-    pub(super) async fn caller_before_write(&self, metadata: &Metadata) -> Result<Caller, Error> {
-        self.member.handle.barrier_before_write().await?;
         Ok(self.caller(metadata).await)
     }
 

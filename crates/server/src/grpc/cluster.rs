@@ -8,6 +8,7 @@ use proto::etcdserverpb::{
 use tonic::{Request, Response, Status};
 
 use super::Api;
+use super::barrier::Precondition;
 use crate::auth::knowledge::Form as _;
 use crate::clients::audit::Line;
 use crate::metadata::Metadata;
@@ -17,7 +18,11 @@ use crate::method::Method;
 impl Cluster for Api {
     async fn member_add(&self, request: Request<MemberAddRequest>) -> Result<Response<MemberAddResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MemberAdd, &metadata, |caller| async move {
+        let precondition = Precondition::AddMember {
+            peer_urls: request.peer_ur_ls.clone(),
+            is_learner: request.is_learner,
+        };
+        self.unary_if(precondition, Method::MemberAdd, &metadata, |caller| async move {
             let line = Line::of_member("MemberAdd", 0, &request.peer_ur_ls);
             let add = self.member.add_member(&request.peer_ur_ls, request.is_learner);
             let (member, members) = self.audited(&caller, line, add).await?;
@@ -36,7 +41,8 @@ impl Cluster for Api {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MemberRemove, &metadata, |caller| async move {
+        let precondition = Precondition::RemoveMember(request.id);
+        self.unary_if(precondition, Method::MemberRemove, &metadata, |caller| async move {
             let line = Line::of_member("MemberRemove", request.id, &[]);
             let members = self
                 .audited(&caller, line, self.member.remove_member(request.id))
@@ -54,7 +60,10 @@ impl Cluster for Api {
         request: Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MemberUpdate, &metadata, |caller| async move {
+        let precondition = Precondition::UpdateMember {
+            peer_urls: request.peer_ur_ls.clone(),
+        };
+        self.unary_if(precondition, Method::MemberUpdate, &metadata, |caller| async move {
             let line = Line::of_member("MemberUpdate", request.id, &request.peer_ur_ls);
             let update = self.member.update_member(request.id, request.peer_ur_ls);
             let members = self.audited(&caller, line, update).await?;
@@ -89,7 +98,8 @@ impl Cluster for Api {
         let (metadata, _, request) = request.into_parts();
         let metadata = Metadata::from(&metadata);
         let token = metadata.token_text().map(str::to_owned);
-        self.unary(Method::MemberPromote, metadata, |caller| async move {
+        let precondition = Precondition::PromoteMember(request.id);
+        self.unary_if(precondition, Method::MemberPromote, metadata, |caller| async move {
             let line = Line::of_member("MemberPromote", request.id, &[]);
             let members = self
                 .audited(&caller, line, self.member.promote_member(request.id, token))

@@ -29,6 +29,7 @@ use crate::auth::Caller;
 use crate::clients::demand::Demand;
 use crate::error::Error;
 use crate::metadata::Metadata;
+use crate::method::Method;
 
 /// The TTL in seconds of a lease that is created because the request names none.
 const LEASE_TTL: i64 = 60;
@@ -61,7 +62,11 @@ impl LocalClient {
             ttl: LEASE_TTL,
             ..LeaseGrantRequest::default()
         };
-        let caller = self.api.caller_before_write(&self.metadata).await?;
+        let barrier = self
+            .api
+            .pass_barrier(Method::LeaseGrant, &self.metadata, &Precondition::None);
+        barrier.await?;
+        let caller = self.caller().await;
         let grant = self.api.do_lease_grant(&caller, request);
         let granted = self.api.charged(&caller, &self.metadata, Demand::Lease, grant).await?;
         Ok(granted.id)

@@ -14,6 +14,7 @@ use replica::state_machine::{Error as Refusal, txn};
 use tonic::{Request, Response, Status};
 
 pub(super) use self::checks::KvRequest;
+use super::barrier::Precondition;
 use super::call::{Call, status};
 use super::encoded::{self, NoMessages};
 use super::limits::{Billable, patience, settle};
@@ -105,7 +106,7 @@ impl Api {
     /// Serves a call from the common checks to its response.
     pub(super) async fn serve<R: Execute>(&self, metadata: Metadata, request: R) -> Result<Reply, Status> {
         let (call, caller) = self
-            .start_unary(R::METHOD, &metadata, request.operation().subject())
+            .start_unary(R::METHOD, &metadata, request.operation().subject(), &Precondition::None)
             .await?;
         let result = call.scope(self.execute(caller, &metadata, request)).await;
         self.finish_reply(call, result)

@@ -15,6 +15,7 @@ use replica::state_machine::mvcc::listing::Part;
 use replica::state_machine::quota::LEASE_COST;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use super::barrier::Precondition;
 use super::call::{Call, close_reason, count_stream_failure, status};
 use super::generator::{Generator, Items};
 use super::propose::propose;
@@ -98,21 +99,28 @@ impl Lease for Api {
         } else {
             0
         };
-        self.unary_list(Method::LeaseTimeToLive, metadata, keys, |caller| async move {
-            let lookup = self.member.lease_time_to_live(&caller, request);
-            let mut response = match self.charged(&caller, metadata, list_of(keys), lookup).await {
-                Err(Error::Refused(Refusal::LeaseNotFound)) => LeaseTimeToLiveResponse {
-                    id,
-                    ttl: -1,
-                    ..LeaseTimeToLiveResponse::default()
-                },
-                response => response?,
-            };
-            // A forwarded response has the leader's header, but the client expects this member's.
-            response.header = None;
-            self.member.fill_header(&mut response.header);
-            Ok(response)
-        })
+        let precondition = Precondition::LookUpLease(request);
+        self.unary_list(
+            precondition,
+            Method::LeaseTimeToLive,
+            metadata,
+            keys,
+            |caller| async move {
+                let lookup = self.member.lease_time_to_live(&caller, request);
+                let mut response = match self.charged(&caller, metadata, list_of(keys), lookup).await {
+                    Err(Error::Refused(Refusal::LeaseNotFound)) => LeaseTimeToLiveResponse {
+                        id,
+                        ttl: -1,
+                        ..LeaseTimeToLiveResponse::default()
+                    },
+                    response => response?,
+                };
+                // A forwarded response has the leader's header, but the client expects this member's.
+                response.header = None;
+                self.member.fill_header(&mut response.header);
+                Ok(response)
+            },
+        )
         .await
     }
 
@@ -122,10 +130,17 @@ impl Lease for Api {
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let metadata = &Metadata::from(request.metadata());
         let leases = self.member.leases.len();
-        self.unary_list(Method::LeaseLeases, metadata, leases, |caller| async move {
-            self.charged(&caller, metadata, list_of(leases), self.list_leases(caller.clone()))
-                .await
-        })
+        let precondition = Precondition::ListLeases;
+        self.unary_list(
+            precondition,
+            Method::LeaseLeases,
+            metadata,
+            leases,
+            |caller| async move {
+                self.charged(&caller, metadata, list_of(leases), self.list_leases(caller.clone()))
+                    .await
+            },
+        )
         .await
     }
 }
@@ -138,6 +153,7 @@ impl Api {
     /// Runs a call that returns a list of keys or leases. A long one waits for memory.
     async fn unary_list<T: prost::Message + Default + 'static, H: Future<Output = Result<T, Error>>>(
         &self,
+        precondition: Precondition,
         method: Method,
         metadata: &Metadata,
         items: usize,
@@ -145,7 +161,7 @@ impl Api {
     ) -> Result<Response<T>, Status> {
         let (member, bytes) = (&self.member, items as u64 * LISTED_ITEM_BYTES);
         if bytes <= SMALL_READ_BYTES {
-            return self.unary(method, metadata.clone(), handler).await;
+            return self.unary_if(precondition, method, metadata.clone(), handler).await;
         }
 
         let encode = |caller| async {
@@ -154,11 +170,14 @@ impl Api {
             let message = member.read_threads.encode(move || encoded::message(&response)).await?;
             Ok((grant.settle(message.len() as u64 + BUFFER_BYTES), message))
         };
-        let (flow, message) = self.unary(method, metadata.clone(), encode).await?.into_inner();
+        let (flow, message) = self
+            .unary_if(precondition, method, metadata.clone(), encode)
+            .await?
+            .into_inner();
         Ok(streaming::respond(member.clone(), flow, vec![Part::Encoded(message)]))
     }
 
-    async fn list_leases(&self, caller: Caller) -> Result<LeaseLeasesResponse, Error> {
+    pub(super) async fn list_leases(&self, caller: Caller) -> Result<LeaseLeasesResponse, Error> {
         let member = self.member.clone();
         let list = move || {
             let ids = member.leases.ids_by_expiry();

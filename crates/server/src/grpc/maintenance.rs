@@ -15,6 +15,7 @@ use proto::etcdserverpb::{
 use replica::state_machine::Error as Refusal;
 use tonic::{Request, Response, Status};
 
+use super::barrier::Precondition;
 use super::encoded::NoMessages;
 use super::propose::propose;
 use super::{Api, snapshot};
@@ -32,7 +33,11 @@ const SCRUBBED_KEY: &str = "quorate-scrubbed";
 impl Maintenance for Api {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::Alarm, &metadata, |caller| async move {
+        let precondition = match request.action() {
+            AlarmAction::Get => Precondition::None,
+            AlarmAction::Activate | AlarmAction::Deactivate => Precondition::ChangeAlarm,
+        };
+        self.unary_if(precondition, Method::Alarm, &metadata, |caller| async move {
             if request.action() != AlarmAction::Get {
                 self.member.auth.table.check_admin(&caller.info()?)?;
             }
@@ -108,7 +113,8 @@ impl Maintenance for Api {
 
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Result<Response<MoveLeaderResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::MoveLeader, &metadata, |_| async move {
+        let precondition = Precondition::MoveLeader(request.target_id);
+        self.unary_if(precondition, Method::MoveLeader, &metadata, |_| async move {
             self.member.handle.transfer_leader(request.target_id).await?;
             Ok(MoveLeaderResponse { header: None })
         })
@@ -117,7 +123,8 @@ impl Maintenance for Api {
 
     async fn downgrade(&self, request: Request<DowngradeRequest>) -> Result<Response<DowngradeResponse>, Status> {
         let (metadata, _, request) = request.into_parts();
-        self.unary(Method::Downgrade, &metadata, |caller| async move {
+        let precondition = Precondition::Downgrade(request.clone());
+        self.unary_if(precondition, Method::Downgrade, &metadata, |caller| async move {
             // Protobuf accepts unknown enum values.
             let action =
                 DowngradeAction::try_from(request.action).map_err(|_| Error::Refused(Refusal::UnknownMethod))?;

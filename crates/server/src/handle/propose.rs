@@ -124,6 +124,11 @@ impl Handle {
         if self.apply_gap() > apply_gap_max {
             return Err(Error::TooManyRequests);
         }
+        self.check_size(bytes)
+    }
+
+    /// Refuses an entry that exceeds `--max-request-bytes`.
+    pub fn check_size(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.shared.limits.max_request_bytes {
             return Err(Error::RequestTooLarge);
         }
@@ -199,12 +204,13 @@ impl Handle {
             handle: self,
             id: Some(change.id),
         };
-        let (reply, response) = tokio::sync::oneshot::channel();
-        // If the run loop has ended, dropping the command is the response.
-        self.send(Command::ProposeConfChange { change, reply }).ok();
-        // As in etcd, only the client ends the wait. Clients retry after a timeout, and would be told that the member
-        // exists.
-        let members = response.await.unwrap_or(Err(Error::Stopped));
+        let command = |reply| Command::ProposeConfChange { change, reply };
+        let Some(members) = self.reply_in_time(command).await else {
+            // A client that retried this timeout would be told that the member exists.
+            let error = Error::NoQuorum("the change may still be applied, so list the members before you retry it");
+            self.count_failed_proposal(&error);
+            return Err(error);
+        };
         cancel.id = None;
         members.inspect_err(|error| self.count_failed_proposal(error))
     }

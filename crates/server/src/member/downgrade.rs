@@ -44,6 +44,11 @@ impl Member {
         Ok(current)
     }
 
+    /// Refuses a malformed target. All other checks need the current state of the cluster.
+    pub(crate) fn check_downgrade_format(&self, target: &str) -> Result<(), Error> {
+        parse_target(target).map(drop)
+    }
+
     fn check_target(&self, target: &Version) -> Result<(), Error> {
         let current = self.decided_cluster_version()?;
         let allowed = current

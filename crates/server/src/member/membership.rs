@@ -23,10 +23,14 @@ fn quorum(members: usize) -> usize {
     members / 2 + 1
 }
 
+pub fn parse_peer_urls(urls: &[String]) -> Result<Vec<String>, Error> {
+    parse_urls(urls).map_err(|_| Error::Refused(Refusal::MemberBadUrls))
+}
+
 impl Member {
     /// Adds a member. Returns it and all members afterwards.
     pub async fn add_member(&self, peer_urls: &[String], learner: bool) -> Result<(PbMember, Vec<PbMember>), Error> {
-        let urls = parse_urls(peer_urls).map_err(|_| Error::Refused(Refusal::MemberBadUrls))?;
+        let urls = parse_peer_urls(peer_urls)?;
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
@@ -96,7 +100,7 @@ impl Member {
     /// Replaces a member's peer URLs. Returns all members.
     pub async fn update_member(&self, id: u64, peer_urls: Vec<String>) -> Result<Vec<PbMember>, Error> {
         // etcd's members exit when they apply an invalid URL, also after a restart.
-        parse_urls(&peer_urls).map_err(|_| Error::Refused(Refusal::MemberBadUrls))?;
+        parse_peer_urls(&peer_urls)?;
         let member = StoredMember {
             id,
             peer_urls: peer_urls.iter().map(|url| url.trim().to_owned()).collect(),
@@ -133,8 +137,8 @@ impl Member {
         self.forward_to_leader(forward, is_final).await
     }
 
-    /// Promotes a learner if this member is the leader.
-    pub(super) async fn promote_member_as_leader(&self, id: u64) -> Result<Vec<PbMember>, Error> {
+    /// Only the leader knows whether a learner is ready; the others return [`Error::NotLeader`].
+    pub(crate) async fn check_promote(&self, id: u64) -> Result<(), Error> {
         self.handle.check_learner_ready(id).await?;
         if self.config.strict_reconfig_check {
             let voters = self.voters();
@@ -144,6 +148,12 @@ impl Member {
                 return Err(Error::Refused(Refusal::MemberNotEnoughStarted));
             }
         }
+        Ok(())
+    }
+
+    /// Promotes a learner if this member is the leader.
+    pub(super) async fn promote_member_as_leader(&self, id: u64) -> Result<Vec<PbMember>, Error> {
+        self.check_promote(id).await?;
         let member = StoredMember {
             id,
             ..StoredMember::default()
@@ -198,7 +208,7 @@ impl Member {
             .count()
     }
 
-    fn check_add(&self, learner: bool) -> Result<(), Error> {
+    pub(crate) fn check_add(&self, learner: bool) -> Result<(), Error> {
         if !self.config.strict_reconfig_check {
             return Ok(());
         }
@@ -220,7 +230,7 @@ impl Member {
         Ok(())
     }
 
-    fn check_remove(&self, id: u64) -> Result<(), Error> {
+    pub(crate) fn check_remove(&self, id: u64) -> Result<(), Error> {
         let is_learner = || {
             let members = self.handle.members();
             members.iter().any(|member| member.id == id && member.is_learner)

@@ -6,16 +6,22 @@ mod world;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use proto::etcdserverpb::MemberAddRequest;
+use proto::etcdserverpb::cluster_client::ClusterClient;
 use server::method::Method;
-use test_support::TIMEOUT;
+use test_support::{TIMEOUT, eventually};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 use self::rows::{Knows, Needs, ROWS, Row};
 use self::world::{BEHIND, CatchUp, World};
+use crate::fixture::member::TestMember;
 
 /// The time in which the member can respond from its stale state. A longer one could only find more faults.
 const STALE_TIME: Duration = Duration::from_secs(1);
+/// With this election timeout, the member keeps its leader while it is starved. So it still forwards calls, and they do
+/// not time out.
+const PATIENT_MS: u64 = 50_000;
 
 /// What the member has missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,6 +74,13 @@ fn is_answered(result: &Result<String, Status>) -> bool {
     !is_unavailable && !REFUSALS.iter().any(|refusal| text.contains(refusal))
 }
 
+fn is_refused_locally(row: &Row, result: &Result<String, Status>) -> bool {
+    let error = result.as_ref().err();
+    error
+        .zip(row.refusal)
+        .is_some_and(|(status, refusal)| status.message().contains(refusal))
+}
+
 /// Sends the rows at once while the member is starved, and lets it catch up while they wait.
 async fn send_and_heal(world: &World, caller: &Caller, rows: &[&Row]) -> Vec<Result<String, Status>> {
     let give_up = CancellationToken::new();
@@ -105,7 +118,9 @@ async fn send_while_behind(world: &World, caller: &Caller, missed: Missed) -> Ve
 
     for (row, result) in rows.into_iter().zip(results) {
         let is_stale = result.as_ref().is_ok_and(|text| !text.contains(row.shows));
-        if is_stale || (missed.takes_away(row.needs) && is_answered(&result)) {
+        // Like etcd, a stale member checks its own permissions before a refusal that reveals and changes nothing.
+        let is_admitted = is_answered(&result) && !is_refused_locally(row, &result);
+        if is_stale || (missed.takes_away(row.needs) && is_admitted) {
             faults.push(format!("{missed:?}: {row:?} returns {result:?}"));
         }
     }
@@ -135,8 +150,8 @@ async fn make_writes(world: &World) {
     }
 }
 
-async fn prepare(catch_up: CatchUp) -> World {
-    let world = World::start(catch_up).await;
+async fn prepare(catch_up: CatchUp, election_timeout_ms: u64) -> World {
+    let world = World::start(catch_up, election_timeout_ms).await;
     for (method, request) in [
         (Method::Put, "key: 'key' value: 'old'"),
         (Method::Put, "key: 'election/1' value: 'old'"),
@@ -202,7 +217,7 @@ async fn check_every_row(catch_up: CatchUp) {
         Missed::ChangedPassword,
     ] {
         // After a snapshot, a leader keeps its log for a while, so each case has a cluster of its own.
-        let mut world = prepare(catch_up).await;
+        let mut world = prepare(catch_up, PATIENT_MS).await;
         let caller = miss(&mut world, missed).await;
         faults.extend(send_while_behind(&world, &caller, missed).await);
 
@@ -238,24 +253,86 @@ async fn member_that_catches_up_from_a_snapshot_gives_no_stale_response() {
     check_every_row(CatchUp::Snapshot).await;
 }
 
-#[tokio::test]
-async fn local_calls_succeed_without_a_quorum() {
-    let mut world = prepare(CatchUp::Log).await;
+/// Returns the member that is left, and the credentials of `admin` and of a user without permissions.
+async fn lose_quorum(election_timeout_ms: u64) -> (World, [Caller; 2]) {
+    let mut world = prepare(CatchUp::Log, election_timeout_ms).await;
     enable_authentication(&mut world).await;
-    let caller = log_in(&world, "first").await;
+    let other = Caller {
+        token: Some(world.log_in("other", "other").await),
+        password: "",
+    };
+    let admin = log_in(&world, "first").await;
     world.wait_until_caught_up().await;
     world.cluster.kill(0);
     world.cluster.kill(1);
+    (world, [admin, other])
+}
 
+#[tokio::test]
+async fn local_calls_and_refusals_need_no_quorum() {
+    let (world, [admin, other]) = lose_quorum(PATIENT_MS).await;
     for row in ROWS.iter().filter(|row| row.knows == Knows::Local) {
-        let result = send(&world, &caller, row).await;
+        let result = send(&world, &admin, row).await;
         assert!(result.is_ok() && is_answered(&result), "{row:?} returns {result:?}");
+    }
+
+    for row in ROWS.iter().filter(|row| row.refusal.is_some()) {
+        let result = send(&world, &admin, row).await;
+        assert!(is_refused_locally(row, &result), "{row:?} returns {result:?}");
+        let denied = send(&world, &other, row).await.unwrap_err();
+        assert_eq!(denied.code(), Code::PermissionDenied, "{row:?}");
     }
 }
 
 #[tokio::test]
+async fn every_wait_for_a_quorum_ends() {
+    let (world, [admin, _]) = lose_quorum(500).await;
+    eventually("the member has no leader", async || {
+        let status = world.call(BEHIND, admin.token.as_deref(), Method::Status, "").await;
+        status.unwrap().contains("no leader").then_some(())
+    })
+    .await;
+
+    let rows = ROWS
+        .iter()
+        .filter(|row| row.knows == Knows::Acknowledged && row.refusal.is_none());
+    let calls = rows.map(async |row| (row, send(&world, &admin, row).await));
+    for (row, result) in join_all(calls).await {
+        let status = result.expect_err(row.request);
+        let expected: &[&str] = match row.method {
+            Method::LeaseKeepAlive | Method::LeaseTimeToLive | Method::MemberPromote => &["no leader"],
+            // As in etcd, this stream ends without an error.
+            Method::Observe => &["no response"],
+            // etcd's client would retry the usual timeout for minutes.
+            Method::LeaseLeases => &["waiting for a quorum"],
+            _ => &["request timed out", "deadline exceeded"],
+        };
+        let is_expected = expected.iter().any(|text| status.message().contains(text));
+        assert!(is_expected, "{row:?} returns {status:?}");
+    }
+}
+
+#[tokio::test]
+async fn member_add_without_a_quorum_names_its_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    let add = async |url: &str| {
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![url.into()],
+            is_learner: false,
+        };
+        ClusterClient::new(member.channel.clone()).member_add(request).await
+    };
+
+    add("http://127.0.0.1:1").await.unwrap();
+    let refusal = add("http://127.0.0.1:2").await.unwrap_err();
+    assert!(refusal.message().contains("not enough started members"), "{refusal}");
+    member.stop().await;
+}
+
+#[tokio::test]
 async fn keys_that_the_member_has_missed_protect_their_lease() {
-    let mut world = prepare(CatchUp::Log).await;
+    let mut world = prepare(CatchUp::Log, PATIENT_MS).await;
     enable_authentication(&mut world).await;
     let caller = Caller {
         token: Some(world.log_in("other", "other").await),

@@ -36,6 +36,8 @@ pub struct Row {
     pub request: &'static str,
     /// Part of the response of a member that has not missed the writes of `make_writes`.
     pub shows: &'static str,
+    /// Part of the error that etcd returns from its local state. It needs no quorum, and follows the permission check.
+    pub refusal: Option<&'static str>,
 }
 
 const fn row(method: Method, knows: Knows, needs: Needs, request: &'static str) -> Row {
@@ -45,6 +47,7 @@ const fn row(method: Method, knows: Knows, needs: Needs, request: &'static str) 
         needs,
         request,
         shows: "",
+        refusal: None,
     }
 }
 
@@ -52,6 +55,13 @@ const fn read(method: Method, needs: Needs, request: &'static str, shows: &'stat
     Row {
         shows,
         ..row(method, Acknowledged, needs, request)
+    }
+}
+
+const fn refused(method: Method, request: &'static str, refusal: &'static str) -> Row {
+    Row {
+        refusal: Some(refusal),
+        ..row(method, Acknowledged, Permission, request)
     }
 }
 
@@ -84,9 +94,11 @@ pub const ROWS: &[Row] = &[
 
     read(Method::MemberList, Login, "linearizable: true", "isLearner:true"),
     row(Method::MemberList, Local, Login, ""),
-    row(Method::MemberAdd, Acknowledged, Permission, "peerURLs: 'invalid'"),
+    row(Method::MemberAdd, Acknowledged, Permission, "peerURLs: 'http://127.0.0.1:1' isLearner: true"),
+    refused(Method::MemberAdd, "peerURLs: 'invalid'", "member URLs are invalid"),
     row(Method::MemberRemove, Acknowledged, Permission, "ID: 99"),
-    row(Method::MemberUpdate, Acknowledged, Permission, "ID: 99 peerURLs: 'invalid'"),
+    row(Method::MemberUpdate, Acknowledged, Permission, "ID: 99 peerURLs: 'http://127.0.0.1:2'"),
+    refused(Method::MemberUpdate, "ID: 99 peerURLs: 'invalid'", "member URLs are invalid"),
     row(Method::MemberPromote, Acknowledged, Permission, "ID: 99"),
 
     row(Method::Alarm, Acknowledged, Login, "action: GET"),
@@ -94,7 +106,8 @@ pub const ROWS: &[Row] = &[
     row(Method::Downgrade, Acknowledged, Permission, "action: VALIDATE version: '3.6'"),
     row(Method::Downgrade, Acknowledged, Permission, "action: ENABLE version: '3.0'"),
     row(Method::Downgrade, Acknowledged, Permission, "action: CANCEL"),
-    row(Method::MoveLeader, Acknowledged, Permission, "targetID: 99"),
+    refused(Method::Downgrade, "action: ENABLE version: 'invalid'", "wrong downgrade target version format"),
+    refused(Method::MoveLeader, "targetID: 99", "not leader"),
     row(Method::Status, Local, Login, ""),
     row(Method::Snapshot, Local, Permission, ""),
     row(Method::Hash, Local, Permission, ""),

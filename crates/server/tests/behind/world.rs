@@ -35,7 +35,8 @@ pub struct World {
 }
 
 impl World {
-    pub async fn start(catch_up: CatchUp) -> World {
+    /// `election_timeout_ms` is that of the member that is kept behind. Its request timeout is 5 s and twice that.
+    pub async fn start(catch_up: CatchUp, election_timeout_ms: u64) -> World {
         let mut cluster = Cluster::new([quorate(), quorate(), quorate()]);
         let relays = Relays::start(cluster.members.iter().map(|member| member.peer.address())).await;
         let members = cluster.members.iter().zip(&relays.urls);
@@ -52,8 +53,7 @@ impl World {
                 flags.extend(["--snapshot-count=10".into(), "--snapshot-catchup-entries=5".into()]);
             }
             if n == BEHIND {
-                // It keeps its leader while it is starved, so it still forwards calls, and they do not time out.
-                flags.push("--election-timeout=50000".into());
+                flags.push(format!("--election-timeout={election_timeout_ms}"));
             }
             cluster.start(n, &flags.iter().map(String::as_str).collect::<Vec<_>>());
         }
