@@ -7,6 +7,7 @@ use std::process::Command;
 /// Allowed dependencies (ARCHITECTURE.md, "Dependencies between crates"). Only the binary of `quorate` may use the server's crates, see below.
 const ARROWS: &[(&str, &[&str])] = &[
     ("disk", &[]),
+    ("heap", &[]),
     ("http2", &[]),
     ("mutant", &[]),
     ("tls", &[]),
@@ -22,6 +23,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "server",
         &[
             "replica",
+            "heap",
             "http2",
             "disk",
             "proto",

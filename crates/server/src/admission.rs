@@ -3,7 +3,8 @@
 //! Invariants:
 //! - An admitted request holds its permit until it ends, however it ends. While permits are free, no request waits.
 //! - Otherwise connections take turns: a client that sends thousands of requests at once delays itself, not the others.
-//! - A burst waits for as long as it takes. Only its memory is limited, to half of the account.
+//! - A burst waits for as long as it takes. Only its memory is limited: beyond half of the account, the connections
+//!   with the most requests are not read, so the rest of the burst waits in its clients.
 //! - Once requests have been waiting for [`BURST_DURATION`], the measured throughput limits how many more may wait. So
 //!   clients get a response before they time out, and excess requests fail immediately with `too many requests`.
 //! - Stalled requests, which wait for a leader or for a response that was lost with one, block others for
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::error::Error;
-use crate::memory::{Account, Charge, SMALL_REQUEST_BYTES};
+use crate::memory::{Account, Charge, Fraction, SMALL_REQUEST_BYTES};
 
 /// Maximum number of concurrent requests: enough for many to share one sync of the log.
 const PERMITS_MAX: usize = 1024;
@@ -26,6 +27,11 @@ const PERMITS_MIN: usize = 32;
 /// The total size of admitted requests: half of the backlog at which the replica rejects proposals. It is less in a
 /// small account, because stalled requests keep their memory when their permits are replaced.
 const ADMITTED_BYTES_MAX: usize = 32 << 20;
+/// The shares of the account for admitted requests, and for those that wait.
+const ADMITTED_SHARE: Fraction = Fraction(1, 32);
+const QUEUED_SHARE: Fraction = Fraction(1, 2);
+/// A burst may exceed that share with requests that were read before their connection paused, or if the account shrinks.
+const BURST_SHARE: Fraction = Fraction(1, 1);
 /// Requests that arrive within this time after the queue was last empty are a burst. Later ones are sustained overload.
 const BURST_DURATION: Duration = Duration::from_secs(3);
 /// The longest wait under sustained overload: clients time out after 5 s, and an admitted request still takes some
@@ -201,6 +207,14 @@ impl ConnectionQueue {
         })
     }
 
+    /// Until when the connection should not be read, because its requests have used up their memory. Each of them that
+    /// ends may end the pause sooner. Only a burst pauses, because pings and lease renewals wait too.
+    pub fn paused_until(&self) -> Option<Instant> {
+        let state = self.admission.state.lock();
+        let burst_end = state.busy_since + BURST_DURATION;
+        (state.exceeds(QUEUED_SHARE, self.connection, 0) && Instant::now() < burst_end).then_some(burst_end)
+    }
+
     /// Waits for a permit for a request of this size.
     ///
     /// # Errors
@@ -229,7 +243,7 @@ impl ConnectionQueue {
 
 impl State {
     fn has_room(&self) -> bool {
-        let bytes_max = (self.account.size() / 32).min(ADMITTED_BYTES_MAX as u64);
+        let bytes_max = ADMITTED_SHARE.of(self.account.size()).min(ADMITTED_BYTES_MAX as u64);
         self.in_use < self.permits && (self.admitted_bytes as u64) < bytes_max
     }
 
@@ -243,19 +257,23 @@ impl State {
         self.admitted_bytes += bytes;
     }
 
+    /// Whether a connection would have too much with `bytes` more. Once the queue has used up its share of the account,
+    /// connections divide that equally.
+    fn exceeds(&self, share: Fraction, connection: u64, bytes: usize) -> bool {
+        let exceeds = |bytes: usize| bytes as u64 > share.of(self.account.size());
+        let own_exceeds = |queue: &Queue| exceeds((queue.bytes + bytes) * self.queues.len());
+        exceeds(self.queued_bytes + bytes) && self.queues.get(&connection).is_some_and(own_exceeds)
+    }
+
     fn enqueue(&mut self, connection: u64, bytes: usize, now: Instant) -> Result<oneshot::Receiver<Permit>, Error> {
         let is_sustained = wait_limit(self.busy_since, now).is_some();
         let (connections, charge) = (self.queues.len(), self.charge(bytes));
-        // Once the queue has used up its memory, connections share that equally.
-        let exceeds = |bytes: usize| bytes as u64 > self.account.size() / 2;
-        let is_full = exceeds(self.queued_bytes + bytes);
+        let is_full = self.exceeds(if is_sustained { QUEUED_SHARE } else { BURST_SHARE }, connection, bytes);
 
         let queue = self.queues.entry(connection).or_default();
         if queue.requests.is_empty() {
             self.turns.push_back(connection);
-        } else if (is_sustained && queue.requests.len() * connections >= self.queued_max)
-            || (is_full && exceeds((queue.bytes + bytes) * connections))
-        {
+        } else if is_full || (is_sustained && queue.requests.len() * connections >= self.queued_max) {
             return Err(Error::TooManyRequests);
         }
         let (admit, admitted) = oneshot::channel();
@@ -473,21 +491,28 @@ mod tests {
         assert!(large().is_some());
     }
 
-    #[tokio::test]
-    async fn rejects_connections_that_exceed_their_share() {
+    #[test]
+    fn connection_beyond_its_share_pauses_during_a_burst_and_is_rejected_afterwards() {
         let admission = Arc::new(Admission::with_permits(1, account()));
         let (greedy, modest) = (admission.connection(), admission.connection());
-        let permit = greedy.acquire(0).await;
-        let large = ACCOUNT_BYTES / 4;
-        let first = {
-            let greedy = greedy.clone();
-            tokio::spawn(async move { greedy.acquire(large).await.is_ok() })
-        };
-        yield_now().await;
-        assert_eq!(greedy.acquire(large).await.err(), Some(Error::TooManyRequests));
-        let other = tokio::spawn(async move { modest.acquire(large).await.is_ok() });
-        yield_now().await;
-        drop(permit);
-        assert!(first.await.expect("no panics") && other.await.expect("no panics"));
+        let enqueue =
+            |queue: &ConnectionQueue, bytes| admission.state.lock().enqueue(queue.connection, bytes, Instant::now());
+        let start_burst = |at| admission.state.lock().busy_since = at;
+        let (start, large) = (Instant::now() + 100 * BURST_DURATION, ACCOUNT_BYTES / 3);
+
+        start_burst(start);
+        let mut waiting = vec![enqueue(&modest, 1).unwrap(), enqueue(&greedy, large).unwrap()];
+        assert_eq!(greedy.paused_until(), None);
+        waiting.push(enqueue(&greedy, large).unwrap());
+        assert_eq!(
+            [&greedy, &modest].map(ConnectionQueue::paused_until),
+            [Some(start + BURST_DURATION), None]
+        );
+        assert_eq!(enqueue(&greedy, 2 * large).err(), Some(Error::TooManyRequests));
+
+        start_burst(Instant::now() - BURST_DURATION);
+        assert_eq!(greedy.paused_until(), None);
+        assert_eq!(enqueue(&greedy, 1).err(), Some(Error::TooManyRequests));
+        assert!(enqueue(&modest, 1).is_ok());
     }
 }

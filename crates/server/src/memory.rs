@@ -10,7 +10,7 @@
 
 pub mod cgroup;
 mod flow;
-mod heap;
+mod meter;
 mod queue;
 
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 use std::time::Duration;
 
-pub use replica::state_machine::account::{Account, Charge};
+pub use replica::state_machine::account::{Account, Charge, Fraction};
 use replica::state_machine::mvcc::cost::TINY_READ_BYTES;
 
 pub use self::flow::Flow;
-pub use self::heap::{Gauges, Meter};
+pub use self::meter::{Gauges, Meter, trim};
 pub use self::queue::Grant;
 use self::queue::Queue;
 use crate::error::Error;
@@ -34,6 +34,21 @@ pub const SMALL_REQUEST_BYTES: u64 = 65_535;
 pub const STALLED_CHECKS: u32 = 5;
 pub const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The account's share of the memory that the data leaves free. The rest holds the account's reserve, entries and
+/// changes on their way to the disk, and cached pages.
+const ACCOUNT_SHARE: Fraction = Fraction(5, 8);
+/// The share of that free memory for work that runs alone.
+const CEILING_SHARE: Fraction = Fraction(15, 16);
+/// The ceiling is at least this share of the limit, so that users can still delete keys, a few at a time.
+const CEILING_MIN_SHARE: Fraction = Fraction(1, 32);
+/// The shares of the account for large requests that are being received, for work that waits, and for what clients may
+/// send without consent.
+const REQUESTS_SHARE: Fraction = Fraction(1, 2);
+const WAITING_SHARE: Fraction = Fraction(1, 4);
+const UNASKED_SHARE: Fraction = Fraction(1, 8);
+
+/// New connections leave this much memory free.
+const CONNECTIONS_MARGIN: u64 = 32 << 20;
 const SIZE_MIN: u64 = 16 << 20;
 /// A member without a limit shares its node.
 const SIZE_WITHOUT_LIMIT: u64 = 1 << 30;
@@ -78,18 +93,14 @@ impl Default for Memory {
 
 impl Memory {
     /// Sizes the account for what the data leaves of the limit.
-    ///
-    /// The headroom of three eighths holds the account's reserve, entries and changes on their way to the disk, and
-    /// cached pages.
     pub fn resize(&self, limit: Option<u64>, data: u64) {
         let free = limit.map_or(u64::MAX, |limit| limit.saturating_sub(data));
-        let size = limit.map_or(SIZE_WITHOUT_LIMIT, |_| SIZE_MIN.max(free / 8 * 5));
+        let size = limit.map_or(SIZE_WITHOUT_LIMIT, |_| SIZE_MIN.max(ACCOUNT_SHARE.of(free)));
         self.account.resize(size);
 
-        // Near the limit, users must still be able to delete keys, a few at a time.
-        let ceiling = (free / 16 * 15).max(limit.unwrap_or(0) / 32);
+        let ceiling = CEILING_SHARE.of(free).max(CEILING_MIN_SHARE.of(limit.unwrap_or(0)));
         self.ceiling.store(ceiling, Relaxed);
-        let connections = free.saturating_sub(self.account.used() + 2 * SIZE_MIN) / CONNECTION_BYTES;
+        let connections = free.saturating_sub(self.account.used() + CONNECTIONS_MARGIN) / CONNECTION_BYTES;
         self.connections_left.store(connections as i64, Relaxed);
     }
 
@@ -108,7 +119,9 @@ impl Memory {
 
     /// Waits until a large request may be received.
     pub async fn reserve_request(&self, bytes: u64) -> Grant {
-        self.requests.wait(self, bytes, self.account.size() / 2).await
+        self.requests
+            .wait(self, bytes, REQUESTS_SHARE.of(self.account.size()))
+            .await
     }
 
     /// Waits for the turn of a response that needs about `bytes`.
@@ -134,12 +147,13 @@ impl Memory {
 
     /// Lets one more client send large requests without waiting for consent, while the result is kept.
     pub fn trust_sender(&self) -> Option<Charge> {
-        let has_room = self.waiting.used() + UNASKED_BYTES <= self.account.size() / 8 && !self.account.is_short();
+        let has_room =
+            self.waiting.used() + UNASKED_BYTES <= UNASKED_SHARE.of(self.account.size()) && !self.account.is_short();
         has_room.then(|| self.waiting.charge(UNASKED_BYTES))
     }
 
     fn has_too_many_waiting(&self) -> bool {
-        self.waiting.used() > self.account.size() / 4
+        self.waiting.used() > WAITING_SHARE.of(self.account.size())
     }
 
     /// The size up to which a response may be made without waiting.

@@ -123,7 +123,8 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         config.warning_apply_duration.positive(),
     )));
     let memory = Arc::new(Memory::default());
-    Meter::default().measure(&memory);
+    let now = Instant::now();
+    Meter::new(now).measure(&memory, now);
     replica_config.state.account = memory.account.clone();
     let pacer = Arc::new(DiskPacer::generous());
     replica_config.state.backend.file.pacer = Some(pacer.clone());

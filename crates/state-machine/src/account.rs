@@ -14,6 +14,23 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// Spare memory ends at this share of the size.
+const SPARE: Fraction = Fraction(1, 2);
+/// The reserve, which comes on top of the size.
+const RESERVE: Fraction = Fraction(1, 4);
+
+/// A numerator and a denominator.
+#[derive(Debug, Clone, Copy)]
+pub struct Fraction(pub u64, pub u64);
+
+impl Fraction {
+    /// Rounds down, and cannot overflow if the fraction is at most 1.
+    #[inline]
+    pub const fn of(self, whole: u64) -> u64 {
+        whole / self.1 * self.0
+    }
+}
+
 #[derive(Debug)]
 pub struct Account {
     size: AtomicU64,
@@ -50,7 +67,7 @@ impl Account {
     }
 
     pub fn spare(&self) -> u64 {
-        (self.size() / 2).saturating_sub(self.used())
+        SPARE.of(self.size()).saturating_sub(self.used())
     }
 
     pub fn has_room(&self, bytes: u64) -> bool {
@@ -58,7 +75,7 @@ impl Account {
     }
 
     pub fn is_exhausted(&self) -> bool {
-        self.used() > self.size() + self.size() / 4
+        self.used() > self.size() + RESERVE.of(self.size())
     }
 
     /// The number of [`Waiting`] marks.

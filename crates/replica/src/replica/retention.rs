@@ -12,11 +12,15 @@ use mutant::Bug;
 use raft::tracker::ProgressState;
 use raft::{Storage as _, StorageError};
 use state_machine::Uptime;
+use state_machine::account::Fraction;
 
 use super::Replica;
 use crate::error::Fatal;
 use crate::io::JobKind;
 use crate::log::BlockReport;
+
+/// The share of the account for the entries in memory.
+const LOG_SHARE: Fraction = Fraction(1, 4);
 
 impl<D: Disk> Replica<D> {
     /// Runs after entries were applied.
@@ -53,7 +57,7 @@ impl<D: Disk> Replica<D> {
         let share = if account.is_short() || !account.has_room(0) {
             0
         } else {
-            account.size() / 4
+            LOG_SHARE.of(account.size())
         };
         share.max(self.config.catch_up_bytes_min)
     }

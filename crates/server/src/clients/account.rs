@@ -28,7 +28,7 @@ const WATCHERS_MIN: u64 = 10_000;
 const STORAGE_BYTES_PER_WATCHER: u64 = 1024;
 
 #[derive(Debug, Default)]
-pub struct Account {
+pub struct ClientAccount {
     pub(super) writes: Arc<Throttle>,
     pub(super) reads: Arc<Throttle>,
     entries: Arc<Throttle>,
@@ -51,7 +51,7 @@ pub struct Receipt {
 /// An admitted request. If it is dropped without a receipt, it costs what was expected.
 #[derive(Debug)]
 pub struct Charge {
-    account: Arc<Account>,
+    account: Arc<ClientAccount>,
     reservations: Vec<(Limit, Reservation)>,
     scanned_bytes: u64,
     growth: Growth,
@@ -61,15 +61,15 @@ pub struct Charge {
 /// The watchers of one stream, which count for their client until this is dropped.
 #[derive(Debug)]
 pub struct WatcherCount {
-    account: Arc<Account>,
+    account: Arc<ClientAccount>,
     count: usize,
 }
 
-impl Account {
-    pub(super) fn new(used: Arc<Notify>) -> Account {
-        Account {
+impl ClientAccount {
+    pub(super) fn new(used: Arc<Notify>) -> ClientAccount {
+        ClientAccount {
             used,
-            ..Account::default()
+            ..ClientAccount::default()
         }
     }
 
@@ -201,7 +201,7 @@ impl Drop for Charge {
 }
 
 impl WatcherCount {
-    pub fn account(&self) -> &Arc<Account> {
+    pub fn account(&self) -> &Arc<ClientAccount> {
         &self.account
     }
 }

@@ -14,7 +14,7 @@ use super::operations::Operation;
 use super::storage::Growth;
 
 /// A write may read this much without waiting for the read limit, so that guarded deletions and locks keep working.
-const SMALL_READ_BYTES: u64 = 4096;
+const UNDELAYED_READ_BYTES: u64 = 4096;
 
 #[derive(Debug, Clone, Copy)]
 pub enum Demand<'a> {
@@ -73,7 +73,7 @@ fn kv_cost(store: Store<'_>, request: Operation<'_>) -> Cost {
     let writes = request.puts();
     Cost {
         writes,
-        read_bytes: if is_entry && read.bytes() <= SMALL_READ_BYTES {
+        read_bytes: if is_entry && read.bytes() <= UNDELAYED_READ_BYTES {
             0
         } else {
             read.bytes()

@@ -1,4 +1,4 @@
-//! The limits of all clients, each with its [`Account`].
+//! The limits of all clients, each with its [`ClientAccount`].
 //!
 //! Invariants:
 //! - Limits are checked before a request is proposed, and raise no alarm.
@@ -19,7 +19,7 @@ use proto::quoratepb as pb;
 use tokio::sync::Notify;
 
 use super::Store;
-use super::account::Account;
+use super::account::ClientAccount;
 use crate::files::replace_file;
 
 /// The start of the file, which names its format. An encoded [`pb::Limits`] follows.
@@ -30,7 +30,7 @@ pub struct Limits {
     path: PathBuf,
     /// What the file contains. Held while it is written.
     stored: Mutex<Option<pb::Limits>>,
-    clients: RwLock<HashMap<String, Arc<Account>>>,
+    clients: RwLock<HashMap<String, Arc<ClientAccount>>>,
     generation: AtomicU64,
     /// There is consumption to share.
     used: Arc<Notify>,
@@ -88,7 +88,7 @@ impl Limits {
         for client in &limits.clients {
             let account = before
                 .remove(&client.name)
-                .unwrap_or_else(|| Arc::new(Account::new(self.used.clone())));
+                .unwrap_or_else(|| Arc::new(ClientAccount::new(self.used.clone())));
             account.configure(client);
             clients.insert(client.name.clone(), account);
         }
@@ -105,11 +105,11 @@ impl Limits {
     }
 
     /// `None` if the client has no limits.
-    pub fn of(&self, name: &str) -> Option<Arc<Account>> {
+    pub fn of(&self, name: &str) -> Option<Arc<ClientAccount>> {
         self.clients.read().get(name).cloned()
     }
 
-    fn all(&self) -> Vec<(String, Arc<Account>)> {
+    fn all(&self) -> Vec<(String, Arc<ClientAccount>)> {
         let clients = self.clients.read();
         clients.clone().into_iter().collect()
     }

@@ -390,6 +390,10 @@ impl Calls for DirectCalls {
         self.keep_alives.stop(http);
     }
 
+    fn paused_until(&self) -> Option<Instant> {
+        self.api.queue.paused_until()
+    }
+
     fn deadline(&self) -> Option<Instant> {
         self.pending.deadline()
     }

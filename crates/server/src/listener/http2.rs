@@ -3,7 +3,7 @@
 //! Invariants:
 //! - All responses that are ready leave with one write.
 //! - Reading and writing alternate, so a large response delays no ping, cancellation or other call. Reading pauses only
-//!   while the connection is congested, or after too many cancellations.
+//!   while the connection is congested, while its burst of requests has no more memory, or after too many cancellations.
 //! - The socket is closed after the client has closed it: input that arrives later would reset it, and discard output
 //!   in transit.
 //! - Requests that may wait for long, and streams, have a task of their own. It ends with its stream.
@@ -116,6 +116,7 @@ where
         timer: Box::pin(tokio::time::sleep(Duration::MAX)),
         refusal,
         unsubmitted_bytes: 0,
+        burst_pause: None,
         end: None,
     };
 
@@ -183,6 +184,8 @@ struct ConnectionTask<S> {
     refusal: Refusal,
     /// Input that was read since the calls were last submitted.
     unsubmitted_bytes: usize,
+    /// See [`Calls::paused_until`].
+    burst_pause: Option<Instant>,
     /// The result, once no more input is processed: after a protocol error, or at the end of the input. The output is
     /// written first.
     end: Option<io::Result<()>>,
@@ -258,6 +261,9 @@ where
                 calls.poll(cx, &mut self.http);
             }
             self.memory.poll_requests(cx, &mut self.http);
+            // A request that waits in the queue has a task.
+            let calls = self.calls.as_ref().filter(|_| !self.requests.is_empty());
+            self.burst_pause = calls.and_then(|calls| calls.paused_until());
             self.poll_timer(cx)?;
             let had_shut_windows = self.http.has_shut_windows();
             let written = self.poll_write(cx)?;
@@ -270,7 +276,8 @@ where
                 return Poll::Ready(self.end.take().unwrap_or(Ok(())));
             }
             let is_congested = written.is_pending() && (self.http.is_congested() || self.memory.is_exhausted());
-            let may_read = self.end.is_none() && !is_congested && self.http.paused_until().is_none();
+            let is_paused = self.http.paused_until().is_some() || self.burst_pause.is_some();
+            let may_read = self.end.is_none() && !is_congested && !is_paused;
             let has_read = may_read && self.poll_read(cx)?.is_ready();
             // Input that is waiting may cancel the calls that were just read.
             if self.unsubmitted_bytes > 0 && (!has_read || self.unsubmitted_bytes >= UNSUBMITTED_BYTES_MAX) {
@@ -486,6 +493,7 @@ where
                 call,
                 ack,
                 pause,
+                self.burst_pause,
                 self.keepalive.deadline(),
                 self.memory.deadline(&self.http),
             ]
@@ -506,6 +514,7 @@ where
             }
 
             let now = Instant::now();
+            self.burst_pause.take_if(|end| *end <= now);
             self.http.send_delayed_ack();
             self.http.resume(now.duration_since(self.started));
             if self.keepalive.on_timer(now)? {

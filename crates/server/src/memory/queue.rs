@@ -7,9 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::{Account, Charge, Flow, Memory};
+use super::{Account, Charge, Flow, Fraction, Memory};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
+/// Work may pass the queue if it leaves this share of the account free.
+const PASSING_MARGIN: Fraction = Fraction(1, 8);
+/// Work runs alone if the other work from its queue has at most this share of the account.
+const ALONE_SHARE: Fraction = Fraction(1, 8);
+/// Work that no longer fits below the ceiling waits until the account is used up to this share.
+const OUTGROWN_SHARE: Fraction = Fraction(1, 2);
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -42,7 +48,7 @@ impl Queue {
         let has_room = |margin| account.has_room(bytes + margin) && self.granted.used() + bytes <= granted_max;
 
         // The first in the queue may wait for more than is free. That must not hold up work for which there is plenty.
-        if !has_room(account.size() / 8) {
+        if !has_room(PASSING_MARGIN.of(account.size())) {
             let mut waiting = None;
             let _first = match self.first.try_lock() {
                 Ok(first) => first,
@@ -65,8 +71,9 @@ impl Queue {
     fn may_run_alone(&self, memory: &Memory, bytes: u64) -> bool {
         let (size, used) = (memory.account.size(), memory.account.used());
         // Work that was accepted must run at some point, even if the data has grown since.
-        let fits = used + bytes <= memory.ceiling.load(Relaxed) || (self.granted.used() == 0 && used <= size / 2);
-        self.granted.used() <= size / 8 && fits
+        let fits = used + bytes <= memory.ceiling.load(Relaxed)
+            || (self.granted.used() == 0 && used <= OUTGROWN_SHARE.of(size));
+        self.granted.used() <= ALONE_SHARE.of(size) && fits
     }
 
     fn grant(&self, account: &Arc<Account>, bytes: u64) -> Grant {

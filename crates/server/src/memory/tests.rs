@@ -115,12 +115,3 @@ fn unsent_frames_are_charged_unless_they_were_reserved() {
     let _frame = start(&memory, 1).unwrap().frame(vec![0; 1000]);
     assert_eq!(memory.account.used(), MIB);
 }
-
-#[test]
-fn reservations_that_are_not_in_use_yet_do_not_hide_the_data() {
-    let mut meter = Meter::default();
-    assert_eq!(meter.update_data(80, 0), 80);
-    assert_eq!(meter.update_data(80, 200), 70);
-    assert_eq!(meter.update_data(280, 200), 80);
-    assert_eq!(meter.update_data(30, 0), 30);
-}

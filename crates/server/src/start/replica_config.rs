@@ -7,6 +7,10 @@ use replica::state_machine::lease::LeaseConfig;
 use replica::state_machine::quota::Quota;
 
 use crate::config::{Config, url_strings};
+use crate::memory::Fraction;
+
+/// The share of the memory limit for the entries that wait for a disk, and again for the changes that do.
+const BACKLOG_SHARE: Fraction = Fraction(1, 16);
 
 /// Returns the configuration of a member that resumes with its data.
 pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
@@ -34,7 +38,7 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
     // Entries and changes that wait for a slow disk must fit in the headroom of the account. And a start loads all
     // entries since the last snapshot, whose number says nothing about their size.
     let limit = crate::memory::cgroup::limit().unwrap_or(u64::MAX);
-    let backlog_bytes = defaults.backlog_bytes.min(limit / 16);
+    let backlog_bytes = defaults.backlog_bytes.min(BACKLOG_SHARE.of(limit));
     state.backend.batch_bytes_max = state.backend.batch_bytes_max.min(backlog_bytes as usize);
 
     // The partitions of etcd's robustness suite only drop a follower's responses, for five seconds. It falls behind

@@ -14,7 +14,7 @@ use replica::state_machine::{AuthInfo, Error as Refusal};
 
 use crate::auth::Caller;
 use crate::clients::ClientName;
-use crate::clients::account::{Account, WatcherCount};
+use crate::clients::account::{ClientAccount, WatcherCount};
 use crate::clients::demand::Demand;
 use crate::error::{Error, Limit};
 use crate::grpc::Api;
@@ -133,7 +133,7 @@ impl ClientWatchers {
         self.count.is_some()
     }
 
-    fn account(&self) -> Option<&Arc<Account>> {
+    fn account(&self) -> Option<&Arc<ClientAccount>> {
         self.count.as_ref().map(WatcherCount::account)
     }
 

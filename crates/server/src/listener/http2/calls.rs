@@ -18,6 +18,8 @@ pub trait Calls: Send {
     fn poll(&mut self, cx: &mut Context<'_>, http: &mut Connection);
     /// Closes long-lived streams on shutdown.
     fn stop(&mut self, http: &mut Connection);
+    /// Until when no more requests should be read, unless a call of this connection ends before.
+    fn paused_until(&self) -> Option<Instant>;
     /// When the oldest call times out.
     fn deadline(&self) -> Option<Instant>;
     fn time_out(&mut self, now: Instant, http: &mut Connection);

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::delivery::{DELIVERY_BYTES, Delivery};
-use crate::account::Account;
+use crate::account::{Account, Fraction};
 use crate::lease::Uptime;
 
+/// One queue takes at most this share of the spare memory.
+const QUEUE_SHARE: Fraction = Fraction(1, 4);
 /// A queue with less than this accepts events, however full the account is.
 const BYTES_MIN: usize = 64 << 10;
 /// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one
@@ -80,7 +82,7 @@ impl Queue {
     }
 
     fn bytes_max(&self) -> usize {
-        let spare = usize::try_from(self.account.spare() / 4).unwrap_or(usize::MAX);
+        let spare = usize::try_from(QUEUE_SHARE.of(self.account.spare())).unwrap_or(usize::MAX);
         self.options.bytes_max.min(spare.max(BYTES_MIN))
     }
 
