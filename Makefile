@@ -26,7 +26,7 @@ SUITES ?= ci simulate-operator simulate-accidents simulate-obstacles simulate-up
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-obstacles simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo quick test lint \
-  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store e2e-kubeadm life life-kube life-model soak overload chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness
+  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store e2e-kubeadm life life-kube life-model soak overload costs chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness
 
 EVERYDAY = demo|quick|test|lint|quick-images|images|ci
 TARGETS_HELP = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed 's/^/  /; s/:[^\#]*\#\# /\t/' | expand -t 24
@@ -240,10 +240,14 @@ soak: kube-tools test-images ## run three clusters under checked clients and ran
 life-model: explore ## the same with simulated members and stores (SEEDS=2000, SEED=)
 	QUORATE_SEED=$(FIRST_SEED) QUORATE_SEEDS=$(SEEDS) cargo test --profile explore --workspace --test life_model -- --ignored --nocapture every_life
 
-overload: release ## more load than three members can serve, idle connections, and bursts and mixes of clients under a memory limit (needs root)
+overload: release costs ## `costs`, more load than three members can serve, idle connections, and bursts and mixes of clients under a memory limit (needs root)
 	$(E2E) overload
 	$(E2E) bursts
 	$(E2E) mixes
+
+costs: release tools ## compare the costs of seeded workloads with release/previous and etcd (needs root; WORKLOADS=40, SEED=, ONLY= selects)
+	previous=$$(e2e/tools/previous-release.sh $(TOOLS) $(patsubst debug,dev,$(notdir $(PROGRAMS)))) && \
+	  $(E2E) costs --previous $$previous --from $(FIRST_SEED) --seeds $(or $(WORKLOADS),40) $(ONLY)
 
 chaos: release ## 50 kills, 10 stalls and 10 blackouts under load
 	$(E2E) chaos

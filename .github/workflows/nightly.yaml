@@ -21,7 +21,7 @@ jobs:
       matrix: {suite: "${{ fromJSON(needs.list.outputs.suites) }}"}
     steps:
     - uses: actions/checkout@v7
-      # e2e-upgrade and clients build an earlier commit.
+      # e2e-upgrade, clients and overload build an earlier commit.
       with: {fetch-depth: 0}
     - uses: ./.github/actions/rust
       if: matrix.suite == 'e2e-arm64'

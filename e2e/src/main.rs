@@ -86,6 +86,8 @@ enum Suite {
     Bursts(server::bursts::Options),
     /// Seeded mixes of fast, slow and stopped clients, with ample memory and under a tight limit (needs root)
     Mixes(server::bursts::mixes::Options),
+    /// Seeded workloads on one member, whose costs are compared with the previous release and etcd (needs root)
+    Costs(server::bursts::mixes::costs::Options),
     /// `kubectl quorate doctor` on etcd clusters that we do not manage, well and badly configured
     Doctor,
     /// Values of mixed sizes through hundreds of compactions: the database is about as small as etcd's
@@ -191,6 +193,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Overload(options) => server::overload::suite(&programs, &options).await,
         Suite::Bursts(options) => server::bursts::suite(&programs, &options).await,
         Suite::Mixes(options) => server::bursts::mixes::suite(&programs, &options).await,
+        Suite::Costs(options) => server::bursts::mixes::costs::suite(&programs, &options).await,
         Suite::KubernetesStore(options) => server::kubernetes_store::suite(&programs, &options).await,
         Suite::Kubeadm(options) => kubeadm::suite(&programs, &options).await,
         Suite::Bench(options) => benchmarks(&programs, &options).await,

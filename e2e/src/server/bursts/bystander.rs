@@ -4,6 +4,7 @@ use crate::harness::access::Access;
 use anyhow::{Context, ensure};
 use etcd_client::{GetOptions, PutOptions};
 use futures_util::future::try_join_all;
+use std::fmt;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -11,8 +12,24 @@ const LEASE_SECONDS: i64 = 10;
 /// A round without an end counts as a failed request.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Debug, Clone, Copy)]
+pub struct Rounds {
+    count: usize,
+    pub slowest: Duration,
+}
+
+impl fmt::Display for Rounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} rounds of small requests, the slowest in {:.0?}",
+            self.count, self.slowest
+        )
+    }
+}
+
 /// Runs one client for each member until `burst` ends.
-pub async fn during(access: &Access, burst: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<String> {
+pub async fn during(access: &Access, burst: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<Rounds> {
     let (access, (stop, running)) = (access.clone(), oneshot::channel::<()>());
 
     // They have a thread of their own, so that the clients of the burst do not delay them in this process.
@@ -27,11 +44,10 @@ pub async fn during(access: &Access, burst: impl Future<Output = anyhow::Result<
 
     let rounds = clients.await?.context("a small request")?.concat();
     served?;
-    let slowest = rounds.iter().max().context("no small request was made")?;
-    Ok(format!(
-        "{} rounds of small requests, the slowest in {slowest:.0?}",
-        rounds.len()
-    ))
+    Ok(Rounds {
+        count: rounds.len(),
+        slowest: rounds.into_iter().max().context("no small request was made")?,
+    })
 }
 
 async fn run(access: &Access, endpoint: &str, stop: &oneshot::Sender<()>) -> anyhow::Result<Vec<Duration>> {

@@ -4,6 +4,15 @@
 //! - With ample memory, no request fails, none waits for memory, and nobody is disconnected.
 //! - Under a tight limit, large requests may be refused or time out.
 //! - In both cases, small requests succeed, no member is killed, and the follower catches up.
+//!
+//! The module `costs` runs seeded sequences of such work on a single member, and compares it with other servers.
+
+mod client;
+pub mod costs;
+mod model;
+mod session;
+mod watchers;
+mod workload;
 
 use super::data::Data;
 use super::requests::kv;
@@ -92,8 +101,7 @@ impl Mix {
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     let mut report = Report::new("mixes of clients");
-    let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max)?;
+    raise_file_limit()?;
 
     for seed in options.from..options.from + options.seeds {
         let mix = Mix::generate(seed);
@@ -103,6 +111,11 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         }
     }
     Ok(report.finish())
+}
+
+fn raise_file_limit() -> anyhow::Result<()> {
+    let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max)?)
 }
 
 async fn run(programs: &Programs, mix: &Mix, limit: u64) -> anyhow::Result<String> {
@@ -137,7 +150,7 @@ async fn run(programs: &Programs, mix: &Mix, limit: u64) -> anyhow::Result<Strin
         Ok(())
     };
     let result = tokio::select! {
-        small = bystander::during(&access, served) => small,
+        small = bystander::during(&access, served) => small.map(|rounds| rounds.to_string()),
         result = observe(&servers, leader, limit, &mut peak) => result.map(|()| String::new()),
     };
     kill(follower, Signal::SIGCONT)?;
