@@ -23,7 +23,7 @@ pub use arguments::parse;
 
 use crate::api;
 use crate::backup::Etcdutl;
-use crate::backup::jobs::pod;
+use crate::backup::jobs::{download, pod};
 use crate::backup::snapshot::trial_restore;
 use crate::operator::controller;
 use crate::operator::runtime::kubernetes::jobs::volume_command;
@@ -80,7 +80,7 @@ pub enum Command {
     #[command(hide = true)]
     ReadHistory(pod::ReadArgs),
     /// Write a snapshot file from a backup, or from any time of a continuous backup
-    Download(pod::DownloadArgs),
+    Download(download::DownloadArgs),
     /// List the lineages, restorable times and sizes in a backup location. No cluster is needed
     Backups(backups::Options),
     /// Run an end-to-end demo locally: a cluster with TLS, failures and their repair, backup and restore
@@ -151,7 +151,7 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
             };
             pod::take(&options, etcdutl(exe), server).await
         }
-        Command::Download(options) => pod::download(&options, &etcdutl(exe)).await,
+        Command::Download(options) => download::run(&options, &etcdutl(exe)).await,
         Command::Backups(options) => backups::run(&options).await,
         Command::ReadHistory(options) => pod::read_history(&options).await,
         Command::Readiness(options) => readiness::run(options).await,

@@ -20,6 +20,8 @@ mod comparison;
 #[cfg(feature = "local")]
 mod continuous;
 mod credentials;
+#[cfg(feature = "local")]
+mod emergencies;
 mod etcd_chart;
 mod etcd_chart_releases;
 #[cfg(feature = "local")]

@@ -2,7 +2,10 @@
 
 use quorate::api::{crds, manifest};
 use serde_json::Value;
+use std::path::{Path, PathBuf};
 use test_support::manual::{check_pages, pages, read, root};
+
+const CLUSTERS: &str = "etcdcluster.quorate.dev";
 
 #[test]
 fn links_have_targets() {
@@ -158,11 +161,106 @@ fn patches_are_valid() {
     let kinds = schemas();
     let check = |words: Vec<String>| {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let ["kubectl", "patch", "etcd" | "etcdbackup", .., "-p", patch] = words[..] else {
+        let ["kubectl", "patch", CLUSTERS | "etcdbackup", .., "-p", patch] = words[..] else {
             return None;
         };
         let patch: Value = serde_json::from_str(patch).ok()?;
         Some(fits_any(&serde_json::json!({ "spec": patch.get("spec")? }), &kinds))
     };
     check_pages(3, |_, page| page.commands().filter_map(check).collect());
+}
+
+/// Checks the kind in a kubectl command. `None` if the command is not about clusters.
+///
+/// Another operator's kind `Etcd` wins over our short name, and one with the kind `EtcdCluster` may win over ours. At
+/// worst, reading the wrong object confuses.
+fn reaches_our_clusters(command: &str) -> Option<Result<(), String>> {
+    const READS: [&str; 4] = ["get", "describe", "wait", "events"];
+    const CHANGES: [&str; 6] = ["patch", "delete", "annotate", "label", "scale", "edit"];
+    const OPTIONS_WITH_VALUE: [&str; 3] = ["-n", "--namespace", "--context"];
+
+    let mut words = command
+        .split_whitespace()
+        .map(|word| word.trim_matches(['"', '\'', ',']));
+    let verb = words.find(|word| READS.contains(word) || CHANGES.contains(word) || *word == "quorate")?;
+    let mut previous = verb;
+    let object = words.find(|word| {
+        let is_value = OPTIONS_WITH_VALUE.contains(&std::mem::replace(&mut previous, word));
+        !is_value && !word.starts_with('-')
+    })?;
+
+    let kind = object.split(['/', ',']).next()?;
+    let is_right = match kind {
+        _ if verb == "quorate" => return None,
+        "etcd" => false,
+        "etcdcluster" | "etcdclusters" => READS.contains(&verb),
+        CLUSTERS | "etcdclusters.quorate.dev" => true,
+        _ => return None,
+    };
+    Some(
+        is_right
+            .then_some(())
+            .ok_or(format!("kubectl {command}: say {CLUSTERS}, or etcdcluster to read")),
+    )
+}
+
+/// The files that users get commands from: the manual, the charts with their alerts and notes, and the messages.
+fn collect_texts(path: &Path, found: &mut Vec<PathBuf>) {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries.flatten().for_each(|entry| collect_texts(&entry.path(), found)),
+        Err(_) => found.push(path.to_owned()),
+    }
+}
+
+#[test]
+fn commands_reach_our_clusters() {
+    assert!(reaches_our_clusters("-n etcd wait --for=x etcd/db").unwrap().is_err());
+    assert!(reaches_our_clusters("delete -n a etcdcluster db").unwrap().is_err());
+    assert!(reaches_our_clusters("get -n etcd pods").is_none());
+
+    let mut files = Vec::new();
+    for path in [
+        "README.md",
+        "docs",
+        "charts",
+        "config",
+        "src",
+        "crates/api/src",
+        "crates/backup/src",
+        "crates/planner/src",
+    ] {
+        collect_texts(&root().join(path), &mut files);
+    }
+    let (mut count, mut problems) = (0, Vec::new());
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap_or_default();
+        let commands = text
+            .split("kubectl ")
+            .skip(1)
+            .filter_map(|rest| rest.split(['\n', '`', '|']).next());
+        for result in commands.filter_map(reaches_our_clusters) {
+            count += 1;
+            problems.extend(result.err().map(|problem| format!("{}: {problem}", file.display())));
+        }
+    }
+    assert!(problems.is_empty() && count >= 35, "of {count}: {problems:#?}");
+}
+
+/// In an emergency, nobody reads more.
+#[test]
+fn emergency_procedures_are_short() {
+    let mut count = 0;
+    for page in ["quorum-lost", "restore", "nospace"] {
+        let text = read(format!("docs/runbooks/{page}.md"));
+        for rest in text.split("\n1. ").skip(1) {
+            let is_inside = |line: &&str| line.is_empty() || line.starts_with(|c: char| c == ' ' || c.is_ascii_digit());
+            let (first, rest) = rest.split_once('\n').expect("a line");
+            let lines = rest.lines().take_while(is_inside).chain([first]);
+            let words = lines.flat_map(str::split_whitespace).count();
+            println!("{page}: {words} words: {first}");
+            assert!(words <= 200, "{page}: {first}");
+            count += 1;
+        }
+    }
+    assert!(count >= 5, "only {count} procedures were checked");
 }

@@ -41,6 +41,7 @@ mod network_policies;
 mod node_loss;
 mod node_upgrade;
 mod noisy_tenant;
+mod only_the_bucket;
 mod operator;
 mod platforms;
 mod plugin;
@@ -271,6 +272,8 @@ enum Case {
     Rebuild,
     /// Those manifests are deleted and applied again under a writer, also with SnapshotThenDelete, and no write is lost
     LastWrites,
+    /// An encrypted cluster with passwords comes back from its bucket and its Secrets, with the commands of the runbook
+    OnlyTheBucket,
     /// The production guide's manifests: a member is lost, twenty backups are taken, and everything is lost
     Production,
     /// The same while the namespaces of the cluster and the operator deny ingress and egress by default
@@ -422,6 +425,7 @@ impl Suite {
             Case::Continuous => continuous::restores(k8s).await,
             Case::Rebuild => rebuild::same_manifests(k8s).await,
             Case::LastWrites => rebuild::last_writes(k8s).await,
+            Case::OnlyTheBucket => only_the_bucket::restore(k8s).await,
             Case::Production => production::main_job(k8s).await,
             Case::DefaultDeny => production::default_deny(k8s).await,
             Case::Relocation => relocation::planned_move(k8s).await,

@@ -78,7 +78,8 @@ fn rename_command(words: &mut [OsString]) {
             .iter()
             .any(|word| word.to_string_lossy().split('=').next() == Some(name))
     };
-    if command == "restore" && has_option("--source") {
+    let has_mode = ["--manifest", "--plan", "--in-place"].into_iter().any(has_option);
+    if command == "restore" && has_option("--source") && !has_mode {
         *command = "download".into();
     } else if command == "backup" && has_option("--cluster") {
         *command = "backup-job".into();
@@ -114,6 +115,7 @@ mod tests {
             ),
             ("backup --object {} --cluster db", "backup-job --object {} --cluster db"),
             ("kubectl restore --plan --into new", "restore --manifest --into new"),
+            ("kubectl restore --plan --source s", "restore --source s --manifest"),
             ("kubectl undelete --plan --prefix /a", "undelete --dry-run --prefix /a"),
             ("kubectl report --file r", "report --output-file r"),
             ("kubectl report -f r", "report --output-file r"),

@@ -5,7 +5,7 @@ use super::commands::table::{self, bytes};
 use crate::api::continuous::ArchiveWindow;
 use crate::backup::Manifest;
 use crate::backup::catalog::{self, Contents, Lookups, Place};
-use crate::backup::jobs::pod;
+use crate::backup::jobs::{pod, source};
 use crate::backup::recovery::listing::Listing;
 use crate::backup::recovery::restore;
 use crate::planner::resolver::graph::{Graph, Node};
@@ -14,8 +14,9 @@ use crate::planner::resolver::{
 };
 use crate::planner::{ClusterId, LineageLabel};
 use crate::system::environment::{Environment, SystemEnvironment};
+use archive::Segment;
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -27,6 +28,8 @@ pub struct Options {
     /// Directory with the Secrets that the JSON names, as DIR/SECRET/ENTRY
     #[arg(long, value_name = "DIR", default_value = ".")]
     secrets: PathBuf,
+    #[command(flatten)]
+    keys: source::KeyFiles,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -82,10 +85,15 @@ struct ListedSnapshot {
 }
 
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
-    let location = pod::open_source(&options.location, &options.secrets, Path::new(pod::VOLUME))?;
+    let written = source::parse(&options.location)?;
+    let location = source::open(&written, &options.secrets, Path::new(pod::VOLUME), &options.keys)?;
     let Listing {
         contents, incomplete, ..
     } = Listing::read(&location.with_hidden(), None).await?;
+
+    if !options.keys.paths.is_empty() {
+        warn_of_missing_keys(&contents);
+    }
 
     let place = Place {
         prefix: location.below(),
@@ -133,6 +141,18 @@ pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
             text(&listed)
         }
     })
+}
+
+/// Listing needs no key, but a user who names keys expects that they open the backups.
+fn warn_of_missing_keys(contents: &Contents) {
+    let snapshots = contents.manifests.values();
+    let snapshots = snapshots.filter_map(|manifest| Some(manifest.encryption.as_ref()?.key_id.clone()));
+    let segments = contents.keys.iter().filter_map(|key| Segment::from_key(key)?.key_id);
+    let needed: BTreeSet<String> = snapshots.chain(segments).collect();
+    for id in needed.iter().filter(|id| !contents.key_ids.contains(id)) {
+        let id = id.escape_debug();
+        eprintln!("warning: some backups are encrypted with key {id}, which no --encryption-key names");
+    }
 }
 
 /// The name of the cluster of a lineage's newest branch.

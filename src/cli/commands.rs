@@ -5,6 +5,7 @@
 //! table, cause, exposition, follow       input and output
 //! status, explain, doctor, top, report   read only
 //! backup, restore, request, handover     write objects for the operator
+//! recover                                follows a lost quorum, and approves its recovery
 //! keys                                   history, get, diff and undelete
 //! ```
 //! Invariants:
@@ -23,6 +24,7 @@ mod follow;
 mod handover;
 mod keys;
 mod plan;
+mod recover;
 mod report;
 mod request;
 mod restore;
@@ -90,8 +92,8 @@ pub enum Command {
     MoveLeader(request::MoveLeader),
     /// Replace a member, and retain its data
     Replace(request::Replace),
-    /// Approve the recovery of a cluster without quorum, which `explain` shows with its possible data loss
-    Recover(request::Recover),
+    /// Follow a cluster that has lost its quorum until it serves again, and approve its recovery if one is needed
+    Recover(recover::Options),
     /// Replace all credentials of a cluster after a leak, and end all connections
     Revoke(revoke::Options),
     /// Hand a cluster over to external members, with a check of every step
@@ -117,7 +119,7 @@ pub async fn run(command: Command, shared: SharedOptions) -> anyhow::Result<Exit
         Command::Defrag(options) => request::defrag(&selection, &options, output).await?,
         Command::MoveLeader(options) => request::move_leader(&selection, &options, output).await?,
         Command::Replace(options) => request::replace(&selection, &options, output).await?,
-        Command::Recover(options) => request::recover(&selection, &options, output).await?,
+        Command::Recover(options) => recover::run(&selection, &options, output).await?,
         Command::Revoke(options) => revoke::run(&selection, &options, output).await?,
         Command::Handover(options) => handover::run(&selection, &options, output).await?,
         Command::Top(options) => top::run(&selection, &options, output).await?,

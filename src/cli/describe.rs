@@ -1,6 +1,7 @@
 //! Descriptions that the command line and the status page share.
 
 pub mod conditions;
+pub mod outage;
 pub mod windows;
 
 use crate::api::schedule::{parse_rfc3339, rfc3339};

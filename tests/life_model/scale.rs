@@ -118,6 +118,7 @@ async fn serve(objects: Objects) -> (StoreLocation, Arc<AtomicUsize>) {
         prefix: String::new(),
         key: None,
         keys: Vec::new(),
+        key_origin: Default::default(),
     };
     (location, requests)
 }

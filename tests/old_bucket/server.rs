@@ -167,6 +167,7 @@ impl Server {
             prefix: String::new(),
             key: None,
             keys: Vec::new(),
+            key_origin: Default::default(),
         }
     }
 }

@@ -9,6 +9,7 @@ use bolt::{Db, Item, Options};
 use bytes::Bytes;
 use disk::RealDisk;
 use prost::Message;
+use proto::authpb::User;
 use proto::leasepb::Lease;
 use ring::digest;
 use std::collections::HashMap;
@@ -19,6 +20,8 @@ use std::path::{Path, PathBuf};
 const KEYS: &[u8] = b"key";
 const LEASES: &[u8] = b"lease";
 const META: &[u8] = b"meta";
+const AUTH: &[u8] = b"auth";
+const USERS: &[u8] = b"authUsers";
 const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
 /// Size of the records in one transaction.
 const BATCH_BYTES: usize = 8 << 20;
@@ -91,6 +94,25 @@ impl Snapshot {
             last_record,
             was_compacted,
         })
+    }
+
+    /// The users, in the order of their names. `None` if authentication is disabled.
+    pub fn users(&self) -> Result<Option<Vec<User>>, Error> {
+        let read = self.db.read()?;
+        let (Some(auth), Some(stored)) = (read.bucket(AUTH)?, read.bucket(USERS)?) else {
+            return Ok(None);
+        };
+        if auth.get(b"authEnabled")?.is_none_or(|enabled| enabled[..] != [1]) {
+            return Ok(None);
+        }
+
+        let (mut users, mut cursor) = (Vec::new(), stored.cursor());
+        let mut next = cursor.first()?;
+        while let Some((_, record)) = next {
+            users.push(User::decode(record).map_err(|error| Error::Malformed(format!("a user: {error}")))?);
+            next = cursor.next()?;
+        }
+        Ok(Some(users))
     }
 
     /// Checks every page and every record, and reads each only once. Fails early once `is_cancelled` returns `true`.

@@ -54,7 +54,7 @@ fn failure(uri: String) -> impl FnOnce(archive::Error) -> Error {
 async fn read_segment(location: &StoreLocation, key: &str, segment: &Segment) -> Result<Vec<u8>, Error> {
     let uri = location.store.uri(key);
     if let Some(id) = &segment.key_id {
-        fetch::must_have_key(&location.keys, id, &uri)?;
+        fetch::must_have_key(location, id, &uri)?;
     }
 
     let reader = location.store.get(key).await?;

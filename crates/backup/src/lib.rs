@@ -63,11 +63,8 @@ pub enum Error {
     Missing { uri: String },
     #[error("{uri} is not a usable manifest: {reason}")]
     Manifest { uri: String, reason: String },
-    #[error(
-        "add key {key_id} to the Secret in encryptionSecretRef, as an entry such as key.old with 32 bytes, raw or in base64: \
-         {uri} is encrypted with that key, {found}"
-    )]
-    Sealed { uri: String, key_id: String, found: String },
+    #[error("{remedy}: {uri} is encrypted with that key, {found}")]
+    Sealed { uri: String, remedy: String, found: String },
     #[error("{uri} is not the expected backup: it holds {found} instead of {expected}")]
     Replaced {
         uri: String,

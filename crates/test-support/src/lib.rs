@@ -21,6 +21,7 @@ mod member;
 mod port;
 mod process;
 pub mod store;
+mod terminal;
 mod tools;
 mod wait;
 
@@ -32,5 +33,6 @@ pub use local_directory::LocalDirectory;
 pub use member::{Identity, MemberFlags, Urls, initial_cluster};
 pub use port::ReservedPort;
 pub use process::{Process, output_text, run, try_run};
+pub use terminal::Terminal;
 pub use tools::{any_tool, go_module, tool};
 pub use wait::{Attempt, TIMEOUT, eventually, wait_for};

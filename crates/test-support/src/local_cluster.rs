@@ -47,13 +47,9 @@ impl LocalCluster {
 
     /// Runs our `etcdctl` as a user with `client.env`. Returns whether it succeeded, and all that it printed.
     pub fn etcdctl(&self, arguments: &[&str]) -> (bool, String) {
-        let env = std::fs::read_to_string(self.client_env()).expect("client.env");
-        let mut command = Command::new(&self.quorate);
-        for line in env.lines().filter_map(|line| line.strip_prefix("export ")) {
-            let (name, value) = line.split_once('=').expect("a variable");
-            command.env(name, value.trim_matches(['"', '\'']));
-        }
-        outcome(command.arg("etcdctl").args(arguments))
+        let mut shell = Command::new("sh");
+        shell.args(["-c", r#". "$0" && exec "$@""#]).arg(self.client_env());
+        outcome(shell.arg(&self.quorate).arg("etcdctl").args(arguments))
     }
 
     pub fn start_operator(&mut self) {

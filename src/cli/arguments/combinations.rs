@@ -1,4 +1,4 @@
-//! Tests that an argument which changes what is read or written is used or refused.
+//! Tests that an argument which changes what is read or written is used, refused, or named in a warning.
 //!
 //! Every argument of every command is listed here, so a new one fails the test until somebody has checked its
 //! combinations. The shared options are accepted everywhere, because scripts pass them to every command.
@@ -19,23 +19,23 @@ const REVIEWED: &[(&str, &str)] = &[
     ("backup", "cluster like name dry-run | no-wait timeout"),
     (
         "restore",
-        "cluster manifest in-place backup at into no-backup | yes dry-run no-wait timeout",
+        "cluster manifest in-place backup at into no-backup source cluster-id | secrets encryption-key yes dry-run no-wait timeout",
     ),
     (
         "history",
-        "names limit since stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets image",
+        "names limit since stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key image",
     ),
     (
         "get",
-        "names at stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets image",
+        "names at stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key image",
     ),
     (
         "diff",
-        "cluster prefix etcd-prefix kube-namespace from to stored file source cluster-id name-only | show-secrets secrets image",
+        "cluster prefix etcd-prefix kube-namespace from to stored file source cluster-id name-only | show-secrets secrets encryption-key image",
     ),
     (
         "undelete",
-        "cluster prefix etcd-prefix kube-namespace at deletion overwrite dry-run stored file source cluster-id | settle yes secrets image",
+        "cluster prefix etcd-prefix kube-namespace at deletion overwrite dry-run stored file source cluster-id | settle yes secrets encryption-key image",
     ),
     ("defrag", "cluster dry-run | no-wait timeout"),
     ("move-leader", "cluster member dry-run | no-wait timeout"),
@@ -44,15 +44,15 @@ const REVIEWED: &[(&str, &str)] = &[
     ("revoke", "cluster dry-run | yes no-wait timeout"),
     (
         "handover",
-        "cluster join leave cancel member peer-url client-url certificates | dry-run no-wait timeout",
+        "cluster join leave cancel | member peer-url client-url certificates dry-run no-wait timeout",
     ),
     ("top", "cluster by watch prefix count member | depth"),
     ("report", "cluster output-file"),
     (
         "download",
-        "source artifact cluster-id at output-file | secrets volume spool",
+        "source artifact cluster-id at output-file | secrets encryption-key volume spool",
     ),
-    ("backups", "location | secrets"),
+    ("backups", "location | secrets encryption-key"),
     ("demo", "keep verbose"),
     ("local up", "file status-page-port"),
     ("local object-store", "bucket"),
@@ -86,41 +86,64 @@ fn every_argument_is_reviewed() {
     assert!(found.is_empty(), "check the combinations of {found:?}, and list them");
 }
 
+// Nothing listens on the port, and the directory does not exist.
+const ENDPOINTS: &str = "--endpoints http://127.0.0.1:1";
+const NO_DIRECTORY: &str = "--dir /nonexistent";
+
+async fn error_of(line: &str) -> String {
+    match parse(format!("quorate {line}").split(' ')) {
+        Err(error) => error.to_string(),
+        Ok(cli) => match cli.command {
+            Command::Cluster(command) => format!("{:?}", commands::run(command, cli.shared).await),
+            _ => "it is accepted".to_owned(),
+        },
+    }
+}
+
 #[tokio::test]
-async fn combinations_that_would_ignore_an_argument_are_refused() {
-    // Each is refused before anything is read. Nothing listens on the port.
-    const ENDPOINTS: &str = "--endpoints http://127.0.0.1:1";
-    const MEMBER: &str = "--member m --peer-url http://m:2380";
+async fn combinations_that_contradict_each_other_are_refused() {
     let conflict = "cannot be used with";
     for (line, expected) in [
-        (format!("doctor db {ENDPOINTS}"), "remove one of them"),
-        (format!("top db {ENDPOINTS}"), "remove one of them"),
-        (format!("get db key {ENDPOINTS}"), "remove one of them"),
-        (format!("history db key {ENDPOINTS}"), "remove one of them"),
-        (format!("diff db --prefix / --from 1 {ENDPOINTS}"), "remove one of them"),
         (format!("undelete db --prefix / {ENDPOINTS}"), "remove one of them"),
         (format!("defrag {ENDPOINTS}"), "needs an EtcdCluster"),
-        (format!("top {ENDPOINTS} --cacert /dev/null"), "has no PEM block"),
+        (format!("top {ENDPOINTS} --cacert Cargo.toml"), "has no PEM block"),
         (format!("top {ENDPOINTS} --dir d"), conflict),
-        (format!("handover --join {MEMBER} --certificates c"), conflict),
-        (format!("handover --leave {MEMBER}"), conflict),
-        ("handover --cancel --certificates c".to_owned(), conflict),
         ("restore --in-place --backup b --at 1".to_owned(), conflict),
         ("restore --in-place --backup b --into new".to_owned(), conflict),
+        ("restore --in-place --at 1 --source a".to_owned(), conflict),
+        ("restore --manifest --backup b --source a".to_owned(), conflict),
         ("undelete --prefix / --at 1 --deletion 2".to_owned(), conflict),
         ("get key --source a --file b".to_owned(), conflict),
+    ] {
+        let error = error_of(&line).await;
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn arguments_without_an_effect_do_not_stop_a_command() {
+    const MEMBER: &str = "--member m --peer-url http://m:2380";
+    let (connects, opens) = ("127.0.0.1:1", "no such directory");
+    for (line, expected) in [
+        (format!("doctor db {ENDPOINTS}"), connects),
+        (format!("top db {ENDPOINTS}"), connects),
+        (format!("history db key {ENDPOINTS}"), connects),
+        (format!("diff db --prefix / --from 1 {ENDPOINTS}"), connects),
+        (
+            format!("get db key {ENDPOINTS} --cacert /dev/null --cert /dev/null --key /dev/null"),
+            connects,
+        ),
+        (
+            format!("handover --join {MEMBER} --certificates c {NO_DIRECTORY}"),
+            opens,
+        ),
+        (format!("handover --leave {MEMBER} {NO_DIRECTORY}"), opens),
         (
             "download --source a -O b --artifact c --cluster-id 1".to_owned(),
-            conflict,
+            "it is accepted",
         ),
     ] {
-        let error = match parse(format!("quorate {line}").split(' ')) {
-            Err(error) => error.to_string(),
-            Ok(cli) => match cli.command {
-                Command::Cluster(command) => format!("{:?}", commands::run(command, cli.shared).await),
-                _ => "it is accepted".to_owned(),
-            },
-        };
+        let error = error_of(&line).await;
         assert!(error.contains(expected), "{line}: {error}");
     }
 }

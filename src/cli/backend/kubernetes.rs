@@ -158,7 +158,7 @@ impl Backend for Kubernetes {
     fn approval_command(&self, cluster: &KnownCluster, hash: &str) -> String {
         let patch = json!({ "spec": { "recovery": { "acknowledge": hash } } });
         let (name, namespace) = (&cluster.name, self.namespace(cluster));
-        format!("kubectl patch etcd {name} -n {namespace} --type merge -p '{patch}'")
+        format!("kubectl patch etcdcluster.quorate.dev {name} -n {namespace} --type merge -p '{patch}'")
     }
 
     fn status_interval(&self) -> Duration {

@@ -1,18 +1,23 @@
 //! `kubectl quorate explain`: the next planned action, its reason, and anything blocking it.
 
+mod space;
+
 use super::cause::{brief, line};
 use super::table::{self, Paint};
 use super::{Format, Selection};
+use crate::api::events::EventReason;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionType;
 use crate::api::status::{
     Activity, ClusterPhase, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
 };
-use crate::cli::describe::age;
+use crate::cli::backend::{Backend, ClusterEvent, KnownCluster};
 use crate::cli::describe::conditions::{notices_beside_plan, problem, problems_beside_plan, stalled_restore};
+use crate::cli::describe::{age, outage};
 use crate::planner::Timestamp;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
+use space::Space;
 use std::fmt::Write;
 
 const EVENTS_MAX: usize = 8;
@@ -32,6 +37,12 @@ struct Explanation {
     conditions: Vec<Condition>,
     /// Members that are not healthy, with the reason.
     members: Vec<String>,
+    /// Only while the database is full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    space: Option<Space>,
+    /// What the user can do or expect, beyond what the status says.
+    #[serde(skip)]
+    advice: Vec<String>,
     /// The newest last.
     events: Vec<String>,
     observed_at: Option<String>,
@@ -42,7 +53,13 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
     let known = backend.one(cluster).await?;
     // Events are only a part of the explanation: without permission to read them, the rest is still useful.
     let mut events = backend.events(&known).await.unwrap_or_default();
-    let events = events.split_off(events.len().saturating_sub(EVENTS_MAX));
+    let mut recent = events.split_off(events.len().saturating_sub(EVENTS_MAX));
+    // The steps that free a full database soon displace the only record of what has filled it.
+    let has_usage = |event: &ClusterEvent| event.line.contains(EventReason::SpaceUsed.name());
+    if !recent.iter().any(has_usage) {
+        recent.splice(..0, events.into_iter().rfind(has_usage));
+    }
+    let space = Space::measure(&*backend, &known).await;
 
     let explained = Explanation {
         observed_at: known.observed_at().map(str::to_owned),
@@ -70,7 +87,9 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
                 )
             })
             .collect(),
-        events: events.into_iter().map(|event| event.line).collect(),
+        advice: advice(&*backend, &known, space.as_ref()),
+        space,
+        events: recent.into_iter().map(|event| event.line).collect(),
         name: known.name.clone(),
     };
 
@@ -95,6 +114,23 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
             text
         }
     })
+}
+
+fn advice(backend: &dyn Backend, known: &KnownCluster, space: Option<&Space>) -> Vec<String> {
+    let mut lines = Vec::from_iter(space.map(|space| space.line(&backend.command("top", known))));
+    if outage::is_waiting(&known.status) && !known.is_external() {
+        let spec = backend.spec(known).ok().flatten();
+        lines.extend(outage::deadline(
+            &known.status,
+            spec.as_ref(),
+            SystemEnvironment.timestamp(),
+        ));
+        lines.push(format!(
+            "to be guided through this: {}",
+            backend.command("recover", known)
+        ));
+    }
+    lines
 }
 
 /// What happens next, and what somebody has to do: the lines that `status` and `explain` share. `approve` is how to
@@ -146,9 +182,9 @@ pub(super) fn problem_lines(status: &EtcdClusterStatus, output: Format) -> Strin
 
 fn recovery_lines(recovery: &RecoveryStatus, approve: Option<&str>, is_lost: bool, output: Format) -> String {
     let plan = match output {
-        Format::Wide => &recovery.plan,
+        Format::Wide => recovery.plan.as_str(),
         // The members' messages have the evidence.
-        Format::Table | Format::Json | Format::Yaml => recovery.plan.split("; evidence: ").next().unwrap_or_default(),
+        Format::Table | Format::Json | Format::Yaml => recovery.action(),
     };
     let loss = &recovery.loss_bound;
     let approve = if recovery.acting { None } else { approve };
@@ -216,6 +252,9 @@ fn text(
         );
     }
     text.push_str(&problem_lines(status, output));
+    for advice in &explained.advice {
+        let _ = writeln!(text, "  {advice}");
+    }
 
     let wide = output == Format::Wide;
     if wide {
@@ -235,7 +274,11 @@ fn text(
         }
     }
 
-    let events_max = if wide { EVENTS_MAX } else { RECENT_EVENTS_MAX };
+    if let Some(space) = &explained.space {
+        text = text.lines().map(|line| space.update_remedy(line) + "\n").collect();
+    }
+
+    let events_max = if wide { usize::MAX } else { RECENT_EVENTS_MAX };
     let events = &explained.events[explained.events.len().saturating_sub(events_max)..];
     if !events.is_empty() {
         text.push_str("  last events:\n");

@@ -10,7 +10,7 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(700);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(700);
 /// The operator has seen a request after this long.
 const STALE_MAX: Duration = Duration::from_secs(10);
 

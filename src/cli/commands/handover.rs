@@ -43,16 +43,16 @@ pub struct Options {
     #[arg(long)]
     pub cancel: bool,
     /// Show the commands for a new member with this name
-    #[arg(long, value_name = "NAME", requires = "peer_url", conflicts_with_all = ["join", "leave", "cancel"])]
+    #[arg(long, value_name = "NAME", requires = "peer_url")]
     pub member: Option<String>,
     /// Its peer URL, such as https://10.0.0.9:2380
-    #[arg(long, value_name = "URL", requires = "member", conflicts_with_all = ["join", "leave", "cancel"])]
+    #[arg(long, value_name = "URL", requires = "member")]
     pub peer_url: Option<String>,
     /// Its client URL [default: port 2379 of the same host]
-    #[arg(long, value_name = "URL", requires = "member", conflicts_with_all = ["join", "leave", "cancel"])]
+    #[arg(long, value_name = "URL", requires = "member")]
     pub client_url: Option<String>,
     /// Issue the certificates of the new member into this directory
-    #[arg(long, value_name = "DIRECTORY", requires = "member", conflicts_with_all = ["join", "leave", "cancel"])]
+    #[arg(long, value_name = "DIRECTORY", requires = "member")]
     pub certificates: Option<PathBuf>,
 }
 
@@ -92,6 +92,9 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     }
 
     if options.join || options.leave || options.cancel {
+        if options.member.is_some() {
+            eprintln!("warning: --member and its options are ignored: use them without --join, --leave and --cancel");
+        }
         return change(&*backend, &known, options, output).await;
     }
 
@@ -416,7 +419,9 @@ fn steps(
             "the EtcdCluster is deleted",
             Some(false),
             "your members are not touched".into(),
-            vec![format!("kubectl delete etcd {name}, or quorate local delete {name}")],
+            vec![format!(
+                "kubectl delete etcdcluster.quorate.dev {name}, or quorate local delete {name}"
+            )],
         ),
     ]
 }

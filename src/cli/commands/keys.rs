@@ -19,6 +19,7 @@ pub mod undelete;
 use super::table::{self, plain};
 use super::{Format, Selection};
 use crate::backup::continuous::parse_when;
+use crate::backup::recovery::fetch::Unchecked;
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
 use crate::planner::resolver::history::Discarded;
@@ -127,12 +128,19 @@ impl KeyOptions {
             root: root(&self.prefix),
             namespace: self.kube_namespace.clone(),
         };
-        Sources::open(selection, cluster.first().map(String::as_str), filter, &self.sources).await
+        Sources::open(
+            selection,
+            cluster.first().map(String::as_str),
+            filter,
+            &self.sources,
+            Unchecked::Warn,
+        )
+        .await
     }
 }
 
 impl RangeOptions {
-    async fn open(&self, selection: &Selection) -> anyhow::Result<Sources> {
+    async fn open(&self, selection: &Selection, unchecked: Unchecked) -> anyhow::Result<Sources> {
         let filter = match (&self.kube_namespace, &self.prefix) {
             (Some(name), prefix) => Filter::Namespace {
                 // Earlier releases had only --prefix.
@@ -146,7 +154,7 @@ impl RangeOptions {
             },
             (None, prefix) => Filter::Prefix(prefix.clone().unwrap_or_default()),
         };
-        Sources::open(selection, self.cluster.as_deref(), filter, &self.sources).await
+        Sources::open(selection, self.cluster.as_deref(), filter, &self.sources, unchecked).await
     }
 }
 
@@ -367,7 +375,7 @@ struct Differences {
 }
 
 pub(super) async fn diff(selection: &Selection, options: &DiffOptions, output: Format) -> anyhow::Result<()> {
-    let mut sources = options.range.open(selection).await?;
+    let mut sources = options.range.open(selection, Unchecked::Warn).await?;
     let states = async {
         let from = sources.state(options.from).await?;
         // A backup is compared with the members, if a cluster is selected too.

@@ -8,7 +8,7 @@
 use super::follow::{ChangeOptions, Progress, follow, settled};
 use super::{Format, Selection};
 use super::{dry_run, table};
-use crate::api::convert::{DEFRAG_ANNOTATION, MOVE_LEADER_ANNOTATION, RECOVER_ANNOTATION, REPLACE_ANNOTATION};
+use crate::api::convert::{DEFRAG_ANNOTATION, MOVE_LEADER_ANNOTATION, REPLACE_ANNOTATION};
 use crate::api::etcd_cluster::Engine;
 use crate::api::status::MemberRole;
 use crate::cli::backend::{Backend, KnownCluster};
@@ -39,15 +39,6 @@ pub struct Replace {
     /// Name of the member
     #[arg(long)]
     pub member: String,
-    #[command(flatten)]
-    pub request: Request,
-}
-
-#[derive(Debug, Clone, Args)]
-pub struct Recover {
-    /// Hash of the recovery plan, as `explain` shows it
-    #[arg(long, value_name = "HASH")]
-    pub approve: String,
     #[command(flatten)]
     pub request: Request,
 }
@@ -225,33 +216,6 @@ pub(super) async fn replace(selection: &Selection, options: &Replace, output: Fo
     .await
 }
 
-pub(super) async fn recover(selection: &Selection, options: &Recover, output: Format) -> anyhow::Result<()> {
-    let (backend, known) = open(selection, &options.request).await?;
-    let hash = &options.approve;
-    let proposed = known.status.recovery.as_ref().map(|recovery| &recovery.hash);
-    if proposed != Some(hash) {
-        bail!(
-            "--approve {hash}: {} has no such recovery plan now; {} shows its state",
-            known.name,
-            backend.command("explain", &known)
-        );
-    }
-    request_and_wait(
-        &*backend,
-        &known,
-        &options.request,
-        output,
-        Change {
-            annotation: RECOVER_ANNOTATION,
-            value: hash.clone(),
-            action: format!("approve the recovery plan {hash}"),
-        },
-        |_| None,
-        settled,
-    )
-    .await
-}
-
 pub(super) async fn open(selection: &Selection, request: &Request) -> anyhow::Result<(Box<dyn Backend>, KnownCluster)> {
     let backend = selection.backend().await?;
     backend.require_operator()?;
@@ -298,38 +262,29 @@ async fn request_and_wait(
     }
     annotate(backend, known, annotation, &value).await?;
 
-    // For a recovery, `value` is the hash of the approved plan. If that plan's data is unusable, the operator offers
-    // another plan. Unless it is already `acting` on the new one, it needs a new approval, so waiting must end.
-    let other_plan = |now: &KnownCluster| {
-        let offer = now.status.recovery.clone();
-        offer.filter(|offer| annotation == RECOVER_ANNOTATION && offer.hash != value && !offer.acting)
-    };
-    let done = |now: &KnownCluster| done(now) || other_plan(now).is_some();
-    let (known, done) = if request.change.no_wait {
-        (known.clone(), false)
-    } else {
-        (
-            follow(backend, &known.name, &request.change, progress, done).await?,
-            true,
-        )
-    };
-
-    let explain = backend.command("explain", &known);
-    if let Some(offer) = other_plan(&known) {
-        bail!(
-            "plan {value} was not carried out. The operator offers plan {} instead: {}; {explain} shows its data loss",
-            offer.hash,
-            offer.plan
-        );
+    if request.change.no_wait {
+        return print_outcome(backend, known, annotation, value, false, output);
     }
+    let known = follow(backend, &known.name, &request.change, progress, done).await?;
+    print_outcome(backend, &known, annotation, value, true, output)
+}
 
+pub(super) fn print_outcome(
+    backend: &dyn Backend,
+    known: &KnownCluster,
+    annotation: &'static str,
+    value: String,
+    done: bool,
+    output: Format,
+) -> anyhow::Result<()> {
+    let explain = backend.command("explain", known);
     let outcome = Outcome {
         annotation,
         value,
         done,
         members: known.status.members.iter().map(|member| member.name.clone()).collect(),
         leader: known.status.leader.clone(),
-        cluster: known.name,
+        cluster: known.name.clone(),
     };
     table::print(&outcome, output, |_| {
         if outcome.done {

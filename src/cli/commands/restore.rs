@@ -4,6 +4,7 @@
 //! choice     asks the resolver
 //! snapshot   lets the operator check the chosen snapshot
 //! manifest   `--manifest`: a new EtcdCluster, which the user applies
+//! from_store `--manifest --source`: the same, when only the backups are left
 //! in_place   `--in-place`: rolls the cluster back
 //! ```
 //!
@@ -14,6 +15,7 @@
 //! Invariant: what is not known, such as whether the backup still exists, is reported as unknown.
 
 mod choice;
+mod from_store;
 mod in_place;
 mod manifest;
 mod snapshot;
@@ -30,6 +32,7 @@ use crate::cli::describe;
 use crate::planner::ClusterId;
 use crate::planner::backup::{Lineage, Phase, Run};
 use crate::planner::continuous::Target as When;
+use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{anyhow, bail};
 use choice::{Chooser, Chosen};
 use clap::{ArgGroup, Args};
@@ -55,7 +58,7 @@ pub struct Options {
     #[arg(long, alias = "plan", group = "mode")]
     pub manifest: bool,
     /// Roll the cluster back, with or without quorum. Its name, Service and certificates stay
-    #[arg(long, group = "mode", requires = "data", conflicts_with = "into")]
+    #[arg(long, group = "mode", conflicts_with = "into")]
     pub in_place: bool,
     /// Do not ask for confirmation
     #[arg(long, requires = "in_place")]
@@ -74,6 +77,8 @@ pub struct Options {
     /// Name of the new cluster [default: the old name with `-restored`]
     #[arg(long)]
     pub into: Option<String>,
+    #[command(flatten)]
+    pub store: from_store::StoreOptions,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -122,6 +127,11 @@ impl Plan {
 
 /// Chooses the data to restore, and either rolls the cluster back or prints the manifest of a new cluster.
 pub(super) async fn run(selection: &Selection, options: &Options, output: Format) -> anyhow::Result<()> {
+    if let Some(source) = &options.store.source {
+        return from_store::run(selection, options, source, output).await;
+    }
+    options.store.keys.warn_if_given();
+
     let backend = selection.backend().await?;
     let known = backend.one(options.cluster.as_deref()).await?;
     let into = options
@@ -154,6 +164,12 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
         let others = runs.iter().filter(|run| !excluded.contains(&run.name));
         others.take(LISTED_MAX).map(|run| describe(run, lineage)).collect()
     };
+    if options.in_place && options.backup.is_none() && options.at.is_none() {
+        bail!(
+            "--in-place needs the state to go back to{}",
+            choices(&objects, alternatives(&[]), runs.len())
+        );
+    }
     // The default is the newest backup, which may have been taken after the loss that the user wants to undo.
     if options.backup.is_none() && options.at.is_none() {
         must_not_follow_a_loss(&runs, lineage)?;
@@ -214,6 +230,24 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let spec = backend.spec(&known)?;
     manifest::add(&mut plan, &known, spec, &objects, &into)?;
     table::print(&plan, output, |_| text(&plan))
+}
+
+/// Continues a sentence with the values for `--backup` and `--at`. `backups` describes the newest of `total` backups.
+fn choices(objects: &[EtcdBackup], backups: Vec<String>, total: usize) -> String {
+    let unlisted = total - backups.len();
+    let mut lines = Vec::from_iter(backups.iter().map(|backup| format!("--backup {backup}")));
+    if unlisted > 0 {
+        lines.push(format!("--backup NAME, with one of {unlisted} older backups"));
+    }
+    for policy in objects.iter().filter(|object| object.spec.continuous.is_some()) {
+        let windows = describe::windows::lines(policy, SystemEnvironment.timestamp());
+        lines.push(format!("--at WHEN, from {}: {}", policy.name_any(), windows.join("; ")));
+    }
+
+    if lines.is_empty() {
+        return ", but the cluster has no completed backup".to_owned();
+    }
+    format!(". Choose one:\n  {}", lines.join("\n  "))
 }
 
 fn describe(run: &Run, lineage: Lineage) -> String {
@@ -409,7 +443,11 @@ fn summary(plan: &Plan) -> Vec<String> {
             (Some(target), ..) => format!("the archive is replayed up to {target}; all later writes are missing"),
             (None, Some(age), Some(lost)) => {
                 let bound = if plan.revision_is_current { "" } else { "at least " };
-                format!("missing: writes of the last {} min, {bound}{lost} revisions", age / 60)
+                let age = match age {
+                    ..120 => format!("{age} s"),
+                    _ => format!("{} min", age / 60),
+                };
+                format!("missing: {bound}{lost} revisions, written since the backup was taken {age} ago")
             }
             _ => "the number of later writes is unknown".to_owned(),
         },

@@ -107,7 +107,7 @@ impl Selection {
             return Ok(None);
         }
         if let Some(name) = cluster {
-            bail!("both the cluster {name:?} and --endpoints select the members: remove one of them");
+            eprintln!("warning: the cluster {name:?} is ignored, because --endpoints selects the members");
         }
         let urls = self.endpoints.iter().map(|url| url.trim_end_matches('/').to_owned());
         Ok(Some(Endpoints {
@@ -128,27 +128,39 @@ impl Selection {
 }
 
 fn access(selection: &Selection) -> anyhow::Result<Option<Access>> {
-    let read = |flag: &str, path: &Option<PathBuf>| -> anyhow::Result<String> {
-        let Some(path) = path else { return Ok(String::new()) };
-        let text = std::fs::read_to_string(path).with_context(|| format!("{flag} {}", path.display()))?;
-        if !text.contains("-----BEGIN ") {
-            bail!("{flag} {} has no PEM block: name a file in PEM format", path.display());
-        }
-        Ok(text)
-    };
-    if selection.cacert.is_none() {
+    let ca_bundle = read_pem("--cacert", selection.cacert.as_deref())?;
+    if ca_bundle.is_empty() {
         if selection.endpoints.iter().any(|url| url.starts_with("https://")) {
             bail!("https endpoints need a CA bundle: set --cacert");
         }
+        if selection.cert.is_some() {
+            eprintln!("warning: --cert and --key are ignored, because there is no CA bundle in --cacert");
+        }
         return Ok(None);
     }
-    Ok(Some(Access {
-        ca_bundle: read("--cacert", &selection.cacert)?,
-        identity: Identity {
-            certificate: read("--cert", &selection.cert)?,
-            key: read("--key", &selection.key)?,
-        },
-    }))
+
+    let identity = Identity {
+        certificate: read_pem("--cert", selection.cert.as_deref())?,
+        key: read_pem("--key", selection.key.as_deref())?,
+    };
+    if identity.certificate.is_empty() != identity.key.is_empty() {
+        bail!("only one of --cert and --key is empty: name a certificate and its key");
+    }
+    Ok(Some(Access { ca_bundle, identity }))
+}
+
+/// An empty file counts as none, because scripts extract these files from Secrets that may lack the entry.
+fn read_pem(flag: &str, path: Option<&Path>) -> anyhow::Result<String> {
+    let Some(path) = path else { return Ok(String::new()) };
+    let text = std::fs::read_to_string(path).with_context(|| format!("{flag} {}", path.display()))?;
+    if text.trim().is_empty() {
+        eprintln!("warning: {flag} {} is ignored, because it is empty", path.display());
+        return Ok(String::new());
+    }
+    if !text.contains("-----BEGIN ") {
+        bail!("{flag} {} has no PEM block: name a file in PEM format", path.display());
+    }
+    Ok(text)
 }
 
 /// The login from `--user` and etcdctl's environment variables.

@@ -38,9 +38,14 @@ pub fn stalled_restore(status: &EtcdClusterStatus) -> Option<&Condition> {
     stalled.filter(|found| is_restoring && is_retrying && found.reason != ConditionReason::SpecRefused)
 }
 
-/// What is no problem yet: a change that will become one for clients, and an edit that is not in effect.
+/// What may be no problem: a change that will become one for clients, an edit that is not in effect, and certificates
+/// that clients with their own accounts do not need.
 pub fn notices(status: &EtcdClusterStatus) -> impl Iterator<Item = &Condition> {
-    let reasons = [ConditionReason::ChangeIsScheduled, ConditionReason::EditNotInEffect];
+    let reasons = [
+        ConditionReason::ChangeIsScheduled,
+        ConditionReason::EditNotInEffect,
+        ConditionReason::CertificatesRefused,
+    ];
     let is_listed = |notice: &Condition| status.problems().any(|problem| problem.message == notice.message);
     let all = status.conditions.iter();
     all.filter(move |found| reasons.iter().any(|reason| found.reason == *reason) && !is_listed(found))

@@ -57,7 +57,10 @@ pub(super) async fn run(cluster: &str, directory: &Path) -> anyhow::Result<()> {
         Err(error) => eprintln!("warning: cannot tell whether the last writes were saved: events.log: {error}"),
     }
     if layout.root().is_dir() {
-        print_line(format_args!("its data is kept in {}", layout.root().display()))
+        print_line(format_args!(
+            "its data is kept in {}. A cluster with this name resumes from it: to create a new one, move that directory away",
+            layout.root().display()
+        ))
     } else {
         print_line("its data is deleted")
     }

@@ -3,10 +3,10 @@
 use super::certificates::{Rotations, first_expiry};
 use super::runtime::Observer;
 use crate::etcd_client::key_space::KeySpace;
-use crate::etcd_client::{Error, Member};
+use crate::etcd_client::{Error, Member, ServerError};
 use crate::planner::ClusterState;
 use crate::planner::access::ADMINISTRATORS;
-use crate::planner::credentials::Authentication;
+use crate::planner::credentials::{Authentication, certificate_users};
 use crate::system::clock::{self, Instant};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ pub struct CredentialTracker {
     /// The last reconciliation has brought the certificates, the login and etcd's users up to date.
     pub are_applied: bool,
     authentication: Option<Authentication>,
+    refused_users: Vec<String>,
     users_read: Option<Instant>,
 }
 
@@ -38,9 +39,16 @@ impl CredentialTracker {
             self.users_read = Some(clock::now());
             if let Ok(member) = observer.connections().member(endpoint).await {
                 self.authentication = authentication(&member).await.ok().or(self.authentication);
+                let spec = observer.desired();
+                let mut users = certificate_users(&spec);
+                users.retain(|_| self.authentication == Some(Authentication::Enabled));
+                if let Ok(refused) = refused_users(&member, &users).await {
+                    self.refused_users = refused;
+                }
             }
         }
         state.credentials.authentication = self.authentication;
+        state.credentials.refused_users.clone_from(&self.refused_users);
     }
 }
 
@@ -68,4 +76,18 @@ pub async fn authentication(member: &Member) -> Result<Authentication, Error> {
         .iter()
         .filter(|user| !ADMINISTRATORS.contains(&user.as_str()));
     Ok(Authentication::Disabled { users: others.count() })
+}
+
+/// Those of the users that do not exist, or have no role.
+async fn refused_users(member: &Member, users: &[&str]) -> Result<Vec<String>, Error> {
+    let mut refused = Vec::new();
+    for user in users {
+        let found = member.auth("user get", |mut auth| async move { auth.user_get(*user).await });
+        match found.await {
+            Ok(found) if !found.roles().is_empty() => {}
+            Err(error) if !error.is(ServerError::UserNotFound) => return Err(error),
+            Ok(_) | Err(_) => refused.push((*user).to_owned()),
+        }
+    }
+    Ok(refused)
 }

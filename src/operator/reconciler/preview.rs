@@ -119,7 +119,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         }
     }
 
-    // The planner sets these two conditions only when they are false, so their presence is a warning.
+    // The planner sets these two conditions only when the user should know of them.
     let conditions = current.status.conditions.iter();
     let warnings = conditions.filter(|condition| {
         matches!(

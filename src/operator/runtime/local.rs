@@ -473,9 +473,10 @@ impl LocalRuntime {
         if self.observer.desired.passwords.is_some() || external.is_some_and(|external| external.login.is_some()) {
             let directory = self.observer.layout.file(passwords::LOGIN);
             for (variable, file) in [("USER", login::USERNAME), ("PASSWORD", login::PASSWORD)] {
+                // The shell drops the newlines at the end of a command's output. The dot protects those of the file.
+                let (name, file) = (format!("ETCDCTL_{variable}"), quoted(&directory.join(file)));
                 text.push_str(&format!(
-                    "export ETCDCTL_{variable}=\"$(cat {})\"\n",
-                    quoted(&directory.join(file))
+                    "{name}=\"$(cat {file}; echo .)\"\nexport {name}=\"${{{name}%.}}\"\n"
                 ));
             }
         }

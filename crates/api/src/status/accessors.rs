@@ -8,7 +8,7 @@ use super::{
 use crate::status::ConditionReason;
 use crate::status::ConditionType;
 use planner::status::problem::{self, Reported};
-use planner::status::{SETTLED, WAIT_PREFIX};
+use planner::status::{AWAITS_QUORUM, SETTLED, WAIT_PREFIX};
 
 impl EtcdClusterStatus {
     /// `None` if the phase is unset, or unknown to this release.
@@ -47,6 +47,12 @@ impl MemberStatus {
 
     pub fn is_healthy_voter(&self) -> bool {
         self.role() == MemberRole::Voter && self.is_healthy()
+    }
+
+    /// Whether it is a voter that does not respond, for another reason than the lack of a quorum.
+    pub fn is_missing(&self) -> bool {
+        // Only a member that responds has a version.
+        self.role() == MemberRole::Voter && self.version.is_none() && self.message.as_deref() != Some(AWAITS_QUORUM)
     }
 }
 
@@ -125,6 +131,11 @@ impl PlanStatus {
 }
 
 impl RecoveryStatus {
+    /// The plan without its evidence, which is about the other members.
+    pub fn action(&self) -> &str {
+        self.plan.split("; evidence: ").next().unwrap_or_default()
+    }
+
     pub fn restores_backup(&self, name: &str) -> bool {
         match &self.backup {
             Some(backup) => backup == name,

@@ -76,7 +76,8 @@ impl Key {
         entries.iter().filter(is_unreadable).map(|(name, _)| name)
     }
 
-    fn parse(value: &[u8]) -> Option<Key> {
+    /// Reads 32 bytes, raw or in base64.
+    pub fn parse(value: &[u8]) -> Option<Key> {
         let decoded = || {
             STANDARD
                 .decode(user_text::decode(value).ok()?.trim())

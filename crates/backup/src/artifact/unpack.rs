@@ -6,6 +6,7 @@
 use super::seal::{self, Opener};
 use super::worker::PIECE;
 use crate::Error;
+use crate::storage::location::KeyOrigin;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
 use std::path::PathBuf;
 
@@ -18,6 +19,7 @@ const ZIP: &[u8] = b"PK\x03\x04";
 pub(crate) struct Unpacker {
     pub uri: String,
     pub keys: Vec<seal::Key>,
+    pub key_origin: KeyOrigin,
     /// The manifest specifies encryption.
     pub is_encrypted: bool,
     /// The size of the snapshot, if it is known. It keeps a damaged object from filling the disk.
@@ -36,7 +38,7 @@ impl Unpacker {
             let decrypts = |key: &&seal::Key| Decrypted::new(&start[..], key).fill_buf().is_ok();
             let key = self.keys.iter().find(decrypts).ok_or_else(|| Error::Sealed {
                 uri: self.uri.clone(),
-                key_id: "(of unknown id)".to_owned(),
+                remedy: self.key_origin.remedy("(of unknown id)"),
                 found: "and none of the given keys decrypts it".to_owned(),
             })?;
             self.copy(decompress(Decrypted::new(stored, key)), into)
@@ -165,6 +167,7 @@ mod tests {
         Unpacker {
             uri: "u".to_owned(),
             keys: keys.to_vec(),
+            key_origin: KeyOrigin::Secret,
             is_encrypted: false,
             bytes_max: None,
             path: directory.path().join("snapshot"),

@@ -245,6 +245,8 @@ fn add_findings(inventory: &mut Inventory, contents: &Contents, place: &Place, q
     let defects = contents.defects.iter().rev().filter(|(key, _)| concerns_request(key));
     let causes = defects.map(|(_, cause)| abridge(cause, CAUSE_BYTES_MAX));
     let causes = causes.chain(missing.map(|key| format!("{key} does not exist")));
+    let mut listed = BTreeSet::new();
+    let causes = causes.filter(|cause| listed.insert(cause.clone()));
     inventory.remarks.extend(causes.take(LISTED_MAX));
 
     let mut damaged = Vec::from_iter(contents.unreadable.iter().map(|(key, unreadable)| DamagedManifest {

@@ -78,11 +78,12 @@ pub async fn run(location: &StoreLocation, query: &Query, out: &File, spool: &Pa
 }
 
 /// Reads the one snapshot that a user has named. It has no times, but it has the revisions since its compaction.
-/// It must be known to belong to `cluster_id`, if that is set.
+/// It must not belong to another cluster than `cluster_id`, if that is set.
 pub async fn read_file(
     location: &StoreLocation,
     key: &str,
     cluster_id: Option<ClusterId>,
+    unchecked: fetch::Unchecked,
     target: Target,
     mut writer: Writer,
 ) -> Result<(), Error> {
@@ -90,7 +91,8 @@ pub async fn read_file(
     let directory = tempfile::tempdir_in(&spool).map_err(Error::unwritable(&spool))?;
     let path = directory.path().join("snapshot.db");
     let manifest = fetch::fetch(location, key, None, &path).await?;
-    fetch::must_be_of(cluster_id, manifest.as_ref().map(|manifest| manifest.cluster_id), &uri)?;
+    let found_id = manifest.as_ref().map(|manifest| manifest.cluster_id);
+    fetch::must_be_of(cluster_id, found_id, &uri, unchecked)?;
     if manifest.is_none() {
         member_file::catch_up(&path, location.store.path(key).as_deref()).await;
     }

@@ -1,4 +1,4 @@
-//! The commands that take, read and download backups. The operator runs them in a pod in the user's namespace.
+//! The commands that take and read backups. The operator runs them in a pod in the user's namespace.
 //!
 //! Invariants:
 //! 1. The pod does not use the API server and needs no permissions: its input is in its arguments and mounts, its
@@ -7,17 +7,14 @@
 //! 3. The termination message always fits, and is written unless the process is killed.
 
 use super::idle;
-use super::output_file::OutputFile;
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, SourceCluster};
 use crate::Etcdutl;
 use crate::continuous::query::{self, Query};
 use crate::continuous::recorder::{self, Recording};
 use crate::continuous::report::Known;
-use crate::recovery::{fetch, restore};
-use crate::snapshot::{member_file, trial_restore};
+use crate::snapshot::trial_restore;
 use crate::storage::location::{Entries, Secrets, StoreContext, StoreLocation};
-use crate::storage::s3::profile::Profile;
 use crate::storage::store;
 use anyhow::{Context, anyhow, bail};
 use api::EtcdBackup;
@@ -27,8 +24,6 @@ use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use planner::ClusterId;
 use planner::cause::abridge;
-use planner::continuous::Target;
-use planner::resolver::{BackupRef, Question, Request, Scope, Subject};
 use quorate_io::etcd_client::login::Login;
 use quorate_io::etcd_client::{Access, Connections};
 use quorate_io::system::http_server;
@@ -122,39 +117,6 @@ pub struct BackupArgs {
     pub result: PathBuf,
     #[command(flatten)]
     pub mounts: Mounts,
-}
-
-/// Download a stored backup as a snapshot file and verify it against its manifest.
-#[derive(Debug, Clone, Args)]
-pub struct DownloadArgs {
-    /// Location of the backup: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX, a path, or the
-    /// JSON of an EtcdBackup's spec.destination
-    #[arg(long)]
-    pub source: String,
-    /// Key of the artifact [default: the one that --source names, or the latest state there]
-    #[arg(long = "artifact", alias = "key")]
-    pub key: Option<String>,
-    /// Cluster id in hexadecimal, if the location holds backups of several clusters
-    #[arg(long, conflicts_with = "key")]
-    pub cluster_id: Option<String>,
-    /// Restore this revision, time (RFC 3339) or time ago (10m) from a continuous backup [default: the last archived
-    /// revision; with --artifact, that snapshot]
-    #[arg(long, value_name = "WHEN", value_parser = crate::recovery::target::parse_when)]
-    pub at: Option<Target>,
-    /// Snapshot file to write. An existing file is replaced once the snapshot is complete. A pipe or a character device
-    /// is written to
-    #[arg(long = "output-file", short = 'O', alias = "into", value_name = "FILE")]
-    pub into: PathBuf,
-    /// Directory with the Secrets that the JSON names,
-    /// as DIR/SECRET/ENTRY [default: /run/quorate/secrets if it exists, or else .]
-    #[arg(long, value_name = "DIR")]
-    pub secrets: Option<PathBuf>,
-    /// Mount path of the volume of destination.pvc
-    #[arg(long, default_value = VOLUME)]
-    pub volume: PathBuf,
-    /// Has no effect. Earlier releases accepted it
-    #[arg(long, hide = true)]
-    pub spool: Option<PathBuf>,
 }
 
 /// Read the history of some keys from a store, for `kubectl quorate`.
@@ -349,37 +311,6 @@ pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
     Ok(std::io::Write::flush(&mut std::io::stdout())?)
 }
 
-/// Opens a location from the command line, where a user may name any directory and any address.
-pub fn open_source(source: &str, secrets: &Path, volume: &Path) -> anyhow::Result<StoreLocation> {
-    // As in the AWS CLI, the profile's endpoint applies unless a variable names one.
-    // Errors of the profile are reported later.
-    let of_profile = |name: &str| (name == "AWS_ENDPOINT_URL").then(|| Profile::load().ok()?.get("endpoint_url"))?;
-    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    let store = crate::storage::address::parse(source, |name| variable(name).or_else(|| of_profile(name)))
-        .map_err(|why| anyhow!("{source:?} is not a backup location: {why}"))?;
-    // A mistyped path or a missing mount must not look like an empty store.
-    if let Some(directory) = &store.directory {
-        std::fs::metadata(&directory.path).with_context(|| format!("cannot read {}", directory.path))?;
-    }
-    let context = match store.pvc {
-        Some(_) => StoreContext::Pod(volume),
-        None => StoreContext::Local(Path::new("")),
-    };
-    Ok(StoreLocation::open(
-        &store,
-        &MountedSecrets(secrets.to_owned()),
-        context,
-    )?)
-}
-
-/// The cluster that `--cluster-id` selects among those in a location.
-pub fn chosen_cluster(cluster_id: Option<&str>) -> anyhow::Result<Subject> {
-    let parse = |text| ClusterId::parse(text).with_context(|| format!("--cluster-id {text:?} is not hexadecimal"));
-    Ok(Subject::New {
-        anchor: cluster_id.map(parse).transpose()?,
-    })
-}
-
 fn source(options: &BackupArgs) -> anyhow::Result<SourceCluster> {
     let connections = Connections::new();
     if options.endpoints.iter().any(|url| url.starts_with("https://")) {
@@ -411,50 +342,6 @@ fn open(written: &StoreSpec, mounts: &Mounts) -> Result<StoreLocation, store::Er
 
 fn access(directory: &Path) -> anyhow::Result<Access> {
     Access::from_entries(read_texts(directory)?).map_err(|why| anyhow!("the Secret at {} {why}", directory.display()))
-}
-
-/// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.
-pub async fn download(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
-    let mounted = Some(Path::new(SECRETS)).filter(|directory| directory.is_dir());
-    let secrets = options.secrets.as_deref().or(mounted).unwrap_or(Path::new("."));
-    let location = open_source(&options.source, secrets, &options.volume)?;
-
-    if let (Some(artifact), Some(named)) = (&options.key, &location.key)
-        && artifact != named
-    {
-        bail!("--source names the file {named}, and --artifact another one: remove one of them");
-    }
-    let request = match options.key.clone().or(location.key.clone()) {
-        Some(key) => Request::Backup {
-            backup: BackupRef::Key(key),
-            replay: options.at,
-        },
-        None => Request::State(options.at.unwrap_or(Target::Latest)),
-    };
-    let question = Question {
-        scope: Scope::Everything,
-        subject: chosen_cluster(options.cluster_id.as_deref())?,
-        request,
-        ..Question::default()
-    };
-
-    let (output, requested_id) = (OutputFile::new(&options.into)?, question.subject.anchor());
-    let found = restore::download(&location, question, output.partial()).await?;
-    if let Some(key) = &location.key {
-        let id = found.provenance.cluster_id.as_deref().and_then(ClusterId::parse);
-        fetch::must_be_of(requested_id, id, &location.store.uri(key))?;
-    }
-    let revision = match found.verified_revision {
-        Some(revision) => revision,
-        None => {
-            member_file::catch_up(output.partial(), found.original.as_deref()).await;
-            etcdutl.status(output.partial()).await?.revision
-        }
-    };
-
-    output.finish()?;
-    tracing::info!(revision, "wrote snapshot {} from {found}", options.into.display());
-    Ok(())
 }
 
 #[cfg(test)]

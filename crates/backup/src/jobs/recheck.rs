@@ -42,7 +42,7 @@ pub(crate) async fn check(
     let store = &location.store;
     fetch::expected_manifest(store, key, Some(expected)).await?;
     if let Some(id) = key_id {
-        fetch::must_have_key(&location.keys, id, &store.uri(key))?;
+        fetch::must_have_key(location, id, &store.uri(key))?;
     }
     if reads_all {
         fetch::read(store, key, Some(&expected.checksum), None).await

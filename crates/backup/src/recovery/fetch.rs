@@ -19,7 +19,7 @@ use crate::artifact::unpack::Unpacker;
 use crate::artifact::worker::{PIECE, Worker};
 use crate::snapshot::structure::examine_written;
 use crate::storage::directory::create_private;
-use crate::storage::location::StoreLocation;
+use crate::storage::location::{KeyOrigin, StoreLocation};
 use crate::storage::store;
 use crate::{Error, Manifest, Store};
 use planner::ClusterId;
@@ -104,6 +104,7 @@ pub async fn fetch(
             let unpacker = Unpacker {
                 uri: location.store.uri(key),
                 keys: location.keys.clone(),
+                key_origin: location.key_origin,
                 is_encrypted: false,
                 bytes_max: None,
                 path: into.to_owned(),
@@ -148,12 +149,13 @@ pub(crate) async fn read_back(
             );
             return Err(Error::Manifest { uri, reason });
         }
-        must_have_key(&location.keys, &encryption.key_id, &uri)?;
+        must_have_key(location, &encryption.key_id, &uri)?;
     }
 
     let unpacker = Unpacker {
         uri,
         keys: location.keys.clone(),
+        key_origin: location.key_origin,
         is_encrypted: manifest.encryption.is_some(),
         bytes_max: Some(manifest.snapshot_bytes),
         path: path.to_owned(),
@@ -192,24 +194,46 @@ pub(crate) fn compare<T: PartialEq + std::fmt::Display>(
     })
 }
 
-pub(crate) fn must_have_key(keys: &[seal::Key], id: &str, uri: &str) -> Result<(), Error> {
-    let ids: Vec<&str> = keys.iter().map(seal::Key::id).collect();
-    let found = match ids.as_slice() {
+/// `what` is the object, or the objects, that are encrypted with the key `id`.
+pub(crate) fn must_have_key(location: &StoreLocation, id: &str, what: &str) -> Result<(), Error> {
+    let ids: Vec<&str> = location.keys.iter().map(seal::Key::id).collect();
+    let found = match (ids.as_slice(), location.key_origin) {
         _ if ids.contains(&id) => return Ok(()),
-        [] => "and no key is given".to_owned(),
-        _ => format!("and the Secret holds key {}", ids.join(", ")),
+        ([], _) => "and no key is given".to_owned(),
+        (_, KeyOrigin::Secret) => format!("and the Secret holds key {}", ids.join(", ")),
+        (_, KeyOrigin::Files) => format!("and the given keys are {}", ids.join(", ")),
     };
     Err(Error::Sealed {
-        uri: uri.to_owned(),
-        key_id: id.to_owned(),
+        uri: what.to_owned(),
+        remedy: location.key_origin.remedy(id),
         found,
     })
 }
 
-/// Refuses a file that a user has named together with a cluster id, unless its manifest has that id.
-pub(crate) fn must_be_of(requested: Option<ClusterId>, found: Option<ClusterId>, uri: &str) -> Result<(), Error> {
+/// What a command does if it cannot check that its arguments agree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Unchecked {
+    /// It only reads.
+    #[default]
+    Warn,
+    /// It writes, so it could put the data of one cluster into another.
+    Refuse,
+}
+
+/// Compares the cluster id that a user has named together with a file with the one in the file's manifest.
+pub(crate) fn must_be_of(
+    requested: Option<ClusterId>,
+    found: Option<ClusterId>,
+    uri: &str,
+    unchecked: Unchecked,
+) -> Result<(), Error> {
+    const UNKNOWN: &str = "has no manifest, so its cluster is unknown";
     let what = match (requested, found) {
-        (Some(_), None) => "has no manifest, so its cluster is unknown".to_owned(),
+        (Some(_), None) if unchecked == Unchecked::Warn => {
+            tracing::warn!("--cluster-id is not checked: {uri} {UNKNOWN}");
+            return Ok(());
+        }
+        (Some(_), None) => UNKNOWN.to_owned(),
         (Some(requested), Some(found)) if requested != found => format!("is a backup of cluster {found}"),
         _ => return Ok(()),
     };

@@ -9,9 +9,14 @@ use super::{fetch, survey};
 use crate::Error;
 use crate::continuous::replay::Replay;
 use crate::storage::location::StoreLocation;
+use planner::ClusterId;
 use planner::backup::Provenance;
 use planner::cause::abridge;
-use planner::resolver::{self, Choice, Defect, Inventory, KnownStore, Question, Reading, RestorePlan, Source};
+use planner::continuous::Target;
+use planner::resolver::{
+    self, BackupRef, Choice, Defect, Inventory, KnownStore, Question, Reading, Request, RestorePlan, Scope, Source,
+    Subject,
+};
 use std::path::{Path, PathBuf};
 
 /// A description must fit into a termination message and an annotation.
@@ -29,6 +34,8 @@ pub struct Fetched {
     pub verified_revision: Option<i64>,
     /// The file that was copied, if the store is a directory. A member's log may be beside it.
     pub original: Option<PathBuf>,
+    /// The key of the snapshot that the data starts from.
+    pub snapshot_key: Option<String>,
 }
 
 impl Fetched {
@@ -119,6 +126,7 @@ pub async fn execute(
         is_empty: false,
         verified_revision,
         original: location.store.path(&route.snapshot.key),
+        snapshot_key: Some(route.snapshot.key.clone()),
     }))
 }
 
@@ -198,4 +206,35 @@ pub async fn download(location: &StoreLocation, mut question: Question, into: &P
         }
         failed = Some(plan);
     }
+}
+
+/// Downloads what a user has named: the file `key`, or else a state of the cluster `subject` anywhere in the location.
+pub async fn download_named(
+    location: &StoreLocation,
+    key: Option<&str>,
+    subject: Subject,
+    at: Option<Target>,
+    into: &Path,
+) -> Result<Fetched, Error> {
+    let request = match key {
+        Some(key) => Request::Backup {
+            backup: BackupRef::Key(key.to_owned()),
+            replay: at,
+        },
+        None => Request::State(at.unwrap_or(Target::Latest)),
+    };
+    let requested_id = subject.anchor();
+    let question = Question {
+        scope: Scope::Everything,
+        subject,
+        request,
+        ..Question::default()
+    };
+
+    let found = download(location, question, into).await?;
+    if let Some(key) = key {
+        let id = found.provenance.cluster_id.as_deref().and_then(ClusterId::parse);
+        fetch::must_be_of(requested_id, id, &location.store.uri(key), fetch::Unchecked::Warn)?;
+    }
+    Ok(found)
 }

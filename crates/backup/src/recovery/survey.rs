@@ -217,11 +217,13 @@ fn note_missing_keys(listing: &mut Listing) {
         .keys
         .iter()
         .filter_map(|key| Some((key, Segment::from_key(key)?.key_id?)));
+    // All objects with one key get the same cause, so that it is reported once.
+    let what = format!("a backup in {}", location.store.uri(&location.below()));
     for (key, id) in snapshots
         .chain(segments)
         .filter(|(_, id)| !contents.key_ids.contains(id))
     {
-        if let Err(error) = fetch::must_have_key(&location.keys, &id, &location.store.uri(key)) {
+        if let Err(error) = fetch::must_have_key(location, &id, &what) {
             contents.defects.insert(key.clone(), error.to_string());
         }
     }

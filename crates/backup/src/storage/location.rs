@@ -44,6 +44,30 @@ pub struct StoreLocation {
     pub key: Option<String>,
     /// Encryption keys. The first one encrypts new backups.
     pub keys: Vec<seal::Key>,
+    pub key_origin: KeyOrigin,
+}
+
+/// Where the user supplies encryption keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum KeyOrigin {
+    /// In the Secret that `encryptionSecretRef` names.
+    #[default]
+    Secret,
+    /// In the files that `--encryption-key` names.
+    Files,
+}
+
+impl KeyOrigin {
+    /// How to supply the key with this id.
+    pub(crate) fn remedy(self, id: &str) -> String {
+        match self {
+            KeyOrigin::Secret => format!(
+                "add key {id} to the Secret in encryptionSecretRef, as an entry such as key.old with 32 bytes, raw or \
+                 in base64"
+            ),
+            KeyOrigin::Files => format!("name the file that holds key {id} with --encryption-key FILE"),
+        }
+    }
 }
 
 /// Where a destination is opened.
@@ -76,6 +100,7 @@ impl StoreLocation {
                 prefix,
                 key: names.key.clone(),
                 keys,
+                key_origin: KeyOrigin::Secret,
             });
         }
 
@@ -113,6 +138,7 @@ impl StoreLocation {
             prefix: String::new(),
             key,
             keys,
+            key_origin: KeyOrigin::Secret,
         })
     }
 

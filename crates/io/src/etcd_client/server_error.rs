@@ -14,6 +14,7 @@ pub enum ServerError {
     NoPasswordUser,
     /// The call carries no identity.
     NoUser,
+    UserNotFound,
     PermissionDenied,
     InvalidToken,
     /// Users or roles have changed since the token was issued.
@@ -44,6 +45,7 @@ impl ServerError {
             ServerError::AuthFailed => "authentication failed",
             ServerError::NoPasswordUser => "no password user",
             ServerError::NoUser => "user name is empty",
+            ServerError::UserNotFound => "user name not found",
             ServerError::PermissionDenied => "permission denied",
             ServerError::InvalidToken => "invalid auth token",
             ServerError::OldAuthRevision => "revision of auth store is old",

@@ -161,9 +161,14 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     if used < DISARM_BELOW_PERCENT {
         return Some(disarm);
     }
+    let report = fullest.report.as_ref()?;
+    let limit = quota(view.spec, report) / 100 * u64::from(DISARM_BELOW_PERCENT);
+    let has_deletions = journal.compacted.is_some_and(|(compacted, _)| revision > compacted);
     let reason = Reason::NoSpaceStillFull {
         member: fullest.name.clone(),
         percent: used,
+        excess_bytes: report.db_bytes.saturating_sub(limit).max(1),
+        is_shrinking: has_deletions || report.db_in_use_bytes < limit,
         external: view.spec.is_external(),
         obstacle: quota::obstacle(view).map(Box::new),
     };

@@ -46,6 +46,7 @@ use crate::input::view::ClusterView;
 use crate::members::bootstrap;
 use crate::report::cause;
 use crate::report::reason::Reason;
+use crate::report::status::AWAITS_QUORUM;
 
 /// Grace period for members that restart, even if their loss is proven.
 const GRACE_PROVEN: Duration = Duration::from_secs(5);
@@ -56,6 +57,7 @@ const GRACE_STARTED: Duration = Duration::from_secs(30);
 /// A leader keeps about this many entries for its followers, even if all are as large as a request may be.
 const KEPT_ENTRIES_MIN: u64 = 64;
 const REQUEUE: Duration = Duration::from_secs(1);
+const HANGS: &str = "running, but does not respond; a restart may bring it back";
 
 /// Identifies the settings that the decision with this hash rests on.
 fn input_hash(view: &ClusterView<'_>, hash: &str) -> String {
@@ -194,17 +196,7 @@ impl<'a> QuorumLoss<'a> {
             unreachable: Vec::new(),
         };
 
-        // A member that has started without a quorum serves no clients. Its silence shows a fault only if a quorum
-        // could have formed.
-        let present = view.voters().filter(|listed| view.proof_of_loss(listed).is_none());
-        let runs = |member: &&Member| {
-            member.report.is_some() || (alive(member) && matches!(member.process, Process::Running { .. }))
-        };
-        let could_form_quorum = present
-            .filter_map(|listed| view.member_for(listed))
-            .filter(runs)
-            .count()
-            >= view.quorum();
+        let could_form_quorum = could_form_quorum(view);
         let is_usable = |member: &&Member| {
             let awaits_quorum = !could_form_quorum && matches!(member.process, Process::Running { .. });
             alive(member) && (awaits_quorum || !is_hung(view, member))
@@ -289,6 +281,30 @@ impl<'a> QuorumLoss<'a> {
     }
 }
 
+/// A member that has started without a quorum serves no clients. Its silence shows a fault only if a quorum could have
+/// formed.
+fn could_form_quorum(view: &ClusterView<'_>) -> bool {
+    let present = view.voters().filter(|listed| view.proof_of_loss(listed).is_none());
+    let runs = |member: &&Member| {
+        member.report.is_some() || (alive(member) && matches!(member.process, Process::Running { .. }))
+    };
+    present
+        .filter_map(|listed| view.member_for(listed))
+        .filter(runs)
+        .count()
+        >= view.quorum()
+}
+
+/// What the silence of a running member means while the quorum is lost. `None` if its own error says more.
+pub(crate) fn explain_silence(view: &ClusterView<'_>, member: &Member) -> Option<&'static str> {
+    let is_lost = !view.quorate && view.state.journal.quorum_lost_since.is_some();
+    let runs = alive(member) && matches!(member.process, Process::Running { .. }) && !member.is_opening(view.now);
+    if !is_lost || !runs || member.report.is_some() || !cause::is_silence(&member.health.message) {
+        return None;
+    }
+    Some(if could_form_quorum(view) { HANGS } else { AWAITS_QUORUM })
+}
+
 /// The member responds, or its process is running or can be started on its data.
 fn alive(member: &Member) -> bool {
     member.report.is_some()
@@ -352,7 +368,7 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
                 format!("{name}: does not catch up; if its volume has no room for a snapshot, raise spec.storage.size")
             }
             Process::Running { .. } if member.is_opening(view.now) => format!("{name}: is opening its data"),
-            Process::Running { .. } => format!("{name}: running, but does not respond; a restart may bring it back"),
+            Process::Running { .. } => format!("{name}: {HANGS}"),
             Process::Pending { .. } | Process::Exited { .. } => {
                 format!("{name}: does not start ({})", bootstrap::detail(member))
             }
@@ -410,7 +426,13 @@ fn wait_for_members(view: &ClusterView<'_>, loss: &QuorumLoss<'_>) -> Next {
         | Process::Running { .. }
         | Process::Unknown { .. } => None,
     });
-    let slow = || view.state.members.iter().find(|m| !m.healthy());
+    // A member that has run since before the loss is not starting, whatever keeps it from serving.
+    let lost_since = view.state.journal.quorum_lost_since.filter(|_| loss.voters > 0);
+    let was_running = |m: &Member| match (&m.process, lost_since) {
+        (Process::Running { since }, Some(lost_since)) => *since < lost_since && !m.is_opening(view.now),
+        _ => false,
+    };
+    let slow = || view.state.members.iter().find(|m| !m.healthy() && !was_running(m));
     let starting = || {
         slow().map(|m| Reason::Starting {
             member: m.name.clone(),

@@ -53,6 +53,11 @@ pub fn short(message: &str) -> String {
     truncate(&text)
 }
 
+/// Whether a message says no more than that a member does not respond.
+pub(crate) fn is_silence(message: &str) -> bool {
+    matches!(short(message).as_str(), "no response" | "connection refused")
+}
+
 /// The text as one line, without its middle if it is unreasonably long.
 pub fn truncate(text: &str) -> String {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();

@@ -4,8 +4,10 @@ use core::time::Duration;
 
 use super::conditions::Draft;
 use super::status::values::{ConditionReason, ConditionType};
-use crate::input::access::SecretFormat;
+use crate::input::access::{ADMINISTRATORS, ROOT, SecretFormat};
+use crate::input::spec::{ClusterSpec, Issuer};
 use crate::input::view::ClusterView;
+use crate::prelude::*;
 use crate::{Journal, Timestamp};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -19,6 +21,8 @@ pub struct Credentials {
     pub client_ca_change: Option<CaChange>,
     /// `None` if the members have not been queried.
     pub authentication: Option<Authentication>,
+    /// Those of [`certificate_users`] whom authentication keeps out.
+    pub refused_users: Vec<String>,
 }
 
 /// What is left of revoked CAs in the members' Secrets.
@@ -101,7 +105,35 @@ pub(crate) fn clients_must_reload(view: &ClusterView<'_>, journal: &Journal) -> 
     Some(Draft::new(ConditionType::ClientsMustReload, true, reason, message))
 }
 
-/// Only if somebody seems to rely on permissions that etcd does not enforce.
+/// The users that the certificates for clients name. Those from a Secret of the user have unknown names.
+pub fn certificate_users(spec: &ClusterSpec) -> Vec<&str> {
+    let client = spec.tls.client.as_ref();
+    let are_issued = client.is_some_and(|side| !matches!(side.issuer, Issuer::Secret { .. }));
+    if !are_issued || !spec.tls.client_cert_auth || spec.is_external() {
+        return Vec::new();
+    }
+    let shared = ADMINISTRATORS.into_iter().filter(|name| *name != ROOT);
+    shared
+        .chain(spec.clients.iter().map(|client| client.name.as_str()))
+        .collect()
+}
+
+/// Authentication that the spec does not manage, as after a restore of data with users. It is no problem by itself,
+/// because the clients may have accounts of their own.
+fn certificates_refused(view: &ClusterView<'_>) -> Option<Draft> {
+    let users = &view.state.credentials.refused_users;
+    let (first, all) = (users.first()?, users.join(", "));
+    let message = format!(
+        "the data has authentication enabled, which keeps out the certificates that the operator hands out for {all}: \
+         log in with a user and password of the data. To admit a certificate, run as root: etcdctl user add {first} \
+         --no-password, and etcdctl user grant-role {first} ROLE. spec.auth.enabled does that too, but it can delete \
+         users and change passwords: see docs/access.md"
+    );
+    let kind = ConditionType::AuthenticationEnabled;
+    Some(Draft::new(kind, true, ConditionReason::CertificatesRefused, message))
+}
+
+/// Only if somebody seems to rely on permissions that etcd does not enforce, or is kept out by unmanaged ones.
 pub(crate) fn authentication_enabled(view: &ClusterView<'_>) -> Option<Draft> {
     if view.spec.auth == Some(true) {
         return None;
@@ -109,7 +141,7 @@ pub(crate) fn authentication_enabled(view: &ClusterView<'_>) -> Option<Draft> {
     let mut clients = view.spec.clients.iter();
     let has_tenants = clients.any(|client| client.secret.format == SecretFormat::Kamaji);
     let consequence = match view.state.credentials.authentication {
-        Some(Authentication::Enabled) if view.spec.auth.is_none() => return None,
+        Some(Authentication::Enabled) if view.spec.auth.is_none() => return certificates_refused(view),
         _ if has_tenants => "Kamaji's tenants can read and write each other's keys",
         Some(Authentication::Disabled { users: 1.. }) => "the permissions of etcd's users have no effect",
         Some(_) | None => return None,

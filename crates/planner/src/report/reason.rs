@@ -397,6 +397,10 @@ pub enum Reason {
         member: String,
         /// Share of the quota in use.
         percent: u32,
+        /// How much smaller its database must become.
+        excess_bytes: u64,
+        /// Space has been freed since then, so the figures are out of date.
+        is_shrinking: bool,
         /// Somebody else runs the member, and sets its quota.
         external: bool,
         /// Why the quota of the spec is not in effect.
@@ -723,6 +727,17 @@ impl Reason {
         }
     }
 }
+
+/// Why a plan is not automatic, from the message of [`Reason::RecoveryRequired`]. Any other message is returned whole.
+pub fn approval_reason(message: &str) -> &str {
+    let reason = message.rsplit_once("Not automatic because ").map(|(_, rest)| rest);
+    let reason = reason.and_then(|rest| rest.rsplit_once(". To approve"));
+    reason.map_or(message, |(reason, _)| reason)
+}
+
+/// The start of the remedy for a full database, and what takes its place once the user has acted.
+pub const DELETE_KEYS: &str = "delete keys, or raise";
+pub const SPACE_IS_BEING_FREED: &str = "the operator is freeing the space of the keys that were removed since then";
 
 const IF_VOLUME_STAYS: &str =
     "If it cannot grow while in use, set storage.expansion: Replace, or set storage.size back to status.volumeSize";
@@ -1079,19 +1094,22 @@ impl fmt::Display for Reason {
             Reason::NoSpaceStillFull {
                 member,
                 percent,
+                excess_bytes,
+                is_shrinking,
                 external,
                 ..
             } => {
-                let quota = if *external {
-                    "--quota-backend-bytes of the members"
-                } else {
-                    "options.quotaBackendBytes (and storage.size)"
-                };
+                let excess = in_units(excess_bytes.next_multiple_of(1 << 20));
                 write!(
                     f,
                     "alarm NOSPACE persists: {member} uses {percent}% of its quota after compaction and \
-                     defragmentation; delete keys, or raise {quota}"
-                )
+                     defragmentation, which is {excess} too much; "
+                )?;
+                match (is_shrinking, external) {
+                    (true, _) => f.write_str(SPACE_IS_BEING_FREED),
+                    (false, true) => write!(f, "{DELETE_KEYS} --quota-backend-bytes of the members"),
+                    (false, false) => write!(f, "{DELETE_KEYS} options.quotaBackendBytes (and storage.size)"),
+                }
             }
             Reason::AlarmReported { member, kind } => {
                 write!(

@@ -25,6 +25,8 @@ use crate::{ClusterId, Journal, MemberId, Next, Timestamp};
 pub const SETTLED: &str = "Settled";
 /// Starts the published next action if that is a wait.
 pub const WAIT_PREFIX: &str = "wait: ";
+/// The message of a member that is silent, but may be intact.
+pub const AWAITS_QUORUM: &str = "running; a member that starts without a quorum does not respond until there is one";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
@@ -355,6 +357,9 @@ fn engine(view: &ClusterView<'_>, member: &Member) -> Option<Engine> {
 fn message(view: &ClusterView<'_>, m: &Member) -> String {
     if m.healthy() {
         return String::new();
+    }
+    if let Some(meaning) = crate::data::recovery::explain_silence(view, m) {
+        return meaning.to_owned();
     }
     let data = match &m.data {
         Data::Lost => Some("data lost".to_string()),

@@ -7,12 +7,12 @@ use super::forward::ForwardingEnvironment;
 use crate::api::decode::{self, Decoded};
 use crate::api::status::ConditionType;
 use crate::api::status::EtcdClusterStatus;
-use crate::api::{EtcdBackup, EtcdCluster, manifest};
+use crate::api::{Document, EtcdBackup, EtcdCluster, manifest};
 use crate::cli::backend::{BackupPlan, ManifestPlan};
 use crate::operator::reconciler::preview::{ClusterPlan, preview};
 use crate::operator::runtime::kubernetes::names::{CLUSTER, FIELD_MANAGER, ROLE};
 use crate::operator::runtime::kubernetes::{KubernetesObserver, Settings};
-use crate::operator::runtime::local::manifests::Manifests;
+use crate::operator::runtime::local::manifests;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{Context, anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
@@ -20,6 +20,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -40,14 +41,12 @@ pub async fn plan(
     for (_, text) in &texts {
         written.extend(manifest::written_objects(text));
     }
-    // Parsing reports an invalid manifest with its line and field.
-    let manifests = Manifests::from_texts(file, texts)?;
+    let written_backups = read_backups(file, &texts, namespace)?;
 
     let mut plans = Vec::new();
     let mut backup_plans = Vec::new();
-    for written in &manifests.backups {
-        let namespace = written.namespace().unwrap_or_else(|| namespace.to_owned());
-        let api: Api<Decoded<EtcdBackup>> = Api::namespaced(client.clone(), &namespace);
+    for ((namespace, _), written) in &written_backups {
+        let api: Api<Decoded<EtcdBackup>> = Api::namespaced(client.clone(), namespace);
         let existing = api
             .get_opt(&written.name_any())
             .await
@@ -75,7 +74,9 @@ pub async fn plan(
         // A cluster that does not exist yet is observed as if it had just been created.
         let live = live.unwrap_or_else(|| applied.clone());
 
-        let backups = backups(client, &namespace, &manifests.backups).await?;
+        let beside = written_backups.iter().filter(|((other, _), _)| *other == namespace);
+        let beside: Vec<EtcdBackup> = beside.map(|(_, backup)| backup.clone()).collect();
+        let backups = backups(client, &namespace, &beside).await?;
         let pods = Api::namespaced(client.clone(), &namespace);
         let status = live.status.clone().unwrap_or_default();
         // Only external members have a client URL in the status. The others are reached through port forwards.
@@ -100,6 +101,30 @@ pub async fn plan(
         backups: backup_plans,
         not_in_manifest: Vec::new(),
     })
+}
+
+/// Validates all objects, and returns the EtcdBackups by namespace and name. As with kubectl, the later of two wins.
+fn read_backups(
+    path: &Path,
+    texts: &[(PathBuf, String)],
+    default_namespace: &str,
+) -> Result<BTreeMap<(String, String), EtcdBackup>, manifests::Error> {
+    let mut documents = Vec::new();
+    for (file, text) in texts {
+        documents.extend(manifests::documents(file, text)?);
+    }
+    if documents.iter().all(|document| matches!(document, Document::Other(_))) {
+        return Err(manifests::Error::empty(path));
+    }
+
+    let mut backups = BTreeMap::new();
+    for document in documents {
+        if let Document::Backup(backup) = document {
+            let namespace = backup.namespace().unwrap_or_else(|| default_namespace.to_owned());
+            backups.insert((namespace, backup.name_any()), *backup);
+        }
+    }
+    Ok(backups)
 }
 
 /// Only the operator knows its default image and the other clusters, so a preview cannot forecast its updates.
@@ -292,6 +317,31 @@ mod tests {
             json!({ "spec": { "replicas": 5, "version": null, "options": { "maxTxnOps": null }, "args": [1] } });
         assert_eq!(merge_patch(&last, &written), expected);
         assert_eq!(merge_patch(&json!({}), &written), written);
+    }
+
+    #[test]
+    fn namespaces_may_use_the_same_names() {
+        let team = |namespace: &str| {
+            let metadata = |name| format!("metadata: {{name: {name}, namespace: {namespace}}}");
+            let text = format!(
+                "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\n{}\nspec: {{}}\n---\n\
+                 apiVersion: v1\nkind: Secret\n{}\nstringData: {{key: {namespace}}}\n---\n\
+                 apiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\n{}\n\
+                 spec: {{clusterRef: {{name: db}}, destination: {{s3: {{bucket: {namespace}}}}}}}",
+                metadata("db"),
+                metadata("s3"),
+                metadata("daily")
+            );
+            (PathBuf::from(namespace), text)
+        };
+        let backups = read_backups(Path::new("teams"), &[team("blue"), team("green")], "default").unwrap();
+        let buckets = backups.iter().map(|((namespace, _), backup)| {
+            (
+                namespace.as_str(),
+                backup.spec.destination.s3.as_ref().unwrap().bucket.as_str(),
+            )
+        });
+        assert_eq!(Vec::from_iter(buckets), [("blue", "blue"), ("green", "green")]);
     }
 
     #[test]

@@ -73,6 +73,8 @@ pub(crate) struct MemberFacts {
     pub certificate: Option<CertificateFacts>,
     pub anonymous: AnonymousAccess,
     pub hash: Option<HashKv>,
+    /// The member responds, but does not let this user read its hash.
+    pub is_hash_denied: bool,
 }
 
 /// The server certificate of a member.

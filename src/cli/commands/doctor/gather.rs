@@ -234,9 +234,10 @@ async fn add_hashes(connections: &MemberConnections, members: &mut [MemberFacts]
         let hashes = connections
             .endpoints
             .iter()
-            .map(|endpoint| async move { connections.member(endpoint).await.ok()?.hash_kv(at).await.ok() });
+            .map(|endpoint| async move { Some(connections.member(endpoint).await.ok()?.hash_kv(at).await) });
         for (member, hash) in members.iter_mut().zip(join_all(hashes).await) {
-            member.hash = hash;
+            member.is_hash_denied = matches!(&hash, Some(Err(error)) if error.is_access_denied());
+            member.hash = hash.and_then(Result::ok);
         }
         let hashes: Vec<_> = members.iter().filter_map(|member| member.hash).collect();
         if hashes.windows(2).all(|pair| pair[0].is_comparable(pair[1])) {

@@ -7,7 +7,8 @@
 
 use super::live::Live;
 use super::stored::{Span, Stored};
-use crate::backup::jobs::pod;
+use crate::backup::jobs::{pod, source};
+use crate::backup::recovery::fetch::Unchecked;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::Selection;
 use crate::cli::describe;
@@ -40,6 +41,8 @@ pub struct SourceOptions {
     /// Directory with the Secrets that --source names, as DIR/SECRET/ENTRY
     #[arg(long, value_name = "DIR", default_value = ".")]
     secrets: PathBuf,
+    #[command(flatten)]
+    keys: source::KeyFiles,
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
     #[arg(long)]
     cluster_id: Option<String>,
@@ -56,8 +59,18 @@ pub(super) struct Sources {
     pub has_archive: bool,
     /// A cluster or endpoints are selected, whether they can be read or not.
     has_members: bool,
-    prefers_stored: bool,
+    preference: Preference,
     stored: Stored,
+}
+
+/// Which source the user has asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Preference {
+    Members,
+    /// The cluster's own backups. The members add what is not stored yet.
+    Backups,
+    /// A location, or the backups of another cluster id.
+    OtherBackups,
 }
 
 /// The keys at one revision.
@@ -96,16 +109,32 @@ impl Sources {
         cluster: Option<&str>,
         filter: Filter,
         options: &SourceOptions,
+        unchecked: Unchecked,
     ) -> anyhow::Result<Sources> {
+        if let (Some(name), Unchecked::Refuse) = (cluster, unchecked)
+            && !selection.endpoints.is_empty()
+        {
+            bail!("both the cluster {name:?} and --endpoints select the members: remove one of them");
+        }
+
         let file = options.file.as_ref().map(|path| {
             anyhow::ensure!(path.exists(), "--file {} does not exist", path.display());
             Ok(serde_json::json!({ "directory": { "path": path.to_string_lossy() } }).to_string())
         });
         let given = file.transpose()?.or(options.source.clone());
-        let given = given
-            .map(|source| pod::open_source(&source, &options.secrets, Path::new(pod::VOLUME)))
-            .transpose()?;
-        let chosen = pod::chosen_cluster(options.cluster_id.as_deref())?;
+        let open = |text: String| {
+            source::open(
+                &source::parse(&text)?,
+                &options.secrets,
+                Path::new(pod::VOLUME),
+                &options.keys,
+            )
+        };
+        let given = given.map(open).transpose()?;
+        if given.is_none() {
+            options.keys.warn_if_given();
+        }
+        let chosen = source::chosen_cluster(options.cluster_id.as_deref())?;
 
         let requested_id = chosen.anchor();
         let mut sources = Sources {
@@ -113,9 +142,13 @@ impl Sources {
             live: Err("no cluster was named".to_owned()),
             has_archive: given.is_some() || options.stored,
             has_members: false,
-            prefers_stored: given.is_some() || options.stored,
+            preference: match given {
+                Some(_) => Preference::OtherBackups,
+                None if options.stored => Preference::Backups,
+                None => Preference::Members,
+            },
             stored: given
-                .map(|location| Stored::of_location(location, chosen.clone()))
+                .map(|location| Stored::of_location(location, chosen.clone(), unchecked))
                 .unwrap_or_default(),
         };
         let names_only_a_location = !sources.stored.is_empty() && cluster.is_none() && selection.is_default();
@@ -142,7 +175,9 @@ impl Sources {
         sources.live = live.await.map_err(describe::error);
         // The members have only the history of their own cluster id.
         let live_id = sources.live.as_ref().ok().map(|live| live.cluster_id);
-        sources.prefers_stored |= requested_id.is_some_and(|id| Some(id) != live_id);
+        if requested_id.is_some_and(|id| Some(id) != live_id) {
+            sources.preference = Preference::OtherBackups;
+        }
         Ok(sources)
     }
 
@@ -193,35 +228,50 @@ impl Sources {
 
     /// The state at a target, from the backups if the user has asked for them.
     pub async fn state(&mut self, target: Target) -> anyhow::Result<State> {
-        self.read_state(target, self.prefers_stored).await
+        match (self.preference, target) {
+            (Preference::Members, _) | (Preference::Backups, Target::Latest) => self.live_or_stored_state(target).await,
+            (Preference::Backups, Target::Revision(revision)) => match self.stored_state(target).await {
+                Ok(state) if state.revision == revision => Ok(state),
+                stored => self.live_state(target).await.or(stored),
+            },
+            (Preference::Backups, Target::Time(_)) | (Preference::OtherBackups, _) => self.stored_state(target).await,
+        }
     }
 
     /// The state of the members, or else the latest stored one.
     pub async fn present(&mut self) -> anyhow::Result<State> {
-        self.read_state(Target::Latest, !self.has_members).await
+        if self.has_members {
+            self.live_or_stored_state(Target::Latest).await
+        } else {
+            self.stored_state(Target::Latest).await
+        }
     }
 
-    async fn read_state(&mut self, target: Target, prefers_stored: bool) -> anyhow::Result<State> {
+    async fn live_or_stored_state(&mut self, target: Target) -> anyhow::Result<State> {
+        let why = match self.live_state(target).await {
+            Ok(state) => return Ok(state),
+            Err(error) => describe::error(error),
+        };
+        if target == Target::Latest {
+            eprintln!("warning: {why}");
+        }
+        let stored = self.stored_state(target).await;
+        stored.with_context(|| format!("{why}. Reading the backups failed too"))
+    }
+
+    async fn live_state(&self, target: Target) -> anyhow::Result<State> {
+        let revision = match target {
+            Target::Time(_) => bail!("the live history has no timestamps"),
+            Target::Revision(revision) => Some(revision),
+            Target::Latest => None,
+        };
         let file = scratch()?;
-        let live = match target {
-            Target::Time(_) => Err(anyhow!("the live history has no timestamps")),
-            _ if prefers_stored => Err(anyhow!("the backups were requested")),
-            Target::Revision(revision) => self.append_live(&file, None, Some(revision)).await,
-            Target::Latest => self.append_live(&file, None, None).await,
-        };
-        let file = match live {
-            Ok(()) => file,
-            Err(error) => {
-                let why = describe::error(error);
-                if target == Target::Latest && !prefers_stored {
-                    eprintln!("warning: {why}");
-                }
-                self.stored(Span::At(target))
-                    .await
-                    .with_context(|| format!("{why}. Reading the backups failed too"))?
-            }
-        };
+        self.append_live(&file, None, revision).await?;
         State::new(Excerpt::open(file)?, 0, None)
+    }
+
+    async fn stored_state(&mut self, target: Target) -> anyhow::Result<State> {
+        State::new(Excerpt::open(self.stored(Span::At(target)).await?)?, 0, None)
     }
 
     /// Returns the changes up to now. Tries the live history, unless the user asked for backups, then the recent stored
@@ -234,7 +284,7 @@ impl Sources {
         is_enough: Sufficiency<'_>,
     ) -> anyhow::Result<Excerpt> {
         let mut found = None;
-        if !self.prefers_stored {
+        if self.preference == Preference::Members {
             let file = scratch()?;
             let appended = self.append_live(&file, Some(1), None).await;
             found = match appended.and_then(|()| Ok(Excerpt::open(file)?)) {

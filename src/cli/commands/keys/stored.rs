@@ -4,6 +4,7 @@
 
 use crate::api::EtcdBackup;
 use crate::backup::continuous::query::{self, Query, Response};
+use crate::backup::recovery::fetch::Unchecked;
 use crate::backup::recovery::restore::named_store;
 use crate::backup::recovery::stores::ClusterStores;
 use crate::backup::storage::location::StoreLocation;
@@ -73,11 +74,11 @@ pub(super) struct Stored {
     observed: Option<Survivor>,
     stores: Vec<OpenStore>,
     /// The user has named one snapshot.
-    file: Option<(StoreLocation, String)>,
+    file: Option<(StoreLocation, String, Unchecked)>,
 }
 
 impl Stored {
-    pub fn of_location(location: StoreLocation, subject: Subject) -> Stored {
+    pub fn of_location(location: StoreLocation, subject: Subject, unchecked: Unchecked) -> Stored {
         let known = KnownStore {
             scope: Scope::Everything,
             ..named_store(&location)
@@ -85,7 +86,7 @@ impl Stored {
         Stored {
             subject,
             observed: None,
-            file: location.key.clone().map(|key| (location.clone(), key)),
+            file: location.key.clone().map(|key| (location.clone(), key, unchecked)),
             stores: vec![OpenStore::new(known, Ok(Box::new(location)))],
         }
     }
@@ -132,9 +133,9 @@ impl Stored {
             Span::Since(..) => Target::Latest,
         };
         // The user has named one snapshot, so there is nothing to resolve.
-        if let Some((location, key)) = &self.file {
+        if let Some((location, key, unchecked)) = &self.file {
             let (id, writer) = (self.subject.anchor(), Writer::new(filter, out.try_clone()?)?);
-            return Ok(query::read_file(location, key, id, target, writer).await?);
+            return Ok(query::read_file(location, key, id, *unchecked, target, writer).await?);
         }
         if self.stores.is_empty() {
             bail!("there is no EtcdBackup; --source can name backups");

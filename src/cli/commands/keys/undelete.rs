@@ -18,6 +18,7 @@ mod plan;
 
 use super::RangeOptions;
 use crate::backup::continuous::parse_when;
+use crate::backup::recovery::fetch::Unchecked;
 use crate::cli::commands::{Format, Selection, table};
 use crate::planner::continuous::Target;
 use anyhow::{Context, anyhow, bail, ensure};
@@ -60,7 +61,7 @@ pub(in crate::cli::commands) async fn run(
     options: &Options,
     output: Format,
 ) -> anyhow::Result<()> {
-    let mut sources = options.range.open(selection).await?;
+    let mut sources = options.range.open(selection, Unchecked::Refuse).await?;
     if let Err(why) = &sources.live {
         bail!("cannot connect to the members: {why}");
     }

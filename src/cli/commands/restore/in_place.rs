@@ -50,8 +50,8 @@ pub(super) async fn run(
     }
     if !options.yes && !std::io::stdin().is_terminal() {
         bail!(
-            "{}\nto restore without a terminal, confirm with --yes",
-            summary(plan).join("\n")
+            "nothing was changed: without a terminal, confirm with --yes. The rollback would restore\n  {}",
+            summary(plan).join("\n  ")
         );
     }
 

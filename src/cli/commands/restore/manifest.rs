@@ -45,6 +45,12 @@ pub(super) fn add(
                 (None, None, RecoverySource::Survivor);
             spec.recovery.target = None;
             spec.paused = false;
+            if spec.auth.as_ref().is_some_and(|auth| auth.enabled) {
+                plan.warnings.push(format!(
+                    "generated passwords change, because {into} gets Secrets of its own. To keep one, name a copy of its \
+                     Secret in auth.rootPasswordSecretRef or in the client's password.secretRef"
+                ));
+            }
             if !spec.clients.is_empty() || !spec.service.client.external_addresses.is_empty() {
                 plan.warnings.push(
                     "two clusters cannot share the Secrets of spec.clients, or external addresses: \
@@ -68,11 +74,7 @@ pub(super) fn add(
     if let Some(id) = plan.cluster_id {
         spec["bootstrap"]["restore"]["clusterID"] = id.to_string().into();
     }
-    match plan.target {
-        Some(Target::Time(time)) => spec["bootstrap"]["restore"]["target"] = json!({ "time": time.exact() }),
-        Some(Target::Revision(revision)) => spec["bootstrap"]["restore"]["target"] = json!({ "revision": revision }),
-        Some(Target::Latest) | None => {}
-    }
+    set_target(&mut spec, plan.target);
 
     let object = |kind: &str, name: &str, spec: Value| {
         let mut metadata = json!({ "name": name });
@@ -100,4 +102,12 @@ pub(super) fn add(
         plan.policies.push(object("EtcdBackup", &name, spec));
     }
     Ok(())
+}
+
+pub(super) fn set_target(spec: &mut Value, target: Option<Target>) {
+    spec["bootstrap"]["restore"]["target"] = match target {
+        Some(Target::Time(time)) => json!({ "time": time.exact() }),
+        Some(Target::Revision(revision)) => json!({ "revision": revision }),
+        Some(Target::Latest) | None => return,
+    };
 }

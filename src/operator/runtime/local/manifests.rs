@@ -38,6 +38,11 @@ impl Error {
             problems,
         }
     }
+
+    pub fn empty(path: &Path) -> Error {
+        let problem = "  it contains no EtcdCluster, EtcdBackup or Secret: add one";
+        Error::refused(path, vec![problem.to_owned()])
+    }
 }
 
 /// Each variant has the name of a Secret with certificates.
@@ -108,8 +113,7 @@ impl Manifests {
 
     fn not_empty(self, path: &Path) -> Result<Manifests, Error> {
         if self.clusters.is_empty() && self.backups.is_empty() && self.secrets.is_empty() {
-            let problem = "  it contains no EtcdCluster, EtcdBackup or Secret: add one";
-            return Err(Error::refused(path, vec![problem.to_owned()]));
+            return Err(Error::empty(path));
         }
         Ok(self)
     }
@@ -161,22 +165,16 @@ impl Manifests {
     /// Adds the objects of one file.
     fn add(&mut self, file: &Path, text: &str) -> Result<(), Error> {
         let refused = |problems| Error::refused(file, problems);
-        let documents =
-            api::read(text).map_err(|errors| refused(errors.iter().map(|error| format!("  {error}")).collect()))?;
-        for document in documents {
+        for document in documents(file, text)? {
             match document {
-                Document::Cluster(mut cluster) => {
+                Document::Cluster(cluster) => {
                     let name = cluster.name_any();
-                    plain(&mut cluster.metadata);
-                    cluster.status = None;
                     if self.clusters.insert(name.clone(), *cluster).is_some() {
                         let why = "is used twice: locally, clusters of all namespaces share one directory";
                         return Err(refused(vec![format!("  metadata.name: {name:?} {why}; rename one")]));
                     }
                 }
-                Document::Backup(mut backup) => {
-                    plain(&mut backup.metadata);
-                    backup.status = None;
+                Document::Backup(backup) => {
                     let is_same = |known: &mut EtcdBackup| known.metadata.name == backup.metadata.name;
                     let earlier = self.backups.extract_if(.., is_same).next();
                     let collision =
@@ -218,7 +216,8 @@ impl Manifests {
                 let before = accepted.as_ref().map_or(&before.spec, |accepted| &accepted.spec);
                 let journal = journal::load(&layout).unwrap_or_default();
                 let found = convert::check_change(before, &cluster.spec, journal.cluster_id.is_some());
-                problems.extend(found.into_iter().map(|error| format!("  EtcdCluster {name}: {error}")));
+                problems.extend(found.iter().map(|error| format!("  EtcdCluster {name}: {error}")));
+                problems.extend(recreation_advice(&layout, &found).map(|advice| format!("  {advice}")));
             }
         }
         for backup in &self.backups {
@@ -230,6 +229,38 @@ impl Manifests {
         }
         problems
     }
+}
+
+/// How to get a new cluster with the same name, if that is what a change of `bootstrap` needs. Unlike on Kubernetes, a
+/// deleted cluster resumes from the data that it has retained.
+pub(super) fn recreation_advice(layout: &Layout, errors: &[convert::FieldError]) -> Option<String> {
+    errors.iter().any(|error| error.path == "spec.bootstrap").then(|| {
+        format!(
+            "To create it again under this name, stop `quorate local up` and move {} to another place. It holds the \
+             cluster's data, also after `quorate local delete`",
+            layout.root().display()
+        )
+    })
+}
+
+/// The objects of one file, without what an API server has added to them.
+pub fn documents(file: &Path, text: &str) -> Result<Vec<Document>, Error> {
+    let mut documents = api::read(text)
+        .map_err(|errors| Error::refused(file, errors.iter().map(|error| format!("  {error}")).collect()))?;
+    for document in &mut documents {
+        match document {
+            Document::Cluster(cluster) => {
+                plain(&mut cluster.metadata);
+                cluster.status = None;
+            }
+            Document::Backup(backup) => {
+                plain(&mut backup.metadata);
+                backup.status = None;
+            }
+            Document::Secret(_) | Document::Other(_) => {}
+        }
+    }
+    Ok(documents)
 }
 
 /// The text of a file, or of all YAML and JSON files of a directory.

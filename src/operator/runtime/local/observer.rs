@@ -2,7 +2,7 @@
 //! preview never does.
 
 use super::journal;
-use super::manifests::Manifests;
+use super::manifests::{Manifests, recreation_advice};
 use super::records::{ClusterRecord, Layout, ProcessRecord};
 use super::{backups, now, random_uid, up, upstream};
 use crate::api::schedule::rfc3339;
@@ -113,13 +113,12 @@ impl LocalObserver {
             );
             // A cluster without volumes has no data that the change could harm.
             if !errors.is_empty() && !self.record.volumes.is_empty() {
-                rejected = Some(
-                    convert::Invalid {
-                        object: format!("EtcdCluster {}", cluster.name_any()),
-                        errors,
-                    }
-                    .to_string(),
-                );
+                let advice = recreation_advice(&self.layout, &errors).map(|advice| format!(". {advice}"));
+                let invalid = convert::Invalid {
+                    object: format!("EtcdCluster {}", cluster.name_any()),
+                    errors,
+                };
+                rejected = Some(format!("{invalid}{}", advice.unwrap_or_default()));
                 cluster = accepted.apply_to(&cluster);
             }
         }

@@ -212,6 +212,7 @@ pub enum ConditionReason {
     ChangeIsScheduled,
     ChangeIsNear,
     PermissionsIgnored,
+    CertificatesRefused,
     EditNotInEffect,
     AdmitsOtherClients,
     NoBudget,

@@ -224,6 +224,10 @@ fn same_hashes(facts: &Facts) -> Finding {
         .is_some_and(|(_, first)| hashes.iter().all(|(_, hash)| hash.is_comparable(*first)));
 
     let check = "all members hold the same data";
+    if hashes.is_empty() && facts.members.iter().any(|member| member.is_hash_denied) {
+        let fix = "give this user the role root, or run doctor with --endpoints and --user root";
+        return unseen(Section::Health, check, "authentication keeps this user out", fix);
+    }
     if !comparable || hashes.len() < 2 {
         let seen = if facts.list.len() == 1 {
             "single member"

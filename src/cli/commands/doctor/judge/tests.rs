@@ -59,6 +59,7 @@ fn healthy() -> Facts {
     ];
     let flags: BTreeMap<String, String> = flags.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let member = |id: u64| MemberFacts {
+        is_hash_denied: false,
         name: format!("m{id}"),
         url: format!("https://10.0.0.{id}:2379"),
         error: None,

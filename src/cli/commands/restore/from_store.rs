@@ -1,0 +1,232 @@
+//! `restore --manifest --source`: the manifest of a new cluster, when only the backups are left.
+//!
+//! The command downloads the state, because only the data shows its size and its users, and that it can be restored.
+//!
+//! Invariants:
+//! 1. Only the manifest goes to stdout, and no output contains a secret.
+//! 2. The manifest has no `auth`, with which the operator would delete users and change passwords. It keeps the default
+//!    TLS, in which the operator is root by its certificate.
+
+mod advice;
+
+use super::{Options, manifest};
+use crate::api::parts::{NameRef, Store};
+use crate::api::{EtcdCluster, convert};
+use crate::backup::Manifest;
+use crate::backup::jobs::{pod, source};
+use crate::backup::recovery::fetch;
+use crate::backup::recovery::restore::{self, Fetched};
+use crate::backup::storage::location::StoreLocation;
+use crate::cli::commands::{Format, Selection, table};
+use anyhow::{Context, bail};
+use archive::database::Snapshot;
+use clap::Args;
+use proto::authpb::User;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The quota of the default volume.
+const QUOTA_GIB_MIN: u64 = 8;
+/// The command needs no cluster, so it does not wait long for one.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "When only the backups are left")]
+pub struct StoreOptions {
+    /// Read the backups here, without a cluster: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://ACCOUNT/CONTAINER/PREFIX,
+    /// a path, or the JSON of an EtcdBackup's spec.destination, which also names the Secrets of the manifest
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["in_place", "backup"])]
+    pub source: Option<String>,
+    /// Cluster id in hexadecimal, if the location holds backups of several clusters
+    #[arg(long, requires = "source")]
+    cluster_id: Option<String>,
+    /// Directory with the Secrets that the JSON names, as DIR/SECRET/ENTRY. Without them, your own credentials are used
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    secrets: PathBuf,
+    #[command(flatten)]
+    pub keys: source::KeyFiles,
+}
+
+/// The state that the manifest restores.
+struct Content {
+    fetched: Fetched,
+    /// Of the snapshot that the state starts from. A file that another tool has written has none.
+    manifest: Option<Manifest>,
+    keys: u64,
+    /// The larger of the database and the snapshot, which the restore downloads first.
+    bytes: u64,
+    /// `None` if authentication is disabled.
+    users: Option<Vec<User>>,
+}
+
+pub(super) async fn run(selection: &Selection, options: &Options, text: &str, output: Format) -> anyhow::Result<()> {
+    options.into.as_deref().map(manifest::check_name).transpose()?;
+    let given = source::parse(text)?;
+    let (secrets, keys) = (&options.store.secrets, &options.store.keys);
+    let location = source::open(
+        &with_own_credentials(&given, secrets),
+        secrets,
+        Path::new(pod::VOLUME),
+        keys,
+    )?;
+    let content = read(&location, options).await?;
+
+    let name = new_name(options, &content)?;
+    let store = for_cluster(given, text, !keys.paths.is_empty())?;
+    let manifest = cluster(&name, selection.namespace.as_deref(), &store, options, &content)?;
+
+    let mut lines = advice::lines(&name, &manifest, &store, &keys.paths, &content);
+    if exists(selection, &name).await {
+        lines.push(format!(
+            "warning: {name} exists, and bootstrap applies only to a new cluster: choose another --into"
+        ));
+    }
+    // Names come from the store, and must not control the terminal.
+    lines
+        .iter()
+        .for_each(|line| eprintln!("{}", line.replace(char::is_control, "?")));
+
+    let yaml = serde_yaml::to_string(&manifest)?;
+    table::print(&manifest, output, |_| yaml)
+}
+
+fn credentials(store: &mut Store) -> Option<(&'static str, &mut Option<NameRef>)> {
+    match (&mut store.s3, &mut store.gcs, &mut store.azure) {
+        (Some(s3), ..) => Some(("s3-credentials", &mut s3.credentials_secret_ref)),
+        (_, Some(gcs), _) => Some(("gcs-credentials", &mut gcs.credentials_secret_ref)),
+        (.., Some(azure)) => Some(("azure-credentials", &mut azure.credentials_secret_ref)),
+        (None, None, None) => None,
+    }
+}
+
+/// The Secrets that the JSON names are meant for the new cluster, and need not be on this machine.
+fn with_own_credentials(given: &Store, secrets: &Path) -> Store {
+    let is_absent = |secret: &mut NameRef| !secrets.join(&secret.name).exists();
+    let mut store = given.clone();
+    store.encryption_secret_ref.take_if(is_absent);
+    credentials(&mut store).and_then(|(_, secret)| secret.take_if(is_absent));
+    store
+}
+
+/// Adds what this machine's environment has supplied to the command, and what the new cluster therefore lacks.
+fn for_cluster(mut store: Store, text: &str, has_key_files: bool) -> anyhow::Result<Store> {
+    let named = |name: &str| Some(NameRef { name: name.to_owned() });
+    if has_key_files && store.encryption_secret_ref.is_none() {
+        store.encryption_secret_ref = named("backup-key");
+    }
+    if let Some(directory) = &mut store.directory {
+        directory.path = std::path::absolute(&directory.path)?.to_string_lossy().into_owned();
+    }
+    if let Some(s3) = store.s3.as_mut().filter(|s3| s3.region.is_none()) {
+        s3.region = source::aws_setting(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region");
+    }
+
+    // JSON without credentials selects the cloud identity of the pod.
+    if text.trim_start().starts_with('{') {
+        return Ok(store);
+    }
+    if let Some((name, secret)) = credentials(&mut store) {
+        *secret = named(name);
+    }
+    if let Some(s3) = &mut store.s3 {
+        s3.ca_secret_ref = source::aws_setting(&["AWS_CA_BUNDLE"], "ca_bundle").and(named("s3-ca"));
+    }
+    Ok(store)
+}
+
+async fn read(location: &StoreLocation, options: &Options) -> anyhow::Result<Content> {
+    let subject = source::chosen_cluster(options.store.cluster_id.as_deref())?;
+    let directory = tempfile::tempdir().context("creating a temporary directory; TMPDIR selects its place")?;
+    let path = directory.path().join("snapshot.db");
+    let fetched = restore::download_named(location, location.key.as_deref(), subject, options.at, &path).await?;
+
+    let manifest = match (&fetched.snapshot_key, fetched.verified_revision) {
+        (Some(key), Some(_)) => Some(fetch::read_manifest(&location.with_hidden().store, key).await?),
+        _ => None,
+    };
+    let snapshot = Snapshot::open(&path)?;
+    let snapshot_bytes = manifest.as_ref().map_or(0, |manifest| manifest.snapshot_bytes);
+    Ok(Content {
+        keys: snapshot.examine(&|| false)?.keys,
+        bytes: std::fs::metadata(&path)?.len().max(snapshot_bytes),
+        users: snapshot.users()?,
+        fetched,
+        manifest,
+    })
+}
+
+fn new_name(options: &Options, content: &Content) -> anyhow::Result<String> {
+    let stored = content.manifest.as_ref().map(|manifest| &manifest.cluster);
+    if let (Some(named), Some(stored)) = (&options.cluster, stored)
+        && named != stored
+    {
+        bail!(
+            "--source holds the backups of {stored:?}, not of {named:?}: correct it, or name the new cluster with --into"
+        );
+    }
+
+    let old = options.cluster.as_ref().or(stored);
+    let name = options.into.clone().or(old.map(|old| format!("{old}-restored")));
+    let name = name.context("the snapshot does not name its cluster: name the new one with --into")?;
+    manifest::check_name(&name)?;
+    Ok(name)
+}
+
+/// The data takes at most half of the quota. A volume of twice the quota has room for a snapshot from the leader.
+fn quota_gib(bytes: u64) -> u64 {
+    bytes.div_ceil(1 << 29).max(QUOTA_GIB_MIN)
+}
+
+fn cluster(
+    name: &str,
+    namespace: Option<&str>,
+    store: &Store,
+    options: &Options,
+    content: &Content,
+) -> anyhow::Result<Value> {
+    let quota = quota_gib(content.bytes);
+    let mut spec = json!({
+        "replicas": 3,
+        "storage": { "size": format!("{}Gi", 2 * quota) },
+        "options": { "quotaBackendBytes": format!("{quota}Gi") },
+        "bootstrap": { "restore": { "source": store } },
+    });
+    // With an id, the operator searches the location as this command has, and cannot choose another cluster.
+    if let Some(id) = &content.fetched.provenance.cluster_id {
+        spec["bootstrap"]["restore"]["clusterID"] = id.as_str().into();
+    }
+    manifest::set_target(&mut spec, options.at);
+
+    let errors = convert::check_cluster(&EtcdCluster::new(name, serde_json::from_value(spec.clone())?));
+    if let Some(error) = errors.first() {
+        bail!("--source cannot be the source of a cluster: {error}");
+    }
+    let mut metadata = json!({ "name": name });
+    if let Some(namespace) = namespace {
+        metadata["namespace"] = namespace.into();
+    }
+    Ok(json!({ "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster", "metadata": metadata, "spec": spec }))
+}
+
+/// Whether a cluster with this name is known to have data.
+async fn exists(selection: &Selection, name: &str) -> bool {
+    let lookup = async { selection.backend().await?.one(Some(name)).await };
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+    matches!(found, Ok(Ok(known)) if known.status.cluster_id.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::room;
+
+    #[test]
+    fn quota_and_volume_fit_any_data() {
+        for bytes in [0, 4 << 30, (4 << 30) + 1, 100 << 30] {
+            let quota = quota_gib(bytes) << 30;
+            assert!(quota >= 2 * bytes && 2 * quota >= room::needed_for(quota), "{bytes}");
+        }
+        assert_eq!((quota_gib(1), quota_gib((4 << 30) + 1)), (8, 9));
+    }
+}
