@@ -118,7 +118,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         let is_overdue = journal.quorum_lost_since.is_some() && lost_for(view, journal) >= view.spec.repair.after;
         // A plan needs the member list. With enough members alive, it also needs a request for other data than theirs.
         let can_propose = !lacks_member_list && view.spec.recovery.from != RecoveryPreference::Survivor;
-        match wait_for_members(view, &loss) {
+        match wait_for_members(view, journal, &loss) {
             Next::Wait { .. } if is_overdue && can_propose => {}
             Next::Wait { reason, .. } if is_overdue => return Some(stuck(view, reason)),
             next => return Some(next),
@@ -405,7 +405,7 @@ fn split_brain(view: &ClusterView<'_>) -> Option<Reason> {
 
 /// Reports why there is no quorum yet: enough members are starting or electing a leader, no member list is known, or a
 /// recovery was just dropped.
-fn wait_for_members(view: &ClusterView<'_>, loss: &QuorumLoss<'_>) -> Next {
+fn wait_for_members(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Next {
     if let Some(full) = view.state.members.iter().find(|m| m.disk_full) {
         return Next::Blocked {
             reason: Reason::DiskFull {
@@ -427,7 +427,7 @@ fn wait_for_members(view: &ClusterView<'_>, loss: &QuorumLoss<'_>) -> Next {
         | Process::Unknown { .. } => None,
     });
     // A member that has run since before the loss is not starting, whatever keeps it from serving.
-    let lost_since = view.state.journal.quorum_lost_since.filter(|_| loss.voters > 0);
+    let lost_since = journal.quorum_lost_since.filter(|_| loss.voters > 0);
     let was_running = |m: &Member| match (&m.process, lost_since) {
         (Process::Running { since }, Some(lost_since)) => *since < lost_since && !m.is_opening(view.now),
         _ => false,

@@ -112,7 +112,7 @@ fn resume_with_survivor(
         }
         journal.recovery = None;
         journal.quorum_lost_since = Some(view.now);
-        return Some(wait_for_members(view, &loss));
+        return Some(wait_for_members(view, journal, &loss));
     }
     if let Some(other) = propose_other_source(view, journal) {
         return Some(other);
