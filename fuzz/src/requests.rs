@@ -72,20 +72,20 @@ pub fn json(data: &[u8]) {
     };
     let (input, output) = &METHODS[usize::from(*which) % METHODS.len()];
     if let Ok(framed) = gateway::read(rest, input.clone()) {
-        let message = framed.slice(5..);
-        let text = gateway::write(message.clone(), input).expect("decoded messages must be writable");
-        let again = gateway::read(&text, input.clone()).expect("encoded messages must be readable");
-        let parse = |bytes: Bytes| DynamicMessage::decode(input.clone(), bytes).expect("valid message");
-        assert!(
-            parse(again.slice(5..)) == parse(message),
-            "{}",
-            String::from_utf8_lossy(&text)
-        );
+        DynamicMessage::decode(input.clone(), framed.slice(5..)).expect("valid message");
+    }
+    // The gateway cannot write the responses of methods that have no route.
+    if let Ok(framed) = gateway::read(rest, output.clone())
+        && let Ok(text) = gateway::write(&framed[5..], output)
+    {
+        let again = gateway::read(&text, output.clone()).expect("written messages must be readable");
+        let parse = |framed: Bytes| DynamicMessage::decode(output.clone(), framed.slice(5..)).expect("valid message");
+        assert!(parse(again) == parse(framed), "{}", String::from_utf8_lossy(&text));
     }
     let mut unread = BytesMut::new();
     for chunk in rest.chunks(11) {
         unread.extend_from_slice(chunk);
         while let Ok(Some(_)) = gateway::next(&mut unread, input) {}
     }
-    let _ = gateway::write(Bytes::copy_from_slice(rest), output);
+    let _ = gateway::write(rest, output);
 }

@@ -11,6 +11,7 @@ mod frames;
 pub mod json;
 mod lines;
 mod routes;
+mod schema;
 mod transcoder;
 
 use std::sync::Arc;

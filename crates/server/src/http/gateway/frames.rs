@@ -16,8 +16,12 @@ use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::transcoder::{Transcoder, WHOLE_BYTES_MAX};
+use super::transcoder::Transcoder;
 use crate::member::Member;
+
+/// Heartbeats and probes share the async threads. So a larger frame is converted on another thread, and a call lets
+/// the others run whenever it has converted this much.
+const INLINE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct JsonResponses {
@@ -26,6 +30,8 @@ pub(super) struct JsonResponses {
     /// Set once the call has ended.
     end: Option<Result<(), Status>>,
     transcoder: Arc<Mutex<Transcoder>>,
+    /// What has been converted since the task last yielded.
+    inline_bytes: usize,
 }
 
 struct Text {
@@ -45,13 +51,14 @@ impl JsonResponses {
         JsonResponses {
             member,
             body,
+            inline_bytes: 0,
             // A call that fails before its first response has its status in the headers, and no body.
             end: head
                 .headers
                 .contains_key("grpc-status")
                 .then(|| result_of(&head.headers)),
             transcoder: Arc::new(Mutex::new(Transcoder::new(
-                method.output(),
+                &method.output(),
                 method.is_server_streaming(),
             ))),
         }
@@ -78,23 +85,26 @@ impl JsonResponses {
         self.transcoder.lock().is_within_message()
     }
 
-    /// The size of the part of the current message that has not been converted.
-    pub fn unconverted_bytes(&self) -> usize {
-        self.transcoder.lock().unconverted_bytes()
+    /// See [`Transcoder::remaining_text_bytes`].
+    pub fn remaining_text_bytes(&self) -> usize {
+        self.transcoder.lock().remaining_text_bytes()
     }
 
     async fn convert(&mut self, frame: Bytes) -> Result<Bytes, Status> {
-        let is_large = frame.len() > WHOLE_BYTES_MAX || self.is_within_message();
-        let transcoder = self.transcoder.clone();
+        let (len, transcoder) = (frame.len(), self.transcoder.clone());
         let convert = move || {
             let text = transcoder.lock().push(&frame)?;
             Ok(Bytes::from_owner(Text { text, _frame: frame }))
         };
 
-        // Heartbeats and probes share the async threads.
-        if is_large {
+        if len > INLINE_BYTES_MAX {
             let converted = self.member.read_threads.encode(convert).await;
             return converted.map_err(|error| Status::internal(error.to_string()))?;
+        }
+        self.inline_bytes += len;
+        if self.inline_bytes > INLINE_BYTES_MAX {
+            self.inline_bytes = len;
+            tokio::task::yield_now().await;
         }
         convert()
     }

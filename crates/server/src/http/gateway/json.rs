@@ -3,10 +3,11 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use prost::Message as _;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 use serde_json::Value;
-use serde_json::ser::{Formatter, Serializer};
 use tonic::Status;
+
+use super::schema::Schema;
 
 /// Encodes a message as an uncompressed gRPC frame: a zero byte, the length, and the message.
 fn frame(message: &DynamicMessage) -> Bytes {
@@ -52,32 +53,10 @@ pub fn next(unread: &mut BytesMut, descriptor: &MessageDescriptor) -> Result<Opt
     message(value, descriptor).map(|message| Some(frame(&message)))
 }
 
-/// Adds the spaces that protojson writes in etcd.
-struct SpacedFormatter;
-
-impl Formatter for SpacedFormatter {
-    fn begin_object_key<W: ?Sized + std::io::Write>(&mut self, writer: &mut W, first: bool) -> std::io::Result<()> {
-        if first { Ok(()) } else { writer.write_all(b", ") }
-    }
-
-    fn begin_array_value<W: ?Sized + std::io::Write>(&mut self, writer: &mut W, first: bool) -> std::io::Result<()> {
-        if first { Ok(()) } else { writer.write_all(b", ") }
-    }
-}
-
-/// Converts an encoded message to JSON.
-pub fn write(encoded: Bytes, descriptor: &MessageDescriptor) -> Result<Bytes, Status> {
-    let internal = |error: &dyn std::fmt::Display| Status::internal(format!("failed to marshal: {error}"));
-    let message = DynamicMessage::decode(descriptor.clone(), encoded).map_err(|error| internal(&error))?;
-    let options = SerializeOptions::new()
-        .use_proto_field_name(true)
-        .skip_default_fields(true)
-        .stringify_64_bit_integers(true);
+/// Converts a whole encoded response to JSON.
+pub fn write(encoded: &[u8], descriptor: &MessageDescriptor) -> Result<Bytes, Status> {
     let mut text = Vec::new();
-    let mut serializer = Serializer::with_formatter(&mut text, SpacedFormatter);
-    message
-        .serialize_with_options(&mut serializer, &options)
-        .map_err(|error| internal(&error))?;
+    Schema::of(descriptor).write(encoded, &mut text)?;
     Ok(text.into())
 }
 
@@ -157,11 +136,7 @@ mod tests {
             count: 1,
             ..RangeResponse::default()
         };
-        let json = write(
-            response.encode_to_vec().into(),
-            &descriptor("etcdserverpb.RangeResponse"),
-        )
-        .unwrap();
+        let json = write(&response.encode_to_vec(), &descriptor("etcdserverpb.RangeResponse")).unwrap();
         assert_eq!(
             json,
             r#"{"header":{"cluster_id":"18446744073709551615", "revision":"2"}, "kvs":[{"key":"YT8="}], "count":"1"}"#

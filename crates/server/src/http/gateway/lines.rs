@@ -20,8 +20,8 @@ use super::json;
 use crate::listener::Connection;
 use crate::member::Member;
 
-/// The size of a line relative to its message is 1.4 for large values, and nearly this for deletions of short keys.
-const TEXT_FACTOR: u64 = 3;
+/// What a line may keep of an estimate that was too high.
+const UNUSED_BYTES_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) struct JsonLines {
@@ -65,7 +65,7 @@ impl JsonLines {
             return Ok(Some(line));
         }
 
-        let bytes = self.unread.len() as u64 + self.responses.unconverted_bytes() as u64 * TEXT_FACTOR;
+        let bytes = (self.unread.len() + self.responses.remaining_text_bytes()) as u64;
         self.is_split |= !self.has_chunks || self.member.memory.check_fits(bytes).is_err();
         if self.is_split {
             return Ok(Some(std::mem::take(&mut self.unread)));
@@ -75,7 +75,7 @@ impl JsonLines {
 
     /// Takes the unread text up to the end of its line, if that has arrived.
     fn take_line_end(&mut self) -> Option<Bytes> {
-        let len = self.unread.iter().position(|byte| *byte == b'\n')? + 1;
+        let len = memchr::memchr(b'\n', &self.unread)? + 1;
         // An empty rest would keep the frame, for which the call waits.
         if len == self.unread.len() {
             return Some(std::mem::take(&mut self.unread));
@@ -106,7 +106,10 @@ impl JsonLines {
             }
         };
         line.extend_from_slice(&end);
-        line.shrink_to_fit();
+        // The allocator can give the same block to the next line of this size, unless it has been cut.
+        if line.capacity() - line.len() > UNUSED_BYTES_MAX {
+            line.shrink_to_fit();
+        }
 
         let flow = grant.map_or_else(|| memory.flow(), |grant| grant.settle(line.len() as u64));
         Ok(flow.frame(line))

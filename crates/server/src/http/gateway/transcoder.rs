@@ -1,25 +1,26 @@
 //! Converts gRPC messages to JSON while they arrive.
 //!
 //! Invariants:
-//! - The output equals that of [`json::write`] for whole messages, whose fields are in the order of their numbers.
+//! - The output equals that of [`Schema::write`] for whole messages.
 //! - Memory does not depend on the size of a message or of a value.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf as _, BytesMut};
-use prost::encoding::{WireType, decode_key, decode_varint};
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
+use prost_reflect::MessageDescriptor;
 use tonic::Status;
 
-use super::json;
+use super::schema::{Head, Object, Schema, malformed, write_base64};
 use crate::grpc::encoded::PREFIX_BYTES;
 
 /// Messages and values up to this size are converted as a whole.
-pub(super) const WHOLE_BYTES_MAX: usize = 32 << 10;
+const WHOLE_BYTES_MAX: usize = 32 << 10;
+/// The size of the text relative to its message is 1.4 for large values, and nearly this for deletions of short keys.
+const TEXT_FACTOR: usize = 3;
+/// The names of a message's last few fields, and the brackets that end it.
+const CLOSING_BYTES: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct Transcoder {
-    descriptor: MessageDescriptor,
+    schema: &'static Schema,
     /// The text before and after each message.
     envelope: (&'static str, &'static str),
     unread: BytesMut,
@@ -32,17 +33,17 @@ pub(super) struct Transcoder {
 
 #[derive(Debug)]
 struct OpenMessage {
-    descriptor: MessageDescriptor,
+    schema: &'static Schema,
     /// The size of the fields that have not started.
     bytes: usize,
-    last_field: Option<FieldDescriptor>,
+    object: Object,
 }
 
 impl Transcoder {
     /// The messages of a stream become one line each.
-    pub fn new(descriptor: MessageDescriptor, is_stream: bool) -> Transcoder {
+    pub fn new(descriptor: &MessageDescriptor, is_stream: bool) -> Transcoder {
         Transcoder {
-            descriptor,
+            schema: Schema::of(descriptor),
             envelope: if is_stream { ("{\"result\":", "}\n") } else { ("", "") },
             unread: BytesMut::new(),
             open: Vec::new(),
@@ -56,9 +57,10 @@ impl Transcoder {
         !self.open.is_empty()
     }
 
-    /// The size of the part of the current message that has not been converted.
-    pub fn unconverted_bytes(&self) -> usize {
-        self.value_bytes + self.open.iter().map(|message| message.bytes).sum::<usize>()
+    /// The approximate size of the text for the rest of the current message. It errs on the high side.
+    pub fn remaining_text_bytes(&self) -> usize {
+        let fields: usize = self.open.iter().map(|message| message.bytes).sum();
+        self.value_bytes.div_ceil(3) * 4 + fields * TEXT_FACTOR + CLOSING_BYTES
     }
 
     /// Returns the text that the next data completes.
@@ -75,11 +77,10 @@ impl Transcoder {
     /// Returns `false` if more data is needed.
     fn step(&mut self) -> Result<bool, Status> {
         if self.value_bytes > 0 {
-            return Ok(self.continue_value());
+            return self.continue_value();
         }
         if let Some(ended) = self.open.pop_if(|message| message.bytes == 0) {
-            let ends_with_list = ended.last_field.is_some_and(|field| field.is_list());
-            self.write(if ends_with_list { "]}" } else { "}" });
+            ended.object.close(&mut self.output);
             if self.open.is_empty() {
                 self.write(self.envelope.1);
             }
@@ -103,7 +104,7 @@ impl Transcoder {
 
         self.unread.advance(PREFIX_BYTES);
         self.write(self.envelope.0);
-        self.write_message(self.descriptor.clone(), len)?;
+        self.write_message(self.schema, len)?;
         if self.open.is_empty() {
             self.write(self.envelope.1);
         }
@@ -111,83 +112,50 @@ impl Transcoder {
     }
 
     /// Converts a small message, or opens a large one.
-    fn write_message(&mut self, descriptor: MessageDescriptor, bytes: usize) -> Result<(), Status> {
+    fn write_message(&mut self, schema: &'static Schema, bytes: usize) -> Result<(), Status> {
         if bytes <= WHOLE_BYTES_MAX {
-            let text = json::write(self.unread.split_to(bytes).freeze(), &descriptor)?;
-            self.write(text);
+            schema.write(&self.unread[..bytes], &mut self.output)?;
+            self.unread.advance(bytes);
         } else {
-            self.write("{");
-            self.open.push(OpenMessage {
-                descriptor,
-                bytes,
-                last_field: None,
-            });
+            let object = Object::open(&mut self.output);
+            self.open.push(OpenMessage { schema, bytes, object });
         }
         Ok(())
     }
 
     /// Converts the next field, or only its start if it is large. Returns `false` if more input is needed.
     fn start_field(&mut self) -> Result<bool, Status> {
-        let (Some(message), Some((number, head_len, content_len))) = (self.open.last_mut(), field_head(&self.unread))
-        else {
+        let (Some(message), Some(head)) = (self.open.last_mut(), Head::read(&self.unread)) else {
             return Ok(false);
         };
-        let malformed = || Status::internal(format!("failed to marshal: unexpected field {number}"));
-        let field = message.descriptor.get_field(number).ok_or_else(malformed)?;
-        let is_streamed = content_len > WHOLE_BYTES_MAX && matches!(field.kind(), Kind::Message(_) | Kind::Bytes);
-        if !is_streamed && self.unread.len() < head_len + content_len {
+        let field = message.schema.field(head.number).ok_or_else(malformed)?;
+        let is_streamed = head.content_len > WHOLE_BYTES_MAX && (field.is_bytes() || field.schema().is_some());
+        if !is_streamed && self.unread.len() < head.len + head.content_len {
             return Ok(false);
         }
 
         // A field cannot be larger than what is left of its message.
         message.bytes = message
             .bytes
-            .checked_sub(head_len + content_len)
+            .checked_sub(head.len + head.content_len)
             .ok_or_else(malformed)?;
-        let last = message.last_field.replace(field.clone());
-        self.write_name(last, &field);
+        message.object.start_value(field, &mut self.output);
+        self.unread.advance(head.len);
 
-        match field.kind() {
-            Kind::Message(descriptor) => {
-                self.unread.advance(head_len);
-                self.write_message(descriptor, content_len)?;
-            }
-            _ if is_streamed => {
-                self.unread.advance(head_len);
-                self.write("\"");
-                self.value_bytes = content_len;
-            }
-            // Convert a message that has only this field, and cut the value out of the result, which is
-            // `{"name":value}` or `{"name":[value]}`.
-            _ => {
-                let text = json::write(
-                    self.unread.split_to(head_len + content_len).freeze(),
-                    field.parent_message(),
-                )?;
-                let brackets = usize::from(field.is_list());
-                let start = "{\"\":".len() + field.name().len() + brackets;
-                let end = text.len() - "}".len() - brackets;
-                self.write(text.get(start..end).ok_or_else(malformed)?);
-            }
+        if let Some(schema) = field.schema() {
+            self.write_message(schema, head.content_len)?;
+        } else if is_streamed {
+            self.write("\"");
+            self.value_bytes = head.content_len;
+        } else {
+            field.write_value(head, &self.unread[..head.content_len], &mut self.output)?;
+            self.unread.advance(head.content_len);
         }
         Ok(true)
     }
 
-    /// Writes what stands between the previous value and that of `field`.
-    fn write_name(&mut self, last: Option<FieldDescriptor>, field: &FieldDescriptor) {
-        match last {
-            Some(last) if last == *field => return self.write(", "),
-            Some(last) => self.write(if last.is_list() { "], " } else { ", " }),
-            None => {}
-        }
-        self.write(format!(
-            "\"{}\":{}",
-            field.name(),
-            if field.is_list() { "[" } else { "" }
-        ));
-    }
-
-    fn continue_value(&mut self) -> bool {
+    /// Returns whether the value has ended.
+    fn continue_value(&mut self) -> Result<bool, Status> {
         // Base64 has padding unless it gets whole groups of three bytes.
         let is_last = self.unread.len() >= self.value_bytes;
         let len = if is_last {
@@ -195,32 +163,19 @@ impl Transcoder {
         } else {
             self.unread.len() / 3 * 3
         };
-        let text = STANDARD.encode(self.unread.split_to(len));
-        self.write(text);
+        write_base64(&self.unread[..len], &mut self.output)?;
+        self.unread.advance(len);
 
         self.value_bytes -= len;
         if is_last {
             self.write("\"");
         }
-        is_last
+        Ok(is_last)
     }
 
     fn write(&mut self, text: impl AsRef<[u8]>) {
         self.output.extend_from_slice(text.as_ref());
     }
-}
-
-/// The number of the first field, the size of its head, and that of its content. A varint value is part of the head.
-fn field_head(data: &[u8]) -> Option<(u32, usize, usize)> {
-    let mut rest = data;
-    let (number, wire_type) = decode_key(&mut rest).ok()?;
-    let len = match wire_type {
-        WireType::LengthDelimited => decode_varint(&mut rest).ok()? as usize,
-        WireType::SixtyFourBit => 8,
-        WireType::ThirtyTwoBit => 4,
-        _ => decode_varint(&mut rest).ok().map(|_| 0)?,
-    };
-    Some((number, data.len() - rest.len(), len))
 }
 
 #[cfg(test)]
@@ -229,19 +184,17 @@ mod tests {
     use proto::etcdserverpb::{LeaseTimeToLiveResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse};
     use proto::mvccpb::KeyValue;
 
+    use super::super::json;
     use super::*;
     use crate::descriptors::POOL;
     use crate::grpc::encoded;
 
     fn check(name: &str, message: &impl prost::Message) {
         let descriptor = POOL.get_message_by_name(&format!("etcdserverpb.{name}")).unwrap();
-        let line = json::line(
-            "result",
-            &json::write(message.encode_to_vec().into(), &descriptor).unwrap(),
-        );
+        let line = json::line("result", &json::write(&message.encode_to_vec(), &descriptor).unwrap());
         let body = encoded::message(message).repeat(2);
         for piece_bytes in [7, 1000, 50_000, usize::MAX] {
-            let mut transcoder = Transcoder::new(descriptor.clone(), true);
+            let mut transcoder = Transcoder::new(&descriptor, true);
             let text: Vec<_> = body
                 .chunks(piece_bytes)
                 .map(|piece| transcoder.push(piece).unwrap())
