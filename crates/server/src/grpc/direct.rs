@@ -284,6 +284,16 @@ impl DirectCalls {
     }
 }
 
+/// The room for a message that starts with `data`, so that it is not copied while it grows. A client must send a part
+/// of what it announces.
+fn expected_len(data: &[u8]) -> usize {
+    const ANNOUNCED_FACTOR_MAX: usize = 8;
+
+    split_prefix(data).map_or(0, |(_, len, _)| {
+        (PREFIX_BYTES + len).min(ANNOUNCED_FACTOR_MAX * data.len())
+    })
+}
+
 impl Calls for DirectCalls {
     /// Returns `false` to leave the call to the service.
     fn start(&mut self, stream: u32, head: &RequestHead) -> bool {
@@ -340,6 +350,9 @@ impl Calls for DirectCalls {
         let is_whole = is_last && call.message.is_empty();
         if !is_whole {
             http.release(stream, data.len());
+            if call.message.is_empty() {
+                call.message.reserve(expected_len(data));
+            }
             call.message.extend_from_slice(data);
             if let Err(status) = check_size(&call.message, self.message_bytes_max) {
                 self.incomplete.remove(&stream);
@@ -388,6 +401,10 @@ impl Calls for DirectCalls {
 
     fn stop(&mut self, http: &mut Connection) {
         self.keep_alives.stop(http);
+    }
+
+    fn has_tasks(&self) -> bool {
+        !self.passed_on.is_empty()
     }
 
     fn paused_until(&self) -> Option<Instant> {

@@ -261,8 +261,7 @@ where
                 calls.poll(cx, &mut self.http);
             }
             self.memory.poll_requests(cx, &mut self.http);
-            // A request that waits in the queue has a task.
-            let calls = self.calls.as_ref().filter(|_| !self.requests.is_empty());
+            let calls = self.calls.as_ref().filter(|_| self.has_tasks());
             self.burst_pause = calls.and_then(|calls| calls.paused_until());
             self.poll_timer(cx)?;
             let had_shut_windows = self.http.has_shut_windows();
@@ -285,6 +284,11 @@ where
                 if let (Some(calls), None) = (&mut self.calls, &self.end) {
                     calls.submit();
                 }
+                // The memory of a request is counted only once its task has run.
+                if has_read && self.has_tasks() {
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
                 continue;
             }
             // A window that the write has used up needs the timer.
@@ -293,6 +297,11 @@ where
                 return Poll::Pending;
             }
         }
+    }
+
+    /// Only a request with a task can wait in the queue.
+    fn has_tasks(&self) -> bool {
+        !self.requests.is_empty() || self.calls.as_ref().is_some_and(|calls| calls.has_tasks())
     }
 
     /// Writes one batch of output.

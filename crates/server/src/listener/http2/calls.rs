@@ -18,6 +18,8 @@ pub trait Calls: Send {
     fn poll(&mut self, cx: &mut Context<'_>, http: &mut Connection);
     /// Closes long-lived streams on shutdown.
     fn stop(&mut self, http: &mut Connection);
+    /// Whether any call continues on a task of its own.
+    fn has_tasks(&self) -> bool;
     /// Until when no more requests should be read, unless a call of this connection ends before.
     fn paused_until(&self) -> Option<Instant>;
     /// When the oldest call times out.

@@ -1,16 +1,19 @@
-//! A large response to a client that writes frames by hand and has a small socket buffer.
+//! Large responses and bursts, with a client that writes frames by hand and has a small socket buffer.
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::task::Context;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::Full;
+use http2::{Connection, RequestHead};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
+use super::{Calls, UNSUBMITTED_BYTES_MAX};
 use crate::config::Url;
 use crate::listener::{HttpOptions, Listener, Services, SocketOptions, serve};
 use crate::memory::{Memory, STALL_CHECK_INTERVAL, STALLED_CHECKS};
@@ -41,6 +44,50 @@ struct Client {
     server: JoinHandle<()>,
 }
 
+/// Passes each request to a task, which counts its bytes. The first one uses up the memory.
+#[derive(Clone)]
+struct QueuedCalls {
+    bytes: watch::Sender<usize>,
+    has_tasks: bool,
+    burst_end: Option<Instant>,
+    /// What was read before the pause ended.
+    bytes_in_burst: watch::Sender<usize>,
+}
+
+impl Calls for QueuedCalls {
+    fn start(&mut self, _: u32, _: &RequestHead) -> bool {
+        true
+    }
+
+    fn receive(&mut self, _: u32, data: &[u8], _: bool, _: &mut Connection) {
+        let (bytes, len, now) = (self.bytes.clone(), data.len(), Instant::now());
+        if now < *self.burst_end.get_or_insert(now + Duration::from_secs(1)) {
+            self.bytes_in_burst.send_modify(|bytes| *bytes += len);
+        }
+        self.has_tasks = true;
+        tokio::spawn(async move { bytes.send_modify(|bytes| *bytes += len) });
+    }
+
+    fn has_tasks(&self) -> bool {
+        self.has_tasks
+    }
+
+    fn paused_until(&self) -> Option<Instant> {
+        self.burst_end
+            .filter(|end| *self.bytes.borrow() > 0 && Instant::now() < *end)
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        None
+    }
+
+    fn cancel(&mut self, _: u32) {}
+    fn submit(&mut self) {}
+    fn poll(&mut self, _: &mut Context<'_>, _: &mut Connection) {}
+    fn stop(&mut self, _: &mut Connection) {}
+    fn time_out(&mut self, _: Instant, _: &mut Connection) {}
+}
+
 impl Client {
     /// Starts a server, and requests its large response on stream 1. Returns once the first part has arrived.
     async fn start_download() -> Client {
@@ -48,6 +95,15 @@ impl Client {
     }
 
     async fn start_download_with(memory: Arc<Memory>, stream_window: u32) -> Client {
+        let mut client = Client::connect(memory, stream_window, None).await;
+        client.request(1).await;
+        while client.received == 0 {
+            client.read().await;
+        }
+        client
+    }
+
+    async fn connect(memory: Arc<Memory>, stream_window: u32, calls: Option<QueuedCalls>) -> Client {
         let url = Url::parse("http://127.0.0.1:0").unwrap();
         let listener = Listener::bind("listen-client-urls", &url, SocketOptions::default()).unwrap();
         let address = listener.address().parse().unwrap();
@@ -59,7 +115,8 @@ impl Client {
                 let body = Full::new(Bytes::from(vec![0; RESPONSE_BYTES]));
                 std::future::ready(Ok::<_, Infallible>(http::Response::new(body)))
             });
-            Services { requests, calls: None }
+            let calls = calls.clone().map(|calls| Box::new(calls) as Box<dyn Calls>);
+            Services { requests, calls }
         };
         let options = HttpOptions {
             grace_period: TIMEOUT,
@@ -90,10 +147,6 @@ impl Client {
             .send(SETTINGS, 0, 0, &[&[0, 4], &stream_window.to_be_bytes()[..]].concat())
             .await;
         client.send(WINDOW_UPDATE, 0, 0, &[0x10, 0, 0, 0]).await;
-        client.request(1).await;
-        while client.received == 0 {
-            client.read().await;
-        }
         client
     }
 
@@ -239,4 +292,28 @@ async fn a_large_request_gets_its_window_once_there_is_room() {
     assert_eq!(client.read().await, (SETTINGS, 0));
     let _waiting = memory.account.wait();
     while client.read().await != (SETTINGS, 0) {}
+}
+
+#[tokio::test]
+async fn burst_of_direct_calls_is_not_read_while_it_has_no_memory() {
+    const REQUESTS: usize = 40;
+    const MESSAGE: [u8; 16_000] = [0; _];
+
+    let calls = QueuedCalls {
+        bytes: watch::Sender::new(0),
+        has_tasks: false,
+        burst_end: None,
+        bytes_in_burst: watch::Sender::new(0),
+    };
+    let mut client = Client::connect(Arc::default(), 1000, Some(calls.clone())).await;
+    for stream in (1..).step_by(2).take(REQUESTS) {
+        client.send(HEADERS, 4, stream, &[0x83, 0x86, 0x84]).await;
+        client.send(DATA, END_STREAM, stream, &MESSAGE).await;
+    }
+
+    let mut bytes = calls.bytes.subscribe();
+    let all = bytes.wait_for(|bytes| *bytes == REQUESTS * MESSAGE.len());
+    tokio::time::timeout(TIMEOUT, all).await.unwrap().unwrap();
+    let in_burst = *calls.bytes_in_burst.borrow();
+    assert!(in_burst < 3 * UNSUBMITTED_BYTES_MAX, "{in_burst}");
 }
