@@ -9,13 +9,13 @@
 use super::super::bystander;
 use super::session::Session;
 use super::workload::Workload;
-use crate::harness::process::{Programs, cpu_seconds};
+use crate::harness::process::{Programs, cpu_seconds, own_memory_mib};
 use crate::harness::report::Report;
 use crate::harness::servers::Servers;
 use anyhow::{Context, anyhow};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const CPU_RATIO_MAX: f64 = 1.25;
 const WAIT_RATIO_MAX: f64 = 2.0;
@@ -38,6 +38,9 @@ pub struct Options {
     /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
+    /// Print what each operation costs
+    #[arg(long)]
+    verbose: bool,
     /// Run only these workloads: seeds, or names of those on which a release has lost
     only: Vec<String>,
 }
@@ -88,7 +91,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     });
 
     for (name, workload) in workloads(options)? {
-        let result = compare(&programs.server, &mut rivals, &workload).await?;
+        let result = compare(&programs.server, &mut rivals, &workload, options.verbose).await?;
         report.check(&name, result.map_err(|losses| anyhow!("{losses}\n{workload:?}")));
     }
     for rival in &rivals {
@@ -117,11 +120,17 @@ fn workloads(options: &Options) -> anyhow::Result<Vec<(String, Workload)>> {
 }
 
 /// The figures of a workload, as an error if the build has lost. The outer error is one of the suite itself.
-async fn compare(build: &Path, rivals: &mut [Rival], workload: &Workload) -> anyhow::Result<anyhow::Result<String>> {
-    let ours = run(build, workload).await?;
+async fn compare(
+    build: &Path,
+    rivals: &mut [Rival],
+    workload: &Workload,
+    verbose: bool,
+) -> anyhow::Result<anyhow::Result<String>> {
+    let run = async |server: &Path| run(server, workload, verbose).await;
+    let ours = run(build).await?;
     let (mut figures, mut has_lost) = (ours.to_string(), false);
     for rival in rivals {
-        let theirs = run(&rival.server, workload).await?;
+        let theirs = run(&rival.server).await?;
         figures += &format!("; {}: {}", rival.name, ratios(&ours, &theirs));
         match (&ours, &theirs) {
             (Outcome::Served(ours), Outcome::Served(theirs)) => rival.costs.push((*ours, *theirs)),
@@ -132,7 +141,7 @@ async fn compare(build: &Path, rivals: &mut [Rival], workload: &Workload) -> any
         let mut repeated = losses(&ours, &theirs);
         for _ in 1..RUNS {
             if !repeated.is_empty() {
-                let (ours, theirs) = (run(build, workload).await?, run(&rival.server, workload).await?);
+                let (ours, theirs) = (run(build).await?, run(&rival.server).await?);
                 figures += &format!(", again {}", ratios(&ours, &theirs));
                 repeated.retain(|loss| losses(&ours, &theirs).contains(loss));
             }
@@ -172,7 +181,10 @@ fn ratios(ours: &Outcome, theirs: &Outcome) -> String {
     }
 }
 
-async fn run(server: &Path, workload: &Workload) -> anyhow::Result<Outcome> {
+async fn run(server: &Path, workload: &Workload, verbose: bool) -> anyhow::Result<Outcome> {
+    if verbose {
+        println!("{}, limit in MiB: {:?}", server.display(), workload.memory_mib);
+    }
     let directory = tempfile::tempdir()?;
     let mut servers = Servers::new(directory.path(), &[server.to_owned()], &[])?;
     servers.mixes_thread_layouts = false;
@@ -187,10 +199,15 @@ async fn run(server: &Path, workload: &Workload) -> anyhow::Result<Outcome> {
     let mut session = Session::new(access.clone());
     let operations = async {
         for (protocol, operation) in &workload.operations {
+            let (started, cpu_before) = (Instant::now(), cpu_seconds(pid).unwrap_or(0.0));
             let result = tokio::time::timeout(OPERATION_TIMEOUT, session.execute(*protocol, operation)).await;
             result
                 .unwrap_or_else(|timeout| Err(timeout.into()))
                 .with_context(|| format!("{operation:?}"))?;
+            if verbose && let Some((cpu, mib)) = cpu_seconds(pid).zip(own_memory_mib(pid)) {
+                let (seconds, cpu) = (started.elapsed().as_secs_f64(), cpu - cpu_before);
+                println!("{seconds:6.2} s, {cpu:5.2} s of CPU time, then {mib:4.0} MiB: {protocol:?} {operation:?}");
+            }
         }
         Ok(())
     };

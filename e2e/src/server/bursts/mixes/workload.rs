@@ -264,14 +264,23 @@ impl Workload {
             (
                 "freed-heap",
                 under_256_mib(vec![
-                    put(3600, 100, 20_000),
+                    put(3600, 100, 28_000),
+                    // These take the place of the large entries in the log, and keep the heap from shrinking.
+                    put(3000, 100, 900),
                     (Grpc, Compact { is_physical: true }),
-                    (Grpc, Rest { seconds: 5 }),
+                    (Grpc, Rest { seconds: 2 }),
                     watch(Json, 150, 1, Spread::Same, false),
                     put(5, 1, 900_000),
                 ]),
             ),
             ("burst-of-writes", under_256_mib(vec![put(4000, 100, 30_000)])),
+            (
+                "burst-of-writes-with-least-memory",
+                Workload {
+                    memory_mib: Some(129),
+                    operations: vec![put(4000, 1, 20_000)],
+                },
+            ),
         ]
     }
 }
