@@ -45,7 +45,13 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return Some(saving);
     }
 
-    let reason = unsaved(view, journal).map_or(Reason::Deleting, |why| Reason::DeletingUnsaved { why });
+    let reason = match (unsaved(view, journal), final_backup::find(view, journal)) {
+        (Some(why), _) => Reason::DeletingUnsaved { why },
+        (None, Some(run)) => Reason::DeletingSaved {
+            backup: run.name.clone(),
+        },
+        (None, None) => Reason::Deleting,
+    };
     processes::stop_next(view, reason.clone()).or_else(|| {
         let step = release(view, journal);
         Some(Next::Take { step, reason })

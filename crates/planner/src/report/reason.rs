@@ -54,6 +54,10 @@ pub enum Reason {
         voters: usize,
     },
     Deleting,
+    DeletingSaved {
+        /// The final backup.
+        backup: String,
+    },
     /// The backups of a deleted cluster may lack its last writes.
     DeletingUnsaved {
         why: String,
@@ -645,9 +649,11 @@ impl Reason {
             Reason::Hibernating => ConditionReason::Hibernating,
             Reason::VolumeDeleted { .. } => ConditionReason::VolumeDeleted,
             Reason::HibernatedDataLost { .. } => ConditionReason::HibernatedDataLost,
-            Reason::Deleting | Reason::DeletingUnsaved { .. } | Reason::Fencing { .. } | Reason::LastWrites { .. } => {
-                ConditionReason::Deleting
-            }
+            Reason::Deleting
+            | Reason::DeletingSaved { .. }
+            | Reason::DeletingUnsaved { .. }
+            | Reason::Fencing { .. }
+            | Reason::LastWrites { .. } => ConditionReason::Deleting,
             Reason::FinalBackup { .. } | Reason::FinalBackupUnfenced { .. } => ConditionReason::FinalBackup,
             Reason::Bootstrap => ConditionReason::Bootstrap,
             Reason::Restore { .. } => ConditionReason::Restore,
@@ -763,6 +769,9 @@ impl fmt::Display for Reason {
                 losses.join("; ")
             ),
             Reason::Deleting => f.write_str("the cluster is being deleted"),
+            Reason::DeletingSaved { backup } => {
+                write!(f, "the cluster is being deleted, and its final backup is {backup}")
+            }
             Reason::DeletingUnsaved { why } => write!(
                 f,
                 "the cluster is being deleted, and its backups may lack the last writes, because {why}"
@@ -792,7 +801,8 @@ impl fmt::Display for Reason {
             ),
             Reason::FinalBackup { no_destination: true } => f.write_str(
                 "deletionPolicy SnapshotThenDelete needs a destination for the final backup: create an EtcdBackup for \
-                 this cluster (with verify: Hash or Restore), or set deletionPolicy to Retain or Delete",
+                 this cluster (with verify: Hash or Restore), or set deletionPolicy to Retain or Delete. The operator \
+                 then takes one more backup with its settings, and only that one has the last writes",
             ),
             Reason::Bootstrap => f.write_str("bootstrapping a new cluster"),
             Reason::Restore { backup } => write!(f, "restoring the cluster from {backup}"),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 /// How long a member with [`Flaw::Slow`] or [`Flaw::CrashesLater`] takes to start or to crash.
 pub(super) const DELAY: Duration = Duration::from_secs(180);
+pub(super) const SHORT_DELAY: Duration = Duration::from_secs(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flaw {
@@ -22,15 +23,18 @@ pub enum Flaw {
     CrashesLater,
     /// It starts in the end.
     Slow,
+    /// It starts after [`SHORT_DELAY`].
+    Sluggish,
 }
 
-pub const NAMES: [(&str, Flaw); 6] = [
+pub const NAMES: [(&str, Flaw); 7] = [
     ("pending", Flaw::StaysPending),
     ("crash", Flaw::Crashes),
     ("no-data", Flaw::FindsNoData),
     ("unready", Flaw::NeverReady),
     ("late-crash", Flaw::CrashesLater),
     ("slow", Flaw::Slow),
+    ("sluggish", Flaw::Sluggish),
 ];
 
 pub fn of(state: &State, pod: &Value) -> Option<Flaw> {

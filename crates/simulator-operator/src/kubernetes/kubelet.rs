@@ -122,9 +122,12 @@ pub(super) fn sync_pod(state: &mut State, key: &Key, pod: &Value) {
             }
             Some(Flaw::StaysPending) => {}
             Some(Flaw::Slow) if record.restarts == 0 && clock::since(record.next_start) < flaws::DELAY => {}
+            Some(Flaw::Sluggish) if record.restarts == 0 && clock::since(record.next_start) < flaws::SHORT_DELAY => {}
             Some(Flaw::Crashes) => container_exited(state, key, id, "panic"),
             Some(Flaw::FindsNoData) => container_exited(state, key, id, "cannot fetch cluster info from peer urls"),
-            Some(Flaw::NeverReady | Flaw::CrashesLater | Flaw::Slow) | None => start_member(state, key, pod, &record),
+            Some(Flaw::NeverReady | Flaw::CrashesLater | Flaw::Slow | Flaw::Sluggish) | None => {
+                start_member(state, key, pod, &record)
+            }
         }
     }
 }

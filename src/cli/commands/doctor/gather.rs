@@ -19,8 +19,8 @@ use crate::cli::commands::exposition::Samples;
 use crate::cli::commands::status::now;
 use crate::cli::describe::conditions::{notices, problem, problems};
 use crate::cli::describe::windows;
-use crate::etcd_client::{Member, ServerError};
 use crate::etcd_client::range::RangeReader;
+use crate::etcd_client::{Member, ServerError};
 use crate::operator::reconciler::credentials::authentication;
 use crate::system::environment::timestamp_of;
 use anyhow::{Context, bail};
@@ -236,7 +236,8 @@ async fn add_hashes(connections: &MemberConnections, members: &mut [MemberFacts]
             .iter()
             .map(|endpoint| async move { Some(connections.member(endpoint).await.ok()?.hash_kv(at).await) });
         for (member, hash) in members.iter_mut().zip(join_all(hashes).await) {
-            member.is_hash_denied = matches!(&hash, Some(Err(error)) if error.is_access_denied() || error.is(ServerError::UserNotFound));
+            member.is_hash_denied =
+                matches!(&hash, Some(Err(error)) if error.is_access_denied() || error.is(ServerError::UserNotFound));
             member.hash = hash.and_then(Result::ok);
         }
         let hashes: Vec<_> = members.iter().filter_map(|member| member.hash).collect();

@@ -22,7 +22,7 @@ use crate::members::{membership, processes};
 use crate::report::reason::Reason;
 use crate::{Next, Timestamp, safety};
 
-/// The fence is lifted if it is not complete after this time. A member that is opening its data extends it.
+/// The fence is lifted after this time without progress.
 const FENCE_TIME: Duration = Duration::from_secs(180);
 /// While a fence is lifted, an open member has this long to serve before a fenced one is stopped at the quorum's expense.
 const START_TIME: Duration = Duration::from_secs(60);
@@ -81,11 +81,15 @@ fn has_changed(view: &ClusterView<'_>, journal: &Journal, last_write: LastWrite)
     (has_stopped || stoppable_member(view, journal).is_some()) && !mutant::planted(Bug::TrustCompleteFence)
 }
 
-/// A large database may take longer to open than the whole fence, and would take as long again if it were lifted.
+/// Members restart one after the other, so each that returns starts the time anew. So does one that is opening its
+/// data: a large database may take longer than the whole fence, and would take as long again if it were lifted.
 fn last_progress(view: &ClusterView<'_>, since: Timestamp) -> Timestamp {
     let members = view.state.members.iter();
-    let opening = members.filter(|member| member.is_fenced && member.last_exit().is_none());
-    opening.fold(since, |since, member| member.last_start_progress(since))
+    let fenced = members.filter(|member| member.is_fenced && member.last_exit().is_none());
+    fenced.fold(since, |since, member| match member.process {
+        Process::Running { since: started } if member.healthy() => since.max(started),
+        _ => member.last_start_progress(since),
+    })
 }
 
 fn has_fenced_quorum(view: &ClusterView<'_>) -> bool {

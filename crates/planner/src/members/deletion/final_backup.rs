@@ -39,13 +39,16 @@ fn policy(view: &ClusterView<'_>) -> Option<Series> {
 }
 
 /// A backup that had finished before the deletion does not count, because nobody has chosen its place for this purpose.
+/// Neither do the operator's own failed attempts, so that the user can take a wrong destination back.
 fn one_off(view: &ClusterView<'_>) -> Option<Series> {
-    let is_current = |run: &Run| run.phase.open() || run.completed >= view.spec.deleting;
+    let prefix = format!("{}-final", view.spec.name);
+    let is_own_failure = |run: &Run| run.phase == Phase::Failed && run.name.starts_with(&format!("{prefix}-"));
+    let is_current = |run: &Run| run.phase.open() || (run.completed >= view.spec.deleting && !is_own_failure(run));
     let runs = view.state.backups.iter();
     let candidates = runs.filter(|run| run.policy.is_none() && run.verifies && is_current(run));
     Some(Series {
         settings: candidates.max_by_key(|run| run.scheduled)?.name.clone(),
-        prefix: format!("{}-final", view.spec.name),
+        prefix,
     })
 }
 

@@ -1,7 +1,9 @@
 //! A Kubernetes client that can only read.
 
+use super::{admission, apply};
 use k8s_openapi::NamespaceResourceScope;
-use kube::api::{Api, ListParams, ObjectList};
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::{Api, ListParams, ObjectList, PostParams};
 use kube::core::PartialObjectMeta;
 use kube::{Client, Resource};
 use serde::de::DeserializeOwned;
@@ -21,6 +23,15 @@ pub fn is_object_name(name: &str) -> bool {
 impl Reader {
     pub fn new(client: Client) -> Reader {
         Reader(client)
+    }
+
+    /// Returns a pod as admission would change it. Nothing is stored.
+    pub async fn admitted(&self, pod: &Pod) -> kube::Result<Pod> {
+        let dry = PostParams {
+            dry_run: true,
+            ..apply::post()
+        };
+        admission::create_pod(&self.0, &dry, pod).await
     }
 
     pub fn all<K: Resource<DynamicType = ()>>(&self) -> ReadApi<K> {

@@ -162,7 +162,12 @@ impl KubernetesObserver {
         };
         for (name, volume) in &mut record.volumes {
             let node = pods.get(name).map(pods::node_name).filter(|node| !node.is_empty());
-            volume.node = node.or(volume.node.take());
+            // A foreground deletion removes the pods before this runs for the first time.
+            let mut listed = self.render.object.status.iter().flat_map(|status| &status.members);
+            let last_listed = listed
+                .find(|member| member.name == *name)
+                .and_then(|member| member.node.clone());
+            volume.node = node.or(volume.node.take()).or(last_listed);
         }
     }
 

@@ -36,6 +36,8 @@ const LIST_INTERVAL: Duration = Duration::from_secs(60);
 /// An administrator's statement that all pods of a node are stopped.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
+type Selector = BTreeMap<String, String>;
+
 #[derive(Debug, Default)]
 pub struct NodeCache {
     nodes: BTreeMap<String, (state::Node, Instant)>,
@@ -49,6 +51,8 @@ pub struct NodeCache {
     classes: BTreeMap<String, (bool, Instant)>,
     /// As of the last observation.
     pub(super) admitted: Additions,
+    /// What a dry run has last shown, and when.
+    present_selector: Option<(Option<Selector>, Instant)>,
     /// Why something cannot be read.
     pub error: Option<ReadError>,
 }
@@ -284,12 +288,40 @@ impl KubernetesObserver {
         let selector = std::mem::replace(&mut template.node_selector, self.nodes.admitted.node_selector.clone());
         template.node_selector.extend(selector);
         let selected = eligible(&template);
-        // Admission may select other nodes by now. Only a new pod shows that, and a drain must not evict without one.
+
+        // Admission may select other nodes by now, and a drain must not evict a member that could have a successor.
         let is_free = |node: &state::Node| node.is_usable() && placed().all(|own| own.name != node.name);
-        if may_have_to_leave && !selected.iter().any(is_free) {
-            return Some(eligible(&self.placement()));
+        if may_have_to_leave
+            && !selected.iter().any(is_free)
+            && let Some(selector) = self.present_selector(&members.first()?.name).await
+        {
+            template.node_selector = selector;
+            return Some(eligible(&template));
         }
         Some(selected)
+    }
+
+    /// The node selector that a pod of this member would get now. `None` if admission has added none to the pods, or
+    /// if a dry run fails.
+    async fn present_selector(&mut self, member: &str) -> Option<Selector> {
+        if self.nodes.admitted.node_selector.is_empty() {
+            return None;
+        }
+        if let Some((selector, read)) = &self.nodes.present_selector
+            && clock::since(*read) < LIST_INTERVAL
+        {
+            return selector.clone();
+        }
+
+        let mut probe = self.render.pod(member, &StartMode::Resume);
+        probe.metadata.name = Some(format!("{member}-probe"));
+        let admitted = self.reader.admitted(&probe).await;
+        let admitted = admitted.inspect_err(|error| tracing::debug!(%error, "cannot create a pod in a dry run"));
+        let selector = admitted
+            .ok()
+            .map(|pod| pod.spec.and_then(|spec| spec.node_selector).unwrap_or_default());
+        self.nodes.present_selector = Some((selector.clone(), clock::now()));
+        selector
     }
 
     /// All nodes, from the watch cache if there is one. `None` if they cannot be listed.
