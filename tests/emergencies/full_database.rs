@@ -19,6 +19,11 @@ fn explain_says_what_must_go_until_it_is_gone() {
     let explained = cluster.wait_for_output("explain db", "too much; delete keys");
     assert!(explained.contains("largest prefixes: /large/keys/ "), "{explained}");
 
+    // As when a lease expires.
+    cluster.client(&["del", "/small/keys/a"]);
+    let (_, explained) = cluster.run("explain db");
+    assert!(!explained.contains("enough has been removed"), "{explained}");
+
     cluster.client(&["del", "--prefix", "/large/"]);
     let (_, explained) = cluster.run("explain db");
     let present = explained.split("last events").next().unwrap_or_default();

@@ -99,6 +99,8 @@ fn it_reports_the_missing_members_and_ends_when_they_return() {
 fn an_open_question_ends_when_the_members_return() {
     let outage = Outage::start("30s");
     let mut terminal = outage.recover();
+    // The user has not seen a plan yet, so this approves none.
+    terminal.type_line("db");
     terminal.expect(QUESTION);
 
     outage.thaw();

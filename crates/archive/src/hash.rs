@@ -66,7 +66,8 @@ impl Hasher {
 
     /// The number of keys that exist.
     pub fn keys(&self) -> u64 {
-        self.keys.len() as u64
+        // The record with which a restore raises the revision has an empty key.
+        self.keys.len() as u64 - u64::from(self.keys.contains_key(&digest(b"")))
     }
 
     /// The hash at the last record, or at the compaction if that is later.

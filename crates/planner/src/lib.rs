@@ -45,6 +45,7 @@ mod model;
 // The public modules.
 pub use actions::{resources, step};
 pub use changes::{fleet, requests, revocation, update};
+pub use data::maintenance::DISARM_BELOW_PERCENT;
 pub use data::{backup, continuous, resolver, room, survey, verification};
 pub use input::{access, journal, limits, settings, spec, state};
 pub use members::{migration, replacement};

@@ -86,7 +86,7 @@ pub fn open(store: &Store, secrets: &Path, volume: &Path, key_files: &KeyFiles) 
     let mut store = store.clone();
     store
         .encryption_secret_ref
-        .take_if(|secret| !keys.is_empty() && !secrets.join(&secret.name).exists());
+        .take_if(|secret| !keys.is_empty() && !secrets.join(&secret.name).is_dir());
 
     let mut location = StoreLocation::open(&store, &MountedSecrets(secrets.to_owned()), context)?;
     if store.encryption_secret_ref.is_none() || !keys.is_empty() {

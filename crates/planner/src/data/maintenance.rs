@@ -24,7 +24,7 @@ use crate::report::status::percent;
 use crate::{Next, Timestamp, safety};
 
 /// NOSPACE is disarmed if every member uses less than this share of its quota.
-const DISARM_BELOW_PERCENT: u32 = 90;
+pub const DISARM_BELOW_PERCENT: u32 = 90;
 /// Interval between compactions while NOSPACE persists.
 const NOSPACE_THROTTLE: Duration = Duration::from_secs(600);
 /// Interval if keys were deleted since the last compaction: no other write is accepted, so there is space to gain.
@@ -163,12 +163,11 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     }
     let report = fullest.report.as_ref()?;
     let limit = quota(view.spec, report) / 100 * u64::from(DISARM_BELOW_PERCENT);
-    let has_deletions = journal.compacted.is_some_and(|(compacted, _)| revision > compacted);
     let reason = Reason::NoSpaceStillFull {
         member: fullest.name.clone(),
         percent: used,
         excess_bytes: report.db_bytes.saturating_sub(limit).max(1),
-        is_shrinking: has_deletions || report.db_in_use_bytes < limit,
+        is_shrinking: report.db_in_use_bytes < limit,
         external: view.spec.is_external(),
         obstacle: quota::obstacle(view).map(Box::new),
     };

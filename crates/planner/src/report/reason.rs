@@ -403,7 +403,7 @@ pub enum Reason {
         percent: u32,
         /// How much smaller its database must become.
         excess_bytes: u64,
-        /// Space has been freed since then, so the figures are out of date.
+        /// Enough space has been freed since then, and the file has yet to shrink.
         is_shrinking: bool,
         /// Somebody else runs the member, and sets its quota.
         external: bool,
@@ -743,7 +743,7 @@ pub fn approval_reason(message: &str) -> &str {
 
 /// The start of the remedy for a full database, and what takes its place once the user has acted.
 pub const DELETE_KEYS: &str = "delete keys, or raise";
-pub const SPACE_IS_BEING_FREED: &str = "the operator is freeing the space of the keys that were removed since then";
+pub const SPACE_IS_BEING_FREED: &str = "enough has been removed since then, and the operator is freeing the space";
 
 const IF_VOLUME_STAYS: &str =
     "If it cannot grow while in use, set storage.expansion: Replace, or set storage.size back to status.volumeSize";

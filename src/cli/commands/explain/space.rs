@@ -4,7 +4,8 @@ use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::table::bytes;
 use crate::cli::commands::top::select_member;
 use crate::cli::describe;
-use crate::etcd_client::usage::Prefix;
+use crate::etcd_client::usage::{Prefix, Usage};
+use crate::planner::DISARM_BELOW_PERCENT;
 use crate::planner::reason::{DELETE_KEYS, SPACE_IS_BEING_FREED};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -22,9 +23,9 @@ pub(super) struct Space {
     /// Why they are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
-    /// Keys were removed after the status was written. A full database accepts no other change.
+    /// The operator's next compaction will free enough.
     #[serde(skip)]
-    has_new_deletions: bool,
+    will_fit: bool,
 }
 
 impl Space {
@@ -45,9 +46,10 @@ impl Space {
     async fn read(&mut self, backend: &dyn Backend, known: &KnownCluster) -> anyhow::Result<()> {
         let members = backend.connect(known).await?;
         let (_, member) = select_member(&members, None).await?;
-        self.has_new_deletions = Some(member.status().await?.revision) > known.status.revision;
+        let usage = member.usage("", 2, |_, _| ()).await?;
+        self.will_fit = will_fit(&usage);
 
-        let mut prefixes = member.usage("", 2, |_, _| ()).await?.prefixes;
+        let mut prefixes = usage.prefixes;
         prefixes.retain(|prefix| prefix.keys > 0);
         prefixes.sort_by_key(|prefix| Reverse(prefix.bytes));
         prefixes.truncate(PREFIXES_MAX);
@@ -66,11 +68,19 @@ impl Space {
         format!("largest prefixes: {}", if sizes.is_empty() { "none" } else { &sizes })
     }
 
-    /// The operator needs a few seconds to see a deletion. Meanwhile, a line of its status must not ask for more.
+    /// The operator sees a deletion only after its next compaction. Meanwhile, a line of its status must not ask for more.
     pub fn update_remedy(&self, line: &str) -> String {
         match line.split_once(DELETE_KEYS) {
-            Some((cause, _)) if self.has_new_deletions => format!("{cause}{SPACE_IS_BEING_FREED}"),
+            Some((cause, _)) if self.will_fit => format!("{cause}{SPACE_IS_BEING_FREED}"),
             _ => line.to_owned(),
         }
     }
+}
+
+/// Whether the database is below the operator's limit without its history, which includes the deleted keys.
+fn will_fit(usage: &Usage) -> bool {
+    // The pages have overhead, which shrinks with their content.
+    let live_share = usage.bytes as f64 / (usage.bytes + usage.history_bytes).max(1) as f64;
+    let limit = usage.quota_bytes as f64 * f64::from(DISARM_BELOW_PERCENT) / 100.0;
+    usage.db_in_use_bytes as f64 * live_share < limit
 }

@@ -14,6 +14,7 @@ use crate::planner::reason::approval_reason;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{bail, ensure};
 use futures_util::future::select_ok;
+use nix::sys::termios::{FlushArg, tcflush};
 use serde::Serialize;
 use std::io::IsTerminal;
 use std::time::Duration;
@@ -152,7 +153,15 @@ impl Guide<'_> {
     async fn read(&self) -> anyhow::Result<()> {
         let members = self.backend.connect(&self.known).await?;
         ensure!(!members.endpoints.is_empty(), "no member is running");
-        let read = async |endpoint| anyhow::Ok(members.member(endpoint).await?.linearizable().await?);
+        let read = async |endpoint| {
+            let member = members.member(endpoint).await?;
+            match member.linearizable().await {
+                // The data's authentication may keep our certificate out. The status then has to do.
+                Err(error) if error.is_access_denied() => ensure!(member.status().await?.leader != 0, "{error}"),
+                result => result?,
+            }
+            Ok(())
+        };
         select_ok(members.endpoints.iter().map(|endpoint| Box::pin(read(endpoint)))).await?;
         Ok(())
     }
@@ -252,11 +261,13 @@ impl Guide<'_> {
             self.backend.command("recover", &self.known),
             offer.hash
         );
-        eprint!("type the name of the cluster to approve this plan, or wait for the members to return: ");
 
-        // A line that was typed for an earlier question is no answer to this one.
+        // What was typed before the plan was shown is no answer.
+        tcflush(std::io::stdin(), FlushArg::TCIFLUSH)?;
         let mut earlier = self.answer.take();
         earlier.take_if(|answer| answer.try_recv() != Err(TryRecvError::Empty));
+        eprint!("type the name of the cluster to approve this plan, or wait for the members to return: ");
+
         let mut answer = earlier.unwrap_or_else(read_line);
         let mut is_void = false;
         let line = loop {
@@ -297,10 +308,8 @@ impl Guide<'_> {
     }
 
     async fn finish(&self) -> anyhow::Result<()> {
-        // The members have returned first. The next outage may have a plan with the same hash, and nobody has checked
-        // that one.
         if self.approved.is_some() && !self.is_recovered() {
-            annotate(self.backend, &self.known, RECOVER_ANNOTATION, "").await?;
+            super::withdraw_approval(self.backend, &self.known).await?;
         }
         self.print(true)
     }

@@ -102,7 +102,7 @@ fn credentials(store: &mut Store) -> Option<(&'static str, &mut Option<NameRef>)
 
 /// The Secrets that the JSON names are meant for the new cluster, and need not be on this machine.
 fn with_own_credentials(given: &Store, secrets: &Path) -> Store {
-    let is_absent = |secret: &mut NameRef| !secrets.join(&secret.name).exists();
+    let is_absent = |secret: &mut NameRef| !secrets.join(&secret.name).is_dir();
     let mut store = given.clone();
     store.encryption_secret_ref.take_if(is_absent);
     credentials(&mut store).and_then(|(_, secret)| secret.take_if(is_absent));
