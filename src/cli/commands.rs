@@ -107,6 +107,7 @@ pub enum Command {
 /// Runs a command and returns the exit code.
 pub async fn run(command: Command, shared: SharedOptions) -> anyhow::Result<ExitCode> {
     let SharedOptions { selection, output } = shared;
+    selection.warn_of_unused_credentials();
     match command {
         Command::Status(options) => status::run(&selection, &options, output).await?,
         Command::Explain { cluster } => explain::run(&selection, cluster.as_deref(), output).await?,

@@ -111,6 +111,7 @@ async fn combinations_that_contradict_each_other_are_refused() {
         ("restore --in-place --backup b --at 1".to_owned(), conflict),
         ("restore --in-place --backup b --into new".to_owned(), conflict),
         ("restore --in-place --at 1 --source a".to_owned(), conflict),
+        ("restore --in-place --at 1 --cluster-id 1".to_owned(), conflict),
         ("restore --manifest --backup b --source a".to_owned(), conflict),
         ("undelete --prefix / --at 1 --deletion 2".to_owned(), conflict),
         ("get key --source a --file b".to_owned(), conflict),

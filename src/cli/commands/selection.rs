@@ -58,6 +58,14 @@ impl Selection {
             && self.endpoints.is_empty()
     }
 
+    /// The parser lets them pass beside the options that conflict with `--endpoints`.
+    pub(super) fn warn_of_unused_credentials(&self) {
+        let has_credentials = self.cacert.is_some() || self.cert.is_some() || self.user.is_some();
+        if has_credentials && self.endpoints.is_empty() {
+            eprintln!("warning: --user, --cacert, --cert and --key are ignored without --endpoints");
+        }
+    }
+
     /// The directory of local clusters, if one is selected.
     pub fn directory(&self) -> Option<&Path> {
         match &self.dir {

@@ -39,7 +39,7 @@ pub struct StoreOptions {
     #[arg(long, value_name = "LOCATION", conflicts_with_all = ["in_place", "backup"])]
     pub source: Option<String>,
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
-    #[arg(long, requires = "source")]
+    #[arg(long, requires = "source", conflicts_with_all = ["in_place", "backup"])]
     cluster_id: Option<String>,
     /// Directory with the Secrets that the JSON names, as DIR/SECRET/ENTRY. Without them, your own credentials are used
     #[arg(long, value_name = "DIR", default_value = ".")]
