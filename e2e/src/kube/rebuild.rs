@@ -182,7 +182,8 @@ pub async fn last_writes(k8s: &Kubernetes) -> anyhow::Result<String> {
     let with_archive = guide_manifests(&s3, "s3")?;
     let mut with_final_backup = with_archive.clone();
     with_final_backup[0]["spec"]["deletionPolicy"] = json!("SnapshotThenDelete");
-    with_final_backup[1]["spec"]["continuous"] = Value::Null;
+    let policy = with_final_backup[1]["spec"].as_object_mut();
+    policy.context("the policy has no spec")?.remove("continuous");
 
     let mut cluster = apply_anew(k8s, &with_archive).await?;
     wait_for_archive(&cluster, put(&cluster, "first").await?).await?;
