@@ -12,6 +12,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -95,6 +97,8 @@ struct QueuedRequest {
 pub struct ConnectionQueue {
     admission: Arc<Admission>,
     connection: u64,
+    /// See [`ConnectionQueue::never_pause`].
+    may_pause: Arc<AtomicBool>,
 }
 
 /// The right to process one request; released on drop.
@@ -145,6 +149,7 @@ impl Admission {
         ConnectionQueue {
             admission: self.clone(),
             connection: state.next_connection,
+            may_pause: Arc::new(true.into()),
         }
     }
 
@@ -207,9 +212,17 @@ impl ConnectionQueue {
         })
     }
 
+    /// For a connection that renews leases, which could expire during a pause. What exceeds its share is rejected.
+    pub fn never_pause(&self) {
+        self.may_pause.store(false, Relaxed);
+    }
+
     /// Until when the connection should not be read, because its requests have used up their memory. Each of them that
-    /// ends may end the pause sooner. Only a burst pauses, because pings and lease renewals wait too.
+    /// ends may end the pause sooner. Only a burst pauses, because pings and cancellations wait too.
     pub fn paused_until(&self) -> Option<Instant> {
+        if !self.may_pause.load(Relaxed) {
+            return None;
+        }
         let state = self.admission.state.lock();
         let burst_end = state.busy_since + BURST_DURATION;
         (state.exceeds(QUEUED_SHARE, self.connection, 0) && Instant::now() < burst_end).then_some(burst_end)
@@ -226,7 +239,7 @@ impl ConnectionQueue {
         let started = Instant::now();
         let (mut admitted, mut released, limit) = {
             let mut state = self.admission.state.lock();
-            let admitted = state.enqueue(self.connection, bytes + OVERHEAD_BYTES, started)?;
+            let admitted = state.enqueue(self, bytes + OVERHEAD_BYTES, started)?;
             (admitted, state.released, wait_limit(state.busy_since, started))
         };
         // The last permit may have been released since the first attempt.
@@ -265,10 +278,17 @@ impl State {
         exceeds(self.queued_bytes + bytes) && self.queues.get(&connection).is_some_and(own_exceeds)
     }
 
-    fn enqueue(&mut self, connection: u64, bytes: usize, now: Instant) -> Result<oneshot::Receiver<Permit>, Error> {
+    fn enqueue(
+        &mut self,
+        of: &ConnectionQueue,
+        bytes: usize,
+        now: Instant,
+    ) -> Result<oneshot::Receiver<Permit>, Error> {
+        let connection = of.connection;
         let is_sustained = wait_limit(self.busy_since, now).is_some();
         let (connections, charge) = (self.queues.len(), self.charge(bytes));
-        let is_full = self.exceeds(if is_sustained { QUEUED_SHARE } else { BURST_SHARE }, connection, bytes);
+        let pauses = !is_sustained && of.may_pause.load(Relaxed);
+        let is_full = self.exceeds(if pauses { BURST_SHARE } else { QUEUED_SHARE }, connection, bytes);
 
         let queue = self.queues.entry(connection).or_default();
         if queue.requests.is_empty() {
@@ -428,11 +448,12 @@ mod tests {
 
     #[test]
     fn limits_scale_with_throughput() {
-        let admission = Admission::with_permits(1000, account());
+        let admission = Arc::new(Admission::with_permits(1000, account()));
+        let queue = admission.connection();
         let mut state = admission.state.lock();
         let start = state.window.0;
         state.in_use = 1000;
-        let waiter = state.enqueue(1, 0, start).expect("the queue is empty");
+        let waiter = state.enqueue(&queue, 0, start).expect("the queue is empty");
         let mut limits_after = |seconds: u32, finished| {
             state.released += finished;
             state.update_limits(start + WINDOW * seconds);
@@ -460,7 +481,8 @@ mod tests {
 
     #[test]
     fn queues_a_burst_and_rejects_sustained_overload() {
-        let admission = Admission::new(account());
+        let admission = Arc::new(Admission::new(account()));
+        let queue = admission.connection();
         let mut state = admission.state.lock();
         // The idle time before the burst is not taken for a low throughput.
         let start = state.window.0 + 10 * BURST_DURATION;
@@ -469,7 +491,7 @@ mod tests {
         state.in_use = PERMITS_MAX;
         let mut arrive = |now| {
             state.update_limits(now);
-            state.enqueue(1, OVERHEAD_BYTES, now)
+            state.enqueue(&queue, OVERHEAD_BYTES, now)
         };
         let burst: Result<Vec<_>, _> = (0..20_000)
             .map(|n| arrive(start + BURST_DURATION * n / 20_000))
@@ -495,8 +517,7 @@ mod tests {
     fn connection_beyond_its_share_pauses_during_a_burst_and_is_rejected_afterwards() {
         let admission = Arc::new(Admission::with_permits(1, account()));
         let (greedy, modest) = (admission.connection(), admission.connection());
-        let enqueue =
-            |queue: &ConnectionQueue, bytes| admission.state.lock().enqueue(queue.connection, bytes, Instant::now());
+        let enqueue = |queue: &ConnectionQueue, bytes| admission.state.lock().enqueue(queue, bytes, Instant::now());
         let start_burst = |at| admission.state.lock().busy_since = at;
         let (start, large) = (Instant::now() + 100 * BURST_DURATION, ACCOUNT_BYTES / 3);
 
@@ -509,6 +530,12 @@ mod tests {
             [Some(start + BURST_DURATION), None]
         );
         assert_eq!(enqueue(&greedy, 2 * large).err(), Some(Error::TooManyRequests));
+
+        let renewing = admission.connection();
+        renewing.never_pause();
+        waiting.push(enqueue(&renewing, large).unwrap());
+        assert_eq!(renewing.paused_until(), None);
+        assert_eq!(enqueue(&renewing, 1).err(), Some(Error::TooManyRequests));
 
         start_burst(Instant::now() - BURST_DURATION);
         assert_eq!(greedy.paused_until(), None);

@@ -314,6 +314,7 @@ impl Calls for DirectCalls {
 
         let metadata = Metadata::from(head);
         if method == Method::LeaseKeepAlive {
+            self.api.queue.never_pause();
             // The service watches the leader for clients that require one.
             if metadata.requires_leader {
                 return false;

@@ -137,6 +137,14 @@ impl Delivery {
         }
     }
 
+    /// The revision that an unread delivery keeps in memory or on disk.
+    pub(super) fn large_revision(&self) -> Option<i64> {
+        match self {
+            Delivery::Unread { events, .. } => Some(events.revision()),
+            _ => None,
+        }
+    }
+
     /// Appends the events of the next delivery for the same watcher. Returns any other delivery.
     pub(super) fn append(&mut self, next: Delivery) -> Option<Delivery> {
         match (self, next) {

@@ -3,7 +3,7 @@
 //! Invariants: events are accepted only while there is room. Control responses always are; the caller stops reading
 //! requests while the queue is long. After an event was rejected, the driver is notified once there is room again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
@@ -17,6 +17,9 @@ use crate::lease::Uptime;
 const QUEUE_SHARE: Fraction = Fraction(1, 4);
 /// A queue with less than this accepts events, however full the account is.
 const BYTES_MIN: usize = 64 << 10;
+/// An unread delivery is small, but its revision is pinned or copied. A client that is behind by this many therefore
+/// gets no more, and a compaction cancels its watchers.
+pub(super) const LARGE_REVISIONS_MAX: usize = 4;
 /// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one
 /// response.
 const MERGE_FROM: usize = 4;
@@ -63,6 +66,8 @@ struct QueueState {
     bytes: usize,
     /// The cost of the last delivery.
     last_bytes: usize,
+    /// The number of unread deliveries of each large revision.
+    large_revisions: BTreeMap<i64, usize>,
     /// The driver to notify once there is room again.
     blocked_driver: Option<Arc<dyn Notify>>,
 }
@@ -87,7 +92,9 @@ impl Queue {
     }
 
     fn is_below_limits(&self, state: &QueueState) -> bool {
-        state.deliveries.len() < self.options.deliveries_max && state.bytes < self.bytes_max()
+        state.deliveries.len() < self.options.deliveries_max
+            && state.bytes < self.bytes_max()
+            && state.large_revisions.len() < LARGE_REVISIONS_MAX
     }
 
     pub(super) fn progress_interval(&self) -> Uptime {
@@ -121,13 +128,16 @@ impl Queue {
     }
 
     pub(super) fn retain(&self, mut keep: impl FnMut(&Delivery) -> bool) {
-        let (mut state, mut removed) = (self.state(), 0);
-        state.deliveries.retain(|delivery| {
+        let mut state = self.state();
+        let mut deliveries = std::mem::take(&mut state.deliveries);
+        deliveries.retain(|delivery| {
             let is_kept = keep(delivery);
-            removed += if is_kept { 0 } else { delivery.cost() };
+            if !is_kept {
+                state.forget(delivery);
+            }
             is_kept
         });
-        state.bytes -= removed;
+        state.deliveries = deliveries;
     }
 
     /// Adds a control response.
@@ -174,7 +184,7 @@ impl Queue {
     pub(super) fn pop(&self) -> Option<Delivery> {
         let mut state = self.state();
         let delivery = state.deliveries.pop_front()?;
-        state.bytes -= delivery.cost();
+        state.forget(&delivery);
         let half_empty =
             state.deliveries.len() <= self.options.deliveries_max / 2 && state.bytes <= self.bytes_max() / 2;
         let blocked_driver = if half_empty { state.blocked_driver.take() } else { None };
@@ -187,7 +197,22 @@ impl Queue {
 }
 
 impl QueueState {
+    /// Accounts for a delivery that has left the queue.
+    fn forget(&mut self, delivery: &Delivery) {
+        self.bytes -= delivery.cost();
+        if let Some(revision) = delivery.large_revision()
+            && let Some(count) = self.large_revisions.get_mut(&revision)
+        {
+            *count -= 1;
+            self.large_revisions.retain(|_, count| *count > 0);
+        }
+    }
+
     fn push(&mut self, delivery: Delivery) {
+        if let Some(revision) = delivery.large_revision() {
+            *self.large_revisions.entry(revision).or_default() += 1;
+        }
+
         let cost = delivery.cost();
         let may_merge = self.deliveries.len() >= MERGE_FROM && self.last_bytes + cost <= MERGED_BYTES_MAX;
         let rest = match self.deliveries.back_mut().filter(|_| may_merge) {

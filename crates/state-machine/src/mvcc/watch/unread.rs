@@ -43,6 +43,10 @@ impl UnreadEvents {
         }
     }
 
+    pub(super) fn revision(&self) -> i64 {
+        self.shared.revision()
+    }
+
     pub(super) fn keys(&self) -> &Keys {
         &self.watcher.keys
     }

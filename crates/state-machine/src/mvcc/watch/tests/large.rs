@@ -1,6 +1,7 @@
 //! Large revisions: what they cost, and what protects them.
 
 use super::super::super::store::RECORDS_READ;
+use super::super::queue::LARGE_REVISIONS_MAX;
 use super::memory::with_account;
 use super::*;
 use crate::account::Account;
@@ -157,6 +158,32 @@ fn other_watchers_get_their_events_before_a_large_revision_is_read() {
     assert!(RECORDS_READ.get() < 3 * StepBudget::default().records_max);
     assert_eq!(send(pop_unread(&affected)), MANY_KEYS);
     assert_eq!(read(&affected), expected[1..]);
+}
+
+#[test]
+fn slow_watcher_holds_only_a_few_large_revisions() {
+    const KEYS: usize = 1500;
+    let (mut fixture, _) = with_account(AMPLE_BYTES);
+    let (slow, patient) = (watch_all(&fixture, true), watch_all(&fixture, true));
+    for _ in 0..LARGE_REVISIONS_MAX {
+        fill(&mut fixture, KEYS, 1);
+        delete_prefix(&mut fixture);
+        fixture.catch_up();
+    }
+
+    // Without a compaction, being behind loses nothing.
+    for _ in 0..2 * LARGE_REVISIONS_MAX {
+        assert_eq!(send(pop_unread(&patient)), KEYS);
+        fixture.catch_up();
+    }
+
+    let later = fixture.put("other", "1");
+    fixture.compact(later);
+    for _ in 0..LARGE_REVISIONS_MAX {
+        assert_eq!(send(pop_unread(&slow)), KEYS);
+    }
+    fixture.catch_up();
+    assert!(matches!(slow.pop(), Some(Delivery::Compacted { .. })));
 }
 
 #[test]
