@@ -129,9 +129,6 @@ fn for_cluster(mut store: Store, text: &str, has_key_files: bool) -> anyhow::Res
     if let Some((name, secret)) = credentials(&mut store) {
         *secret = named(name);
     }
-    if let Some(s3) = &mut store.s3 {
-        s3.ca_secret_ref = source::aws_setting(&["AWS_CA_BUNDLE"], "ca_bundle").and(named("s3-ca"));
-    }
     Ok(store)
 }
 

@@ -66,8 +66,11 @@ fn prerequisites(store: &Store, key_files: &[PathBuf]) -> Vec<String> {
         ));
     }
 
-    if let Some(endpoint) = store.s3.as_ref().and_then(|s3| s3.endpoint.as_ref()) {
+    if let Some((s3, endpoint)) = store.s3.as_ref().and_then(|s3| Some((s3, s3.endpoint.as_ref()?))) {
         lines.push(format!("the cluster's pods must be able to reach {endpoint}"));
+        if endpoint.starts_with("https://") && s3.ca_secret_ref.is_none() {
+            lines.push("if it has a private CA, add s3.caSecretRef to the manifest's source".to_owned());
+        }
     }
     if store.directory.is_some() {
         lines.push("only `quorate local` can read a directory: on Kubernetes, use a bucket or a pvc".to_owned());
