@@ -299,7 +299,8 @@ fn a_named_source_is_read_at_its_latest_revision() {
         expect(&mut command(&line), succeeds, &[text]);
     };
     run("get /app/a", true, "good\n");
-    run("get /app/a --cluster-id 1", false, "remove --cluster-id");
+    run("get /app/a --cluster-id 1", true, "--cluster-id is not checked");
+    run("undelete --prefix /app/ --cluster-id 1", false, "remove --cluster-id");
     run("diff --prefix /app/ --from latest", true, "+bad");
 
     // The member's own file has the last write only in the log beside it.
