@@ -164,12 +164,19 @@ fn other_watchers_get_their_events_before_a_large_revision_is_read() {
 fn slow_watcher_holds_only_a_few_large_revisions() {
     const KEYS: usize = 1500;
     let (mut fixture, _) = with_account(AMPLE_BYTES);
-    let (slow, patient) = (watch_all(&fixture, true), watch_all(&fixture, true));
     for _ in 0..LARGE_REVISIONS_MAX {
         fill(&mut fixture, KEYS, 1);
         delete_prefix(&mut fixture);
-        fixture.catch_up();
     }
+    let [slow, patient] = [fixture.open(), fixture.open()];
+    for stream in [&slow, &patient] {
+        stream.create(&WatchCreateRequest {
+            range_end: "l".into(),
+            ..watch("k", 2)
+        });
+        assert_eq!(read(stream), ["0 created"]);
+    }
+    fixture.catch_up();
 
     // Without a compaction, being behind loses nothing.
     for _ in 0..2 * LARGE_REVISIONS_MAX {
