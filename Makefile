@@ -136,10 +136,11 @@ powercuts: release ## cut the power of a disk under load (COUNT=2000; needs root
 	$(E2E) power-cuts --cuts $(COUNT)
 
 e2e-local: release tools ## run the functional suites that need only local processes
-	e2e/tools/build.sh $(TOOLS) previous later kube
+	e2e/tools/build.sh $(TOOLS) previous legacy later kube
 	$(E2E) etcdctl
 	$(E2E) exchange
 	$(E2E) mixed
+	$(E2E) older-versions
 	$(E2E) engines
 	$(E2E) later-versions
 	$(E2E) external

@@ -45,6 +45,8 @@ enum Suite {
     Adoption,
     /// Clusters with members of real etcd and ours
     Mixed,
+    /// Our server in place of etcd 3.4, 3.5 and 3.6, with and without v2 keys, and the way back
+    OlderVersions,
     /// arm64 members under qemu beside native ones, and sealed backups restored across the architectures
     Arm64 {
         /// Directory of the arm64 binaries, built by e2e/tools/arm64.sh
@@ -168,6 +170,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
         Suite::Exchange => server::exchange::suite(&programs).await,
         Suite::Adoption => local::adoption::suite(&programs).await,
         Suite::External => local::external::suite(&programs).await,
+        Suite::OlderVersions => server::mixed::older::suite(&programs).await,
         Suite::Mixed => server::mixed::suite(&programs).await,
         Suite::Arm64 { binaries } => server::arm64::suite(&programs, &binaries).await,
         Suite::Engines => local::engines::suite(&programs).await,

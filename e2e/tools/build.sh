@@ -12,6 +12,7 @@
 #   benchmark   etcd's benchmark tool, and paced, the client that measures disruptions
 #   volume      the model of a cloud volume
 #   previous    the servers of etcd's previous minor versions, as bin/etcd-3.6 and bin/etcd-3.5
+#   legacy      the server of etcd 3.4, as bin/etcd-3.4
 #   later       the servers of etcd's newest patch release and of its next minor version, as bin/etcd-3.7 and bin/etcd-3.8
 #   kube        Kubernetes with kubeadm, CoreDNS, local-path-provisioner and kube-router's NetworkPolicy controller.
 #               KUBERNETES selects the version: oldest (the default) or newest of those that Quorate supports, or one
@@ -41,6 +42,9 @@ QUICK='-gcflags=all=-l -dwarf=false'
 # The version of etcd is in etcd/go.mod.
 PREVIOUS=v3.6.8
 OLDEST=v3.5.37
+LEGACY=3.4.16
+# etcd 3.4 has no module versions. This is the commit of 3.4.13, which Kubernetes required.
+LEGACY_MODULE=v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
 NEWEST_PATCH=v3.7.5
 NEXT=v3.8.0-alpha.0
 BENCHMARK=$PREVIOUS # the module of the benchmark tool has no installable 3.7 release
@@ -222,6 +226,12 @@ build_previous() {
   finished previous "$PREVIOUS $OLDEST"
 }
 
+build_legacy() {
+  up_to_date legacy "$LEGACY $LEGACY_MODULE" && return
+  from_conda "etcd=$LEGACY" etcd:etcd-3.4 || program etcd-3.4 go.etcd.io/etcd "go.etcd.io/etcd@$LEGACY_MODULE"
+  finished legacy "$LEGACY $LEGACY_MODULE"
+}
+
 build_later() {
   up_to_date later "$NEWEST_PATCH $NEXT" && return
   program etcd-3.7 go.etcd.io/etcd/server/v3 "go.etcd.io/etcd/server/v3@$NEWEST_PATCH"
@@ -387,7 +397,7 @@ build_deny() {
 }
 
 [ $# -gt 0 ] || set -- etcd
-[ "$*" != all ] || set -- etcd users go-client suite robustness benchmark volume previous later kube stacked newest helm helm4 krew s3 prom deny
+[ "$*" != all ] || set -- etcd users go-client suite robustness benchmark volume previous legacy later kube stacked newest helm helm4 krew s3 prom deny
 for target in "$@"; do
   [ "$target" != kubeadm ] || target=kube
   declare -F "build_$target" > /dev/null ||

@@ -276,7 +276,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
 ///
 /// If that record were ignored, it would become valid whenever the commit index passes it. After `--force-new-cluster`
 /// that happens in another history, whose data the snapshot's database would then replace.
-fn newest_snapshot<D: Disk>(
+pub(crate) fn newest_snapshot<D: Disk>(
     disk: &D,
     wal_dir: &Path,
     snapshotter: &Snapshotter<D>,
@@ -326,7 +326,7 @@ fn advance_hard_state<D: Disk>(
 }
 
 /// Reads the member and cluster ids from the log's metadata.
-fn stored_identity(contents: &Contents, wal_dir: &Path) -> Result<Identity, OpenError> {
+pub(crate) fn stored_identity(contents: &Contents, wal_dir: &Path) -> Result<Identity, OpenError> {
     let metadata = Metadata::decode(contents.metadata.clone()).map_err(|error| OpenError::Metadata {
         dir: wal_dir.to_owned(),
         reason: error.to_string(),
@@ -501,7 +501,7 @@ fn check_learners(mut learners: Vec<u64>, snapshot: &proto::walpb::Snapshot, max
 
 /// Whether the data is a restored snapshot that no member has used yet: the log consists of the entries that add the
 /// members, in term 1, and the database starts there (etcdutl/snapshot/v3_snapshot.go, saveWALAndSnap).
-fn is_restored(snapshot: &proto::walpb::Snapshot, applied: u64, later: &[Entry]) -> bool {
+pub(crate) fn is_restored(snapshot: &proto::walpb::Snapshot, applied: u64, later: &[Entry]) -> bool {
     let voters = snapshot
         .conf_state
         .as_ref()
@@ -511,7 +511,7 @@ fn is_restored(snapshot: &proto::walpb::Snapshot, applied: u64, later: &[Entry])
 
 /// Whether a member had joined the cluster at entry `applied`, according to the log. A member that catches up from
 /// the first entry may stop before the one that adds it.
-fn joined_by(member: u64, applied: u64, snapshot: &proto::walpb::Snapshot, entries: &[Entry]) -> bool {
+pub(crate) fn joined_by(member: u64, applied: u64, snapshot: &proto::walpb::Snapshot, entries: &[Entry]) -> bool {
     let by_snapshot = snapshot.conf_state.as_ref().is_some_and(|state| {
         let mut all = state.voters.iter().chain(&state.learners);
         all.any(|id| *id == member)

@@ -124,6 +124,7 @@ impl OpenError {
             | OpenError::TooManyLearners { .. }
             | OpenError::LostPromotions { .. }
             | OpenError::NoData { .. }
+            | OpenError::V2Keys { .. }
             | OpenError::LogDirectoryInUse { .. }
             | OpenError::ForcedWithoutVote { .. } => Damage::None,
         }
@@ -140,7 +141,7 @@ impl Fatal {
             Fatal::Database { source, .. } => Damage::of_database(source),
             Fatal::Raft(error) => Damage::of_raft(error),
             Fatal::Uncommitted { is_disk_full: true } => Damage::DiskFull,
-            Fatal::Uncommitted { is_disk_full: false } => Damage::None,
+            Fatal::Uncommitted { is_disk_full: false } | Fatal::V2Keys(_) => Damage::None,
             Fatal::ReceivedDatabase { .. } => Damage::Corrupt(Part::Database),
             Fatal::State(ApplyError::Entry {
                 reason: EntryError::Gap { .. },

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use state_machine::v2::{self, V2Keys};
+
 /// A replica could not be opened. Each message includes a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -112,6 +114,8 @@ pub enum OpenError {
          without a quorum; replace it, or restore the cluster from a snapshot"
     )]
     LostPromotions { voters: Vec<u64> },
+    #[error("{}: the data is unchanged, because it has v2 keys ({keys}): {}", dir.display(), v2::REMEDY)]
+    V2Keys { dir: PathBuf, keys: V2Keys },
     #[error("{}: no data found, and neither a new cluster nor one to join is configured", dir.display())]
     NoData { dir: PathBuf },
 }
@@ -156,6 +160,8 @@ pub enum Fatal {
         applied: u64,
         index: u64,
     },
+    #[error("the leader's snapshot has v2 keys ({0}): {remedy}", remedy = v2::REMEDY)]
+    V2Keys(V2Keys),
     /// The member has stopped without its last commit. Nothing is lost as long as the log is kept.
     #[error(
         "the database file lacks recent writes, because {}; they are in the log, and the next start applies them",

@@ -8,6 +8,7 @@
 //! observer   measures the replica's work       versions  cluster version
 //! proposals  queued and uncommitted writes     forwarding proposals that are bound to a term
 //! lease_entries  unapplied entries for which lease renewals wait
+//! legacy     examines the data of etcd 3.5 or older before it is opened
 //! log        the entries that raft reads: in memory, and the oldest ones in temporary files
 //! transfers  snapshots that are being sent: their backoff, and the log that is kept for them
 //!
@@ -31,6 +32,7 @@ mod forwarding;
 mod ids;
 mod io;
 mod lease_entries;
+mod legacy;
 mod log;
 mod observer;
 mod proposals;
@@ -47,6 +49,7 @@ pub use error::{Fatal, OpenError};
 pub use forwarding::MSG_BOUND_PROPOSAL;
 pub use ids::RequestIds;
 pub use io::{DatabaseJob, DatabaseReport, Input, Output, Proposal};
+pub use legacy::{LegacyData, check_legacy_data};
 pub use observer::{Observer, Work};
 pub use proposals::request_id;
 pub use raft;

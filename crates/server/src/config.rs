@@ -128,6 +128,8 @@ pub struct Config {
     pub auto_compaction_retention: String,
     pub max_learners: i64,
     pub force_new_cluster: bool,
+    /// Whether `--v2-deprecation` allows a start on data with v2 keys.
+    pub drops_v2_keys: bool,
     pub unsafe_no_fsync: bool,
     pub client_tls: TlsFiles,
     pub peer_tls: TlsFiles,
@@ -229,6 +231,7 @@ impl Default for Config {
             auto_compaction_retention: "0".into(),
             max_learners: 1,
             force_new_cluster: false,
+            drops_v2_keys: false,
             unsafe_no_fsync: false,
             client_tls: TlsFiles::default(),
             peer_tls: TlsFiles::default(),

@@ -16,6 +16,7 @@ mod limits;
 mod memory;
 #[cfg(target_os = "linux")]
 mod notify;
+mod old_peers;
 mod opening;
 mod replica_config;
 mod resolve;
@@ -129,6 +130,11 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let pacer = Arc::new(DiskPacer::generous());
     replica_config.state.backend.file.pacer = Some(pacer.clone());
 
+    let legacy_data = opening.track(check_legacy_data(&replica_config)).await?;
+    if let Some(peers) = old_peers::OldPeers::find(&replica_config, legacy_data) {
+        peers.wait(&peer_client, &sockets.peers, peer_tls.clone()).await;
+    }
+
     // A start that fails on one of these files must leave the log unchanged, and opening the replica may change it.
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
     let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
@@ -194,6 +200,16 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         ended,
         restored_peers,
     ))
+}
+
+/// Examines the data of etcd 3.5 or older on a blocking thread.
+async fn check_legacy_data(config: &replica::Config) -> Result<Option<replica::LegacyData>, StartError> {
+    if !matches!(config.start, replica::Start::Resume) {
+        return Ok(None);
+    }
+    let config = config.clone();
+    let checked = tokio::task::spawn_blocking(move || replica::check_legacy_data(&RealDisk, &config));
+    Ok(checked.await.map_err(io::Error::other)??)
 }
 
 /// Opens the data directory on a blocking thread, and defragments the database if that is due.

@@ -52,7 +52,7 @@ pub enum EntryError {
     #[error("the last applied entry is {applied}: the entries in between are missing")]
     Gap { applied: u64 },
     /// A request to the v2 store that does not concern membership.
-    #[error("a v2 request ({method} {path}): migrate the data out of the v2 store with etcd 3.5 first")]
+    #[error("a v2 request ({method} {path}): {}", crate::v2::REMEDY)]
     V2 { method: String, path: String },
     /// Logs written before etcd 3.5 contain passwords in clear text.
     #[error("a password in clear text, written by etcd before 3.5: let etcd 3.5 take a snapshot of this member first")]

@@ -7,6 +7,7 @@
 //! - The state machine has no access to time, connections or randomness; it requests outside work with
 //!   [`Action`](crate::Action)s.
 
+mod preview;
 mod stored;
 
 use std::path::{Path, PathBuf};
@@ -34,6 +35,7 @@ use crate::quota::Quota;
 use crate::schema::{self, Bucket};
 use crate::version::Version;
 
+pub use preview::Preview;
 use stored::Tables;
 
 /// Settings of a state machine.
@@ -51,6 +53,8 @@ pub struct Config {
     pub token_ttl: Duration,
     /// This server's version, in etcd's numbering. Data of a newer version is rejected.
     pub server_version: Version,
+    /// Skip writes to the v2 store of etcd 3.5 or older, instead of stopping at them.
+    pub drops_v2_keys: bool,
     pub backend: Options,
     /// Watch events are charged to it.
     pub account: Arc<Account>,
@@ -71,6 +75,7 @@ impl Default for Config {
             learners_max: 1,
             token_ttl: crate::auth::TOKEN_TTL,
             server_version: Version::SERVER,
+            drops_v2_keys: false,
             backend: Options::default(),
             account: Arc::default(),
             step_work: crate::txn::STEP_WORK,

@@ -1,8 +1,11 @@
-//! The membership in the format of etcd's v2 store, as stored in `.snap` files.
+//! etcd's v2 store. This file writes the membership in its format, as stored in `.snap` files.
 //!
 //! Invariant: the output equals that of etcd 3.7.3 (etcd server/etcdserver/cluster_util.go,
 //! GetMembershipInfoInV2Format), with members sorted by id. Quorate never reads it, but etcd up to 3.6 does when it
 //! takes over a data directory.
+
+mod keys;
+pub(crate) mod request;
 
 use std::collections::BTreeMap;
 
@@ -10,11 +13,24 @@ use serde::Serialize;
 
 use crate::membership::{Membership, to_go_json};
 
+pub use keys::{REMEDY, V2Keys, V2Store};
+use request::V2Request;
+
 /// The capacity of the event history; etcd 3.6 uses it as the modulus when it appends events.
 const HISTORY: usize = 1000;
 
 /// Go's zero time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
+
+/// Whether the data of a normal entry is a v2 request.
+pub fn is_request(data: &[u8]) -> bool {
+    V2Request::read(data).is_some()
+}
+
+/// Whether the data is a v2 request that has no effect without v2 keys: a read, a deletion or the expiry of keys.
+pub fn is_skipped(data: &[u8]) -> bool {
+    V2Request::read(data).is_some_and(|request| request.needs_no_store())
+}
 
 /// Encodes the members, the removed ids and the cluster version.
 pub fn membership_json(cluster: &Membership) -> String {

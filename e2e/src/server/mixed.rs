@@ -1,5 +1,8 @@
 //! Clusters with members of real etcd and ours: the peer protocol in both directions, with leaders killed.
 
+pub mod older;
+mod switch;
+
 use crate::harness::load::{Load, Target};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;

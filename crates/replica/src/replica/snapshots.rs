@@ -310,12 +310,21 @@ impl<D: Disk> Replica<D> {
         let index = message.snapshot.as_ref().map_or(0, index_of);
         if index <= self.raft.committed() {
             self.disk.remove(path).map_err(Fatal::io("removing", path))?;
+        } else if let Some(keys) = self.refused_v2_keys(&message) {
+            self.disk.remove(path).map_err(Fatal::io("removing", path))?;
+            return Err(Fatal::V2Keys(keys));
         } else {
             let name = self.snapshotter.database_path(index);
             // The log writer syncs this directory when it saves the `.snap` file, before it records the snapshot.
             self.disk.rename(path, &name).map_err(Fatal::io("renaming", path))?;
         }
         self.step_raft(message)
+    }
+
+    /// As a leader, this member would later replace the v2 store of its followers with one that lacks these keys.
+    fn refused_v2_keys(&self, message: &Message) -> Option<v2::V2Keys> {
+        let snapshot = message.snapshot.as_ref().filter(|_| !self.config.state.drops_v2_keys)?;
+        v2::V2Store::from_snapshot(&snapshot.data).keys()
     }
 
     /// Starts loading the database of a received snapshot, which is recorded in the log by now.

@@ -17,7 +17,6 @@ const COMMAND_LINE_ONLY: &[&str] = &[
     "raft-write-timeout",
     "socket-reuse-port",
     "socket-reuse-address",
-    "v2-deprecation",
 ];
 
 pub(super) fn read(path: &str) -> Result<Config, String> {
@@ -41,6 +40,8 @@ pub(super) fn parse(text: &str) -> Result<Config, String> {
             "peer-transport-security" => parse_tls_section(&key, value, &mut config.peer_tls)?,
             "socket-options" => parse_socket_options(&key, value, &mut config)?,
             "discovery-config" => parse_discovery(&key, value, &mut config)?,
+            // As in etcd, the value is not validated in a file.
+            "v2-deprecation" => config.drops_v2_keys = value.text().is_some_and(|stage| flag::drops_v2_keys(&stage)),
             // The flags have no effect in a file, except for these two.
             "discovery-srv" | "discovery-srv-name" => set(&mut config, &key, value)?,
             _ if key.starts_with("discovery-") || COMMAND_LINE_ONLY.contains(&key.as_str()) || is_tls_flag(&key) => {}

@@ -234,14 +234,20 @@ pub(super) const DEPRECATED: &[(&str, &str)] = &[
     ),
     (
         "v2-deprecation",
-        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
-         user input.",
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. It only decides whether v2 keys are \
+         refused or dropped.",
     ),
 ];
 
 const V2_STAGES: &[&str] = &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 
-fn v2_stages(_: &mut Config, value: &str) -> SetResult {
+/// Whether a value of `--v2-deprecation` gives up the v2 keys.
+pub(super) fn drops_v2_keys(stage: &str) -> bool {
+    matches!(stage, "write-only-drop-data" | "write-only-skip-check")
+}
+
+fn v2_stages(config: &mut Config, value: &str) -> SetResult {
+    config.drops_v2_keys = value.split(',').any(drops_v2_keys);
     match value.split(',').find(|stage| !V2_STAGES.contains(stage)) {
         Some(stage) => Err(format!(
             "invalid value {stage:?} (must be one of: {})",
@@ -376,7 +382,10 @@ pub(super) static FLAGS: &[Flag] = flags! {
         "History to keep: a duration (hours if it has no unit) or a number of revisions. 0 disables auto-compaction."
         => |c, v| text(&mut c.auto_compaction_retention, v);
     "max-learners" Number "Maximum number of learners in the cluster." => |c, v| number(&mut c.max_learners, v);
-    "v2-deprecation" Text "No effect: the v2 API is not supported." => v2_stages;
+    "v2-deprecation" Text
+        "'write-only-drop-data' and 'write-only-skip-check' drop the v2 keys of etcd 3.5 or older instead of refusing \
+         them. The v2 API is not supported."
+        => v2_stages;
 
     "cert-file" Text "TLS certificate for clients." => |c, v| text(&mut c.client_tls.cert_file, v);
     "key-file" Text "TLS key for clients." => |c, v| text(&mut c.client_tls.key_file, v);

@@ -1,5 +1,6 @@
 //! The accept loop, and HTTP on the accepted connections.
 
+use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::error::Error as StdError;
 use std::future::Future;
@@ -136,7 +137,7 @@ pub async fn serve<F, S, B>(
 
 /// Serves peers until stopped. They use HTTP/1.1 only, with endless chunked responses.
 pub async fn serve_http1<F, S, B>(
-    listener: Listener,
+    listener: impl Borrow<Listener>,
     tls: Option<Arc<Tls>>,
     traffic: Arc<Traffic>,
     stop: Stop,
@@ -217,7 +218,7 @@ async fn sleep(duration: Option<Duration>) {
 }
 
 async fn accept_loop<F, C>(
-    listener: Listener,
+    listener: impl Borrow<Listener>,
     tls: Option<Arc<Tls>>,
     options: HttpOptions,
     traffic: Arc<Traffic>,
@@ -227,7 +228,7 @@ async fn accept_loop<F, C>(
     F: Fn(ClientStream, Connection, Stop) -> C + Send + Sync + 'static,
     C: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let accepts = listener.accepts;
+    let accepts = listener.borrow().accepts;
     // Without a server certificate, the TLS settings are only for connections to other members.
     let tls = tls.filter(|tls| accepts != Accepts::Plaintext && tls.can_serve());
     let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
@@ -249,12 +250,12 @@ async fn accept_loop<F, C>(
         }
         let accepted = tokio::select! {
             () = stopped(&mut stop) => break,
-            accepted = connection::accept(&listener) => accepted,
+            accepted = connection::accept(listener.borrow()) => accepted,
         };
         let (stream, remote) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::warn!(%error, address = %listener.address(), "failed to accept a connection");
+                tracing::warn!(%error, address = %listener.borrow().address(), "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
                 continue;
             }

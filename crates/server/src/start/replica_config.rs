@@ -29,6 +29,7 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
         state.token_ttl = Duration::from_secs(config.auth_token_ttl);
     }
     state.backend.file.on_damage = config.on_damage;
+    state.drops_v2_keys = config.drops_v2_keys;
     state.quota = Quota::from_config(config.quota_backend_bytes);
     state.learners_max = usize::try_from(config.max_learners).unwrap_or(0);
     if let Some(limit) = positive(config.backend_batch_limit) {

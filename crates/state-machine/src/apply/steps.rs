@@ -10,12 +10,13 @@ use proto::etcdserverpb::AlarmType;
 use proto::raftpb::Entry;
 
 use super::keys::KeyChange;
-use super::{Action, ApplyError, ApplyOutcome, DecodedRequest, Response, auth};
+use super::{Action, ApplyError, ApplyOutcome, DecodedRequest, EntryError, Response, auth};
 use crate::auth::AuthInfo;
 use crate::error::Error;
 use crate::lease::Uptime;
 use crate::machine::StateMachine;
 use crate::txn::{Budget, Prefetch};
+use crate::v2;
 
 /// The result of [`StateMachine::apply_step`].
 #[derive(Debug)]
@@ -134,7 +135,12 @@ impl<D: Disk> StateMachine<D> {
             return Ok(applying);
         }
 
-        let decoded = DecodedRequest::read(&entry.data).map_err(|reason| self.entry_error(entry, reason))?;
+        let decoded = match DecodedRequest::read(&entry.data) {
+            Err(EntryError::V2 { .. }) if self.config.drops_v2_keys || v2::is_skipped(&entry.data) => {
+                return Ok(applying);
+            }
+            decoded => decoded.map_err(|reason| self.entry_error(entry, reason))?,
+        };
         let outcome = &mut applying.outcome;
         (outcome.id, outcome.kind) = (decoded.id, decoded.request.kind());
         let request = decoded.request;

@@ -1,34 +1,10 @@
 //! Requests to etcd's v2 store, found in logs up to 3.6: members publish their attributes and the leader sets the
 //! cluster version with them. As in etcd 3.6 (its etcdserver/apply_v2.go), no other v2 requests are supported.
-//!
-//! Invariant: the message is declared here, because 3.7 removed it from the protocol (`InternalRaftRequest.v2`, field
-//! 2).
-
-use prost::Message;
 
 use super::EntryError;
 use super::request::Request;
+use crate::v2::request::V2Request;
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest};
-
-/// The relevant fields of the removed message.
-#[derive(Clone, PartialEq, Message)]
-struct V2Request {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(string, tag = "2")]
-    method: String,
-    #[prost(string, tag = "3")]
-    path: String,
-    #[prost(string, tag = "4")]
-    value: String,
-}
-
-/// `InternalRaftRequest`, reduced to the v2 request in field 2.
-#[derive(Clone, PartialEq, Message)]
-struct Envelope {
-    #[prost(message, optional, tag = "2")]
-    v2: Option<V2Request>,
-}
 
 #[derive(serde::Deserialize)]
 struct StoredAttributes {
@@ -40,18 +16,12 @@ struct StoredAttributes {
 
 /// Decodes the v2 request in field 2 of an `InternalRaftRequest`; returns `None` if there is none.
 pub(super) fn embedded(data: &[u8]) -> Option<Result<Request, EntryError>> {
-    let request = Envelope::decode(data).ok()?.v2?;
-    Some(translate(request))
+    V2Request::embedded(data).map(translate)
 }
 
 /// Decodes an entry that is a bare v2 request, as proposed up to etcd 3.5, into its id and request.
 pub(super) fn bare(data: &[u8]) -> Option<(u64, Result<Request, EntryError>)> {
-    let request = V2Request::decode(data).ok()?;
-    let plausible = matches!(
-        request.method.as_str(),
-        "PUT" | "POST" | "DELETE" | "QGET" | "GET" | "SYNC"
-    );
-    plausible.then(|| (request.id, translate(request)))
+    V2Request::bare(data).map(|request| (request.id, translate(request)))
 }
 
 fn translate(request: V2Request) -> Result<Request, EntryError> {
@@ -65,7 +35,7 @@ fn translate(request: V2Request) -> Result<Request, EntryError> {
 
     if request.path == "/0/version" {
         return Ok(Request::ClusterVersionSet(ClusterVersionSetRequest {
-            ver: request.value,
+            ver: String::from_utf8_lossy(&request.value).into_owned(),
         }));
     }
 
@@ -76,7 +46,7 @@ fn translate(request: V2Request) -> Result<Request, EntryError> {
     let member_id = id
         .and_then(|hex| u64::from_str_radix(hex, 16).ok())
         .ok_or_else(refuse)?;
-    let stored: StoredAttributes = serde_json::from_str(&request.value).map_err(|_| refuse())?;
+    let stored: StoredAttributes = serde_json::from_slice(&request.value).map_err(|_| refuse())?;
     let attributes = Attributes {
         name: stored.name,
         client_urls: stored.client_urls.unwrap_or_default(),
@@ -89,7 +59,10 @@ fn translate(request: V2Request) -> Result<Request, EntryError> {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+
     use super::*;
+    use crate::v2::request::Envelope;
 
     fn v2(method: &str, path: &str, value: &str) -> V2Request {
         V2Request {
@@ -97,6 +70,7 @@ mod tests {
             method: method.into(),
             path: path.into(),
             value: value.into(),
+            ..V2Request::default()
         }
     }
 
