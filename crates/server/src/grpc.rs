@@ -150,6 +150,7 @@ impl Grpc {
         B: http_body::Body + Send + 'static,
         B::Error: Into<tonic::codegen::StdError> + Send + 'static,
     {
+        self.api.connection.record_call();
         // As in Go, responses are compressed for clients that compress their requests.
         let compresses = request
             .headers()

@@ -6,6 +6,7 @@
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use replica::{Damage, Part};
@@ -18,8 +19,7 @@ use crate::start;
 /// Runs a member until it is stopped. `arguments` are etcd's flags, without the program's name.
 pub fn run(arguments: &[String]) -> ExitCode {
     restart_with_few_malloc_arenas();
-    let environment: Vec<(String, String)> = std::env::vars().collect();
-    let code = match config::load(arguments, &environment) {
+    let code = match environment().and_then(|environment| config::load(arguments, &environment)) {
         Ok(Invocation::Help) => {
             eprintln!("{}", config::USAGE);
             print(&config::help());
@@ -44,6 +44,38 @@ pub fn run(arguments: &[String]) -> ExitCode {
     code
 }
 
+/// The environment. Only etcd's variables must be UTF-8: a changed path would select another directory.
+fn environment() -> Result<Vec<(String, String)>, config::Error> {
+    let mut variables = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy().into_owned();
+        match value.into_string() {
+            Ok(value) => variables.push((name, value)),
+            Err(_) if name.starts_with("ETCD_") => {
+                return Err(config::Error::Invalid(format!("the value of {name} must be UTF-8")));
+            }
+            Err(_) => {}
+        }
+    }
+    Ok(variables)
+}
+
+/// The path by which this program was started, which may be a link. The kernel names the process after it.
+fn invoked_path() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let candidates = if name.as_os_str().as_encoded_bytes().contains(&b'/') {
+        vec![name]
+    } else {
+        let directories = std::env::var_os("PATH").unwrap_or_default();
+        let directories = std::env::split_paths(&directories);
+        directories.map(|directory| directory.join(&name)).collect()
+    };
+    let leads_here = |path: &PathBuf| path.canonicalize().is_ok_and(|path| path == program);
+    let invoked = candidates.into_iter().find(leads_here);
+    invoked.or(Some(program))
+}
+
 /// Executes this program again with one glibc malloc arena for every two connection threads, unless the user has
 /// configured the allocator.
 ///
@@ -58,7 +90,7 @@ fn restart_with_few_malloc_arenas() {
     if !cfg!(target_env = "gnu") || is_set(VARIABLE) || is_set("GLIBC_TUNABLES") {
         return;
     }
-    let Ok(program) = std::env::current_exe() else { return };
+    let Some(program) = invoked_path() else { return };
     let mut arguments = std::env::args_os();
     let mut command = std::process::Command::new(program);
     if let Some(name) = arguments.next() {
@@ -121,6 +153,15 @@ async fn run_until_stopped(config: Config) -> ExitCode {
         tracing::error!(fatal = true, "cannot listen for signals");
         return ExitCode::FAILURE;
     };
+
+    // Go ignores these signals, and tools for log rotation send them. A handler stays installed without its stream.
+    for kind in [
+        SignalKind::user_defined1(),
+        SignalKind::user_defined2(),
+        SignalKind::alarm(),
+    ] {
+        signal(kind).ok();
+    }
 
     let (name, data_dir) = (config.name.clone(), config.data_dir.display().to_string());
     let salvage = salvage_command(&config);

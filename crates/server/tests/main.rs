@@ -13,6 +13,7 @@ mod damage;
 mod damage_campaign;
 mod differential;
 mod documented;
+mod drop_in;
 mod etcdctl;
 mod failover;
 mod flags;

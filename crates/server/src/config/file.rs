@@ -40,6 +40,8 @@ pub(super) fn parse(text: &str) -> Result<Config, String> {
             "peer-transport-security" => parse_tls_section(&key, value, &mut config.peer_tls)?,
             "socket-options" => parse_socket_options(&key, value, &mut config)?,
             "discovery-config" => parse_discovery(&key, value, &mut config)?,
+            // etcd 3.6 spells this key differently from its flag.
+            "experimental-snapshot-catch-up-entries" => set(&mut config, "snapshot-catchup-entries", value)?,
             // As in etcd, the value is not validated in a file.
             "v2-deprecation" => config.drops_v2_keys = value.text().is_some_and(|stage| flag::drops_v2_keys(&stage)),
             // The flags have no effect in a file, except for these two.
@@ -76,7 +78,9 @@ fn describe(text: &str, error: &serde_yaml::Error) -> String {
 
 /// Sets a flag, if there is one with this name.
 fn set(config: &mut Config, key: &str, value: &Value) -> Result<(), String> {
-    let Some(flag) = flag::find(key).filter(|flag| !flag.help.is_empty()) else {
+    // Of the flags that `--help` omits, only the names of etcd 3.6 have an effect.
+    let has_effect = |flag: &&flag::Flag| !flag.help.is_empty() || key.starts_with("experimental-");
+    let Some(flag) = flag::find(key).filter(has_effect) else {
         return Ok(());
     };
     if *value == Value::Null {

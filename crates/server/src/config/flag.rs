@@ -257,6 +257,15 @@ fn v2_stages(config: &mut Config, value: &str) -> SetResult {
     }
 }
 
+/// Accepts the other spellings of zap, etcd's logger.
+fn log_level(config: &mut Config, value: &str) -> SetResult {
+    match value.to_lowercase().as_str() {
+        "warning" => text(&mut config.log_level, "warn"),
+        "" => text(&mut config.log_level, "info"),
+        level => text(&mut config.log_level, level),
+    }
+}
+
 macro_rules! flags {
     ($($name:literal $kind:ident $help:literal => $set:expr;)*) => {
         &[$(Flag { name: $name, kind: Kind::$kind, help: $help, set: $set },)*]
@@ -433,7 +442,7 @@ pub(super) static FLAGS: &[Flag] = flags! {
         => |c, v| boolean(&mut c.enable_pprof, v);
     "logger" Text "Only 'zap' is supported." => |c, v| text(&mut c.logger, v);
     "log-outputs" List "default, stderr, stdout or file paths." => |c, v| list(&mut c.log_outputs, v);
-    "log-level" Text "debug, info, warn, error, panic or fatal." => |c, v| text(&mut c.log_level, &v.to_lowercase());
+    "log-level" Text "debug, info, warn, error, panic or fatal." => log_level;
     "log-format" Text "json or console." => |c, v| text(&mut c.log_format, v);
     "enable-log-rotation" Bool "Rotate the log file in log-outputs." => |c, v| boolean(&mut c.enable_log_rotation, v);
     "log-rotation-config-json" Text "Log rotation as JSON: maxsize (MB), maxage (days), maxbackups, localtime."

@@ -263,6 +263,24 @@ fn configuration_file_replaces_flags_and_environment() {
 }
 
 #[test]
+fn configuration_file_has_the_keys_of_older_versions() {
+    let config = file::parse(
+        "experimental-initial-corrupt-check: true\nexperimental-watch-progress-notify-interval: 5000000000\n\
+         experimental-snapshot-catch-up-entries: 7\nlog-level: WARNING\nv2-deprecation: write-only-drop-data\n",
+    )
+    .unwrap();
+    assert!(config.features.initial_corrupt_check && config.drops_v2_keys);
+    assert_eq!(
+        config.watch_progress_notify_interval.positive(),
+        Some(Duration::from_secs(5))
+    );
+    assert_eq!(
+        (config.snapshot_catchup_entries, config.log_level.as_str()),
+        (7, "warn")
+    );
+}
+
+#[test]
 fn configuration_file_follows_the_rules_of_etcd() {
     let config = file::parse(
         "NAME: a\nname: b\npre-vote: off\nheartbeat-interval: 0144\nelection-timeout: 1e3\nsocket-options: {reuse-port: yes}\n\

@@ -312,6 +312,7 @@ impl Calls for DirectCalls {
             return false;
         }
 
+        self.api.connection.record_call();
         let metadata = Metadata::from(head);
         if method == Method::LeaseKeepAlive {
             self.api.queue.never_pause();

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
@@ -34,6 +35,14 @@ pub struct Connection {
     /// The common name of the verified client certificate, which may be empty; `None` without a certificate.
     pub common_name: Option<String>,
     pub turn: Arc<Turn>,
+    /// Set by the first gRPC call, also through the gateway. Other connections do not count as client traffic.
+    pub has_calls: Arc<AtomicBool>,
+}
+
+impl Connection {
+    pub fn record_call(&self) {
+        self.has_calls.store(true, Ordering::Relaxed);
+    }
 }
 
 /// Sets the options that Go sets on every connection: TCP_NODELAY, and keepalive to detect a peer that is gone.

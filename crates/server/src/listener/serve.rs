@@ -270,7 +270,8 @@ async fn accept_loop<F, C>(
             let Some((stream, connection)) = connection::handshake(socket, tls.as_deref(), accepts).await else {
                 return;
             };
-            if let Err(error) = serve_connection(ClientStream::new(stream, traffic), connection, stop).await {
+            let stream = ClientStream::new(stream, traffic, connection.has_calls.clone());
+            if let Err(error) = serve_connection(stream, connection, stop).await {
                 tracing::debug!(%error, ?remote, "connection ended with an error");
             }
         });

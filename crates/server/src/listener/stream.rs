@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
@@ -16,20 +16,25 @@ use crate::metrics::Traffic;
 
 pub(super) type MaybeTlsStream = Either<ClientSocket, Box<TlsStream<ClientSocket>>>;
 
-/// A client's stream. Counts bytes, and knows the version of HTTP.
+/// A client's stream. Counts bytes once it has carried a gRPC call, and knows the version of HTTP.
 #[derive(Debug)]
 pub(super) struct ClientStream {
     stream: MaybeTlsStream,
     traffic: Arc<Traffic>,
+    has_calls: Arc<AtomicBool>,
+    /// Received bytes that are not counted yet. They include the first call.
+    uncounted: u64,
     /// Bytes that were read to recognise the version.
     first: BytesMut,
 }
 
 impl ClientStream {
-    pub fn new(stream: MaybeTlsStream, traffic: Arc<Traffic>) -> ClientStream {
+    pub fn new(stream: MaybeTlsStream, traffic: Arc<Traffic>, has_calls: Arc<AtomicBool>) -> ClientStream {
         ClientStream {
             stream,
             traffic,
+            has_calls,
+            uncounted: 0,
             first: BytesMut::new(),
         }
     }
@@ -77,8 +82,8 @@ impl AsyncRead for ClientStream {
             this.first.advance(len);
             Poll::Ready(Ok(()))
         };
-        let received = buf.filled().len() - before;
-        this.traffic.received.fetch_add(received as u64, Ordering::Relaxed);
+        this.uncounted += (buf.filled().len() - before) as u64;
+        this.count_received();
         result
     }
 }
@@ -110,8 +115,18 @@ impl AsyncWrite for ClientStream {
 }
 
 impl ClientStream {
-    fn count_sent(&self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        if let Poll::Ready(Ok(len)) = &result {
+    fn count_received(&mut self) {
+        if self.uncounted > 0 && self.has_calls.load(Ordering::Relaxed) {
+            let bytes = std::mem::take(&mut self.uncounted);
+            self.traffic.received.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    fn count_sent(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        self.count_received();
+        if let Poll::Ready(Ok(len)) = &result
+            && self.has_calls.load(Ordering::Relaxed)
+        {
             self.traffic.sent.fetch_add(*len as u64, Ordering::Relaxed);
         }
         result
@@ -129,6 +144,7 @@ mod tests {
         let (client, server) = tokio::net::UnixStream::pair().expect("a pair of sockets");
         let mut server = ClientStream::new(
             Either::Left(ClientSocket::new(Either::Right(server), None, Arc::default())),
+            Arc::default(),
             Arc::default(),
         );
         let write = async move {

@@ -3,9 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use http_body_util::Full;
 use hyper::service::service_fn;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tonic::body::Body;
 
 use super::limits;
 use super::opening::Opening;
@@ -127,6 +131,14 @@ async fn published(handle: &Handle) {
     }
 }
 
+/// A gRPC error has the status 200, which a health check at the wrong port would take for success.
+fn only_grpc() -> Response<Body> {
+    let text = "this port serves only gRPC: use --listen-client-http-urls for HTTP\n";
+    let mut response = Response::new(Body::new(Full::new(Bytes::from_static(text.as_bytes()))));
+    *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+    response
+}
+
 async fn serve_client_url(
     listener: Listener,
     protocols: ClientProtocols,
@@ -155,7 +167,8 @@ async fn serve_client_url(
                     debug_authority(&request);
                 }
                 Ok(match grpc {
-                    Some(grpc) if is_grpc(&request) || protocols == ClientProtocols::Grpc => grpc.call(request).await,
+                    Some(grpc) if is_grpc(&request) => grpc.call(request).await,
+                    Some(_) if protocols == ClientProtocols::Grpc => only_grpc(),
                     _ => handle_request(&member, gateway.as_deref(), &connection, request).await,
                 })
             }
