@@ -70,6 +70,5 @@ install -d -m 0755 "$context/etcd"/var/{etcd,lib/etcd}
 install -d -m 1777 "$context/etcd/tmp"
 echo 'root:x:0:0:root:/:/nonexistent' >> "$context/etcd/etc/passwd"
 echo 'root:x:0:' >> "$context/etcd/etc/group"
-# The process is named after the file, and scripts look for it with `pgrep etcd`.
-mv "$context"/etcd/usr/local/bin/{quorate-server,etcd}
-for name in quorate-server etcdctl etcdutl; do ln -sf etcd "$context/etcd/usr/local/bin/$name"; done
+# Hard links, because scripts take one program out of the image with `docker cp`, which does not follow a symbolic link.
+for name in etcd etcdctl etcdutl; do ln -f "$context"/etcd/usr/local/bin/{quorate-server,$name}; done
