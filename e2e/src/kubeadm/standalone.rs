@@ -1,7 +1,7 @@
-//! The guide's Compose file and systemd unit, on the first machine before kubeadm uses it.
+//! The guide's Compose file and systemd override, on the first machine before kubeadm uses it.
 //!
-//! The machines have neither Docker nor systemd. containerd runs the file's image, command and volume, and the unit's command line runs as
-//! its user, with a socket for its notification.
+//! The machines have neither Docker nor systemd. containerd runs the file's image, command and volume, and the override's command line runs as
+//! the user `etcd`, with a socket for its notification.
 
 use super::plane::{Image, Plane, TIMEOUT};
 use crate::harness::process::Programs;
@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use tokio::net::UnixDatagram;
 
 const ENDPOINT: &str = "export ETCDCTL_ENDPOINTS=http://127.0.0.1:2379";
-const STOP: &str = "pid=$(pgrep -x 'etcd|quorate-server'); kill $pid; while [ -d /proc/$pid ]; do sleep 0.1; done";
+const STOP: &str = "pid=$(pgrep -x etcd); kill $pid; while [ -d /proc/$pid ]; do sleep 0.1; done";
 
 /// Starts upstream's server, ours, and upstream's again on the same data. Each must have the keys of those before it.
 async fn there_and_back(plane: &Plane, start: impl AsyncFn(&Image) -> anyhow::Result<()>) -> anyhow::Result<String> {
@@ -61,21 +61,20 @@ pub async fn compose(plane: &Plane) -> anyhow::Result<String> {
 }
 
 pub async fn systemd(plane: &Plane, programs: &Programs) -> anyhow::Result<String> {
-    let [unit] = plane.guide.blocks("systemd")?;
+    let [install, unit] = plane.guide.blocks("systemd")?;
     let unit = unit.replace("\\\n", " ");
-    let setting = |name: &str| {
-        let value = unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-        value.with_context(|| format!("the unit has no {name}"))
-    };
-    let (user, data) = (setting("User")?, format!("/var/lib/{}", setting("StateDirectory")?));
-    let (ours, flags) = setting("ExecStart")?
-        .split_once(' ')
-        .context("ExecStart has no flags")?;
+    let command = unit.lines().rev().find_map(|line| line.strip_prefix("ExecStart="));
+    let (ours, flags) = command
+        .and_then(|command| command.split_once(' '))
+        .context("the override has no ExecStart with flags")?;
+    // As in Debian's unit.
+    let (user, data) = ("etcd", "/var/lib/etcd");
     let upstream = "/usr/local/bin/etcd";
     let prepare = format!(
         "id {user} || useradd --system {user}
          install -d -o {user} {data}
-         install '{}' {ours}
+         install '{}' quorate-server
+         {install}
          install '{}' {upstream}",
         programs.server.canonicalize()?.display(),
         plane.machines.k8s.program("etcd-3.6")?.display()
@@ -105,7 +104,7 @@ pub async fn systemd(plane: &Plane, programs: &Programs) -> anyhow::Result<Strin
     let result = there_and_back(plane, start).await?;
     plane
         .machines
-        .shell(1, &format!("rm -r {data} {ours} {upstream}"))
+        .shell(1, &format!("rm -r {data} {ours} {upstream} quorate-server"))
         .await?;
     Ok(format!("{result}, and report that they are ready"))
 }
