@@ -10,6 +10,7 @@
 pub mod access;
 pub mod backups;
 pub mod certificates;
+mod client_http;
 pub mod client_secret;
 mod commits;
 mod comparison;
@@ -29,6 +30,7 @@ mod reported_quota;
 pub mod running_settings;
 pub mod runtime;
 pub mod steps;
+mod v2_keys;
 pub mod volume;
 
 use crate::api::events::EventReason;

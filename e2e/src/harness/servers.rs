@@ -50,6 +50,22 @@ impl Member {
         Ok(text)
     }
 
+    /// Sends a request to its client port, without TLS. Returns a successful response with its HTTP header.
+    pub async fn http(&self, method: &str, path: &str, form: &str) -> anyhow::Result<String> {
+        let request = format!(
+            "{method} {path} HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+             Content-Length: {}\r\n\r\n{form}",
+            form.len()
+        );
+        let mut stream = TcpStream::connect(self.client_address()).await?;
+        stream.write_all(request.as_bytes()).await?;
+        let mut response = String::new();
+        tokio::time::timeout(Duration::from_secs(60), stream.read_to_string(&mut response)).await??;
+        let status = response.split(' ').nth(1).unwrap_or_default();
+        anyhow::ensure!(status.starts_with('2'), "{method} {path}: {response}");
+        Ok(response)
+    }
+
     /// The log of all its starts. It is empty while the member is stopped.
     pub fn log(&self) -> String {
         self.process.as_ref().map(BackgroundProcess::log).unwrap_or_default()

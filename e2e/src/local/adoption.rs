@@ -56,6 +56,10 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
         older_versions::adopt(programs).await,
     );
     report.check(
+        "v2 keys block an adoption until they are deleted",
+        older_versions::v2_keys(programs).await,
+    );
+    report.check(
         "the quota of an external etcd 3.5 is read",
         older_versions::quota(programs).await,
     );

@@ -12,6 +12,7 @@ use crate::etcd_client::{self, Access, Connections, Listed, ServerError, Status,
 use crate::operator::reconciler::etcd;
 use crate::operator::reconciler::reported_quota::ReportedQuotas;
 use crate::operator::reconciler::runtime::MemberVolume;
+use crate::operator::reconciler::v2_keys;
 use crate::operator::reconciler::volume::{OriginRecord, VolumeState};
 use crate::planner::state::{Data, Health, HealthStatus, Member, Origin, PeerProblem, Process, Tokens};
 use crate::planner::{ClusterId, MemberId, Timestamp};
@@ -37,8 +38,8 @@ pub struct ExternalCluster<'a> {
     pub own_endpoints: Vec<String>,
     /// Checks whether the external members accept the operator's as peers, or why that is not possible.
     pub peer: Option<Result<PeerProbe, PeerProblem>>,
-    /// Whether to log in to find out which type of token they issue.
-    pub checks_tokens: bool,
+    /// Whether to find out which type of token they issue, and whether they have v2 keys.
+    pub checks_adoption: bool,
 }
 
 /// The certificate that the operator's members present to their peers.
@@ -142,8 +143,15 @@ impl ExternalMembers {
         }
 
         // A login at one healthy member shows which type of token the cluster issues.
-        if let Some(member) = members.iter_mut().find(|m| source.checks_tokens && m.healthy()) {
+        if let Some(member) = members.iter_mut().find(|m| source.checks_adoption && m.healthy()) {
             member.tokens = tokens(connections, member).await;
+        }
+        // All members have the same v2 keys, but some may not serve them.
+        for member in members
+            .iter_mut()
+            .filter(|m| source.checks_adoption && m.may_have_v2_keys())
+        {
+            member.v2_keys = v2_keys::read(connections, member).await;
         }
         self.quotas.complete(connections, &mut members, at).await;
 

@@ -2,22 +2,17 @@
 //!
 //! Invariant: a quota that cannot be read stays unknown. The last value is not used in its place.
 
-use crate::etcd_client::api::{Dialer, Stream};
-use crate::etcd_client::{Access, Connections, tls};
+use crate::etcd_client::api::Dialer;
+use crate::etcd_client::{Access, Connections};
+use crate::operator::reconciler::client_http;
 use crate::planner::state::Member;
 use crate::planner::{MemberId, Timestamp};
-use crate::system::{clock, http_client};
-use bytes::Bytes;
-use rustls::pki_types::ServerName;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 const METRIC: &str = "etcd_server_quota_backend_bytes ";
 /// A quota changes only with a restart, so it is read again after this long, or when the member has been away.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
-const TIMEOUT: Duration = Duration::from_secs(3);
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// The quotas that were read, and when.
 #[derive(Debug, Default)]
@@ -36,8 +31,7 @@ impl ReportedQuotas {
                 Some(entry) if at.since(entry.1) < READ_INTERVAL => *entry,
                 _ => {
                     let access = connections.access_at(url);
-                    let read = clock::timeout(TIMEOUT, read(connections.dialer(), url, access.as_ref()));
-                    (read.await.ok().flatten(), at)
+                    (read(connections.dialer(), url, access.as_ref()).await, at)
                 }
             };
             report.quota_bytes = entry.0.unwrap_or(0);
@@ -47,22 +41,8 @@ impl ReportedQuotas {
 }
 
 async fn read(dialer: &dyn Dialer, url: &str, access: Option<&Access>) -> Option<u64> {
-    let uri: http::Uri = url.parse().ok()?;
-    let host = uri.host()?;
-    let is_tls = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-    let mut stream: Box<dyn Stream> = dialer.open(host, i32::from(port)).await.ok()?;
-    if is_tls {
-        let config = tls::client_config(&access?.ca_bundle, Some(&access?.identity)).ok()?;
-        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).ok()?;
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-        stream = Box::new(connector.connect(name, stream).await.ok()?);
-    }
-    let request = http::Request::get("/metrics").header("host", format!("{host}:{port}"));
-    let response = http_client::send(stream, request.body(Bytes::new()).ok()?, RESPONSE_BYTES_MAX)
-        .await
-        .ok()?;
-    let metrics = String::from_utf8_lossy(response.body());
+    let body = client_http::get(dialer, url, access, "/metrics").await?;
+    let metrics = String::from_utf8_lossy(&body);
     let bytes: f64 = metrics
         .lines()
         .find_map(|line| line.strip_prefix(METRIC))?

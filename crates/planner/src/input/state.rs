@@ -201,6 +201,9 @@ pub struct Member {
     /// What a login at this external member returns. Determined for one of them, and only before the first member
     /// joins.
     pub tokens: Option<Tokens>,
+    /// Some v2 keys of this external member; `None` if it does not list them. Determined only before the first member
+    /// joins.
+    pub v2_keys: Option<Vec<String>>,
 }
 
 /// What a running member, or the network in front of it, does not accept.
@@ -576,6 +579,13 @@ impl ClusterState {
 }
 
 impl Member {
+    /// Whether it runs etcd 3.5, the last version with the v2 API.
+    pub fn may_have_v2_keys(&self) -> bool {
+        self.report
+            .as_ref()
+            .is_some_and(|report| report.version.starts_with("3.5."))
+    }
+
     /// A member with a new, empty volume and no process.
     pub fn new(name: &str, peer_url: &str, volume_uid: &str, origin: Origin, now: Timestamp) -> Member {
         Member {
@@ -627,6 +637,7 @@ impl Member {
             external_url: None,
             peer_problem: None,
             tokens: None,
+            v2_keys: None,
         }
     }
 

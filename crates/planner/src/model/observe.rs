@@ -118,6 +118,7 @@ impl World {
             external_url: None,
             peer_problem: None,
             tokens: None,
+            v2_keys: None,
             opening_progress: m.opens_until.map(|end| end.min(self.now)),
             access_denied: self
                 .rejected

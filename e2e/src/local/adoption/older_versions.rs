@@ -25,6 +25,24 @@ pub async fn adopt(programs: &Programs) -> anyhow::Result<String> {
     Ok(format!("{noticed}; {writes}"))
 }
 
+pub async fn v2_keys(programs: &Programs) -> anyhow::Result<&'static str> {
+    let mut adoption = Adoption::prepare(programs, "etcd-3.5", 1, None)?;
+    adoption.old.add_flags(["--enable-v2".to_owned()]);
+    adoption.old.start_all().await?;
+    adoption.old.members[0]
+        .http("PUT", "/v2/keys/service/config", "value=1")
+        .await?;
+    adoption.write(PLAIN, "goal: Join")?;
+    adoption.local.start_operator()?;
+    adoption.blocked_by("v2 keys (/service)").await?;
+    adoption.old.members[0]
+        .http("DELETE", "/v2/keys/service?recursive=true", "")
+        .await?;
+    wait(&adoption.local, "Joined", 1).await?;
+    adoption.old.stop_all().await?;
+    Ok("blocked, and then joined")
+}
+
 /// A quarter of the quota is used. With the assumed 2Gi, it would be 0%.
 pub async fn quota(programs: &Programs) -> anyhow::Result<String> {
     let directory = tempfile::tempdir()?;

@@ -7,8 +7,6 @@ use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::process::Command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -176,7 +174,9 @@ impl<'a> Switch<'a> {
             let keys = self.retry(async || access.contents("key/", 0).await).await?;
             ensure!(keys.len() == KEYS, "m{n} has {} keys", keys.len());
             if has_v2_key {
-                let response = self.http(n, "GET", "/v2/keys/service/config", "").await?;
+                let response = self.servers.members[n]
+                    .http("GET", "/v2/keys/service/config", "")
+                    .await?;
                 ensure!(response.contains("kept"), "m{n} lacks the v2 key: {response}");
             }
         }
@@ -186,7 +186,7 @@ impl<'a> Switch<'a> {
     pub async fn wait_for_cluster_version(&self, version: &str) -> anyhow::Result<()> {
         for n in 0..self.servers.members.len() {
             let has_version = async || {
-                let response = self.http(n, "GET", "/version", "").await?;
+                let response = self.servers.members[n].http("GET", "/version", "").await?;
                 ensure!(
                     response.contains(&format!(r#""etcdcluster":"{version}."#)),
                     "{response}"
@@ -200,7 +200,9 @@ impl<'a> Switch<'a> {
 
     /// Sends a request of the v2 API to the first member.
     pub async fn v2(&self, method: &str, key: &str, form: &str) -> anyhow::Result<String> {
-        self.http(0, method, &format!("/v2/keys/{key}"), form).await
+        self.servers.members[0]
+            .http(method, &format!("/v2/keys/{key}"), form)
+            .await
     }
 
     /// `logged` is the length of the member's log before its start.
@@ -246,21 +248,6 @@ impl<'a> Switch<'a> {
             .args(["--endpoints", &self.servers.members[0].client_url])
             .args(arguments);
         process::run(command, TIMEOUT).await?.success()
-    }
-
-    async fn http(&self, n: usize, method: &str, path: &str, form: &str) -> anyhow::Result<String> {
-        let request = format!(
-            "{method} {path} HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\n\
-             Content-Length: {}\r\n\r\n{form}",
-            form.len()
-        );
-        let mut stream = TcpStream::connect(self.servers.members[n].client_address()).await?;
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = String::new();
-        tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut response)).await??;
-        let status = response.split(' ').nth(1).unwrap_or_default();
-        ensure!(status.starts_with('2'), "{method} {path}: {response}");
-        Ok(response)
     }
 
     fn database(&self, n: usize) -> PathBuf {

@@ -99,7 +99,7 @@ impl LocalObserver {
         // accept the new members' peer certificate.
         let is_checking = desired.adopts() && own.iter().all(|m| m.id().is_none());
         let source = ExternalCluster {
-            checks_tokens: is_checking,
+            checks_adoption: is_checking,
             endpoints: external.map_or(&[][..], |external| &external.endpoints),
             known_endpoints: journal.external_urls().cloned().collect(),
             credentials,

@@ -181,6 +181,7 @@ impl LocalObserver {
             external_url: None,
             peer_problem: None,
             tokens: None,
+            v2_keys: None,
             access_denied: None,
             opening_progress: None,
             volume: Volume {

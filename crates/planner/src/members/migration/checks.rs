@@ -62,6 +62,12 @@ pub(super) fn all(view: &ClusterView<'_>) -> Vec<Check> {
         check("database size", all_report, size(view)),
         check("peer URLs", all_listed, peer_scheme(view, &old)),
     ];
+    if old.iter().any(|m| m.may_have_v2_keys()) {
+        checks.push(Check {
+            name: "no v2 keys",
+            outcome: v2_keys(&old),
+        });
+    }
     if view.spec.tls.peer.is_some() {
         checks.push(Check {
             name: "TLS between old and new members",
@@ -169,6 +175,22 @@ pub(super) fn size(view: &ClusterView<'_>) -> Option<String> {
             in_units(needed.saturating_add(1 << 20))
         )
     })
+}
+
+fn v2_keys(old: &[&Member]) -> Outcome {
+    match old
+        .iter()
+        .filter_map(|m| m.v2_keys.as_ref())
+        .max_by_key(|keys| keys.len())
+    {
+        None => Outcome::Unchecked("no old member serves /v2/keys".into()),
+        Some(keys) if keys.is_empty() => Outcome::Passed,
+        Some(keys) => Outcome::Failed(format!(
+            "the old members have v2 keys ({}), which etcd 3.6 and later cannot serve: move their clients to the v3 \
+             API, and delete them with DELETE /v2/keys/NAME?recursive=true",
+            keys.join(", ")
+        )),
+    }
 }
 
 fn peer_scheme(view: &ClusterView<'_>, old: &[&Member]) -> Option<String> {

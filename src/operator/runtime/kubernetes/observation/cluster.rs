@@ -414,6 +414,7 @@ impl KubernetesObserver {
             external_url: None,
             peer_problem: None,
             tokens: None,
+            v2_keys: None,
             access_denied: None,
             opening_progress: None,
             volume: Volume {

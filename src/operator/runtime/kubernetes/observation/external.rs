@@ -61,7 +61,7 @@ impl KubernetesObserver {
             own,
             own_endpoints: self.endpoints.values().cloned().collect(),
             peer,
-            checks_tokens: is_checking,
+            checks_adoption: is_checking,
         };
 
         self.external.continue_from(self.published_health_of_all(at));
