@@ -322,8 +322,10 @@ impl<D: Disk> Replica<D> {
     }
 
     /// As a leader, this member would later replace the v2 store of its followers with one that lacks these keys.
+    /// Only a new member refuses them: one that has data already may be needed for the quorum.
     fn refused_v2_keys(&self, message: &Message) -> Option<v2::V2Keys> {
-        let snapshot = message.snapshot.as_ref().filter(|_| !self.config.state.drops_v2_keys)?;
+        let refuses = self.raft.committed() == 0 && !self.config.state.drops_v2_keys;
+        let snapshot = message.snapshot.as_ref().filter(|_| refuses)?;
         v2::V2Store::from_snapshot(&snapshot.data).keys()
     }
 
