@@ -160,7 +160,8 @@ impl<D: Disk> Replica<D> {
         // Renewals wait for unapplied entries that concern their lease, including those from before the restart.
         let mut lease_entries = LeaseEntries::new(state.leases().clone());
         let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX);
-        lease_entries.append(&entries.map_err(raft::Error::from)?);
+        let entries = entries.map_err(raft::Error::from)?;
+        lease_entries.append(&entries);
         lease_entries.applied(state.applied().index);
 
         let log = Log::new(
@@ -216,6 +217,7 @@ impl<D: Disk> Replica<D> {
             snapshotter,
         };
 
+        replica.discard_legacy_entries(&entries)?;
         if replica.state.membership().is_removed(identity.member_id) {
             replica.outputs.push_back(Output::Removed);
         }

@@ -9,6 +9,7 @@ mod commits;
 mod disks;
 mod failover;
 mod leases;
+mod legacy;
 mod membership;
 mod power;
 mod retention;

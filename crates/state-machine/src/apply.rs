@@ -103,3 +103,13 @@ pub struct ApplyOutcome {
     pub result: Option<Result<Response, Error>>,
     pub actions: Vec<Action>,
 }
+
+/// Whether the data of a normal entry, written by etcd 3.5 or older, would stop a member that has not applied it yet: a
+/// write of a v2 key, or a password in clear text.
+pub fn stops_new_members(data: &bytes::Bytes) -> bool {
+    match DecodedRequest::read(data) {
+        Ok(decoded) => auth::check_passwords(&decoded.request).is_err(),
+        Err(EntryError::V2 { .. }) => !crate::v2::is_skipped(data),
+        Err(_) => false,
+    }
+}

@@ -9,10 +9,12 @@
 use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
+use proto::raftpb::{Entry, EntryType};
 use raft::tracker::ProgressState;
 use raft::{Storage as _, StorageError};
 use state_machine::Uptime;
 use state_machine::account::Fraction;
+use state_machine::apply::stops_new_members;
 
 use super::Replica;
 use crate::error::Fatal;
@@ -38,18 +40,37 @@ impl<D: Disk> Replica<D> {
             return Ok(());
         }
 
-        // Raft offers this snapshot to followers whose entries are discarded.
+        self.offer_snapshot()?;
+        self.discard_old_entries(now).map_err(raft::Error::from)?;
+        Ok(self.limit_log_memory(memory_max, now).map_err(raft::Error::from)?)
+    }
+
+    /// Raft offers this snapshot to followers whose entries are discarded.
+    fn offer_snapshot(&mut self) -> Result<(), raft::Error> {
+        let (applied, conf_state) = (self.applied(), self.applied_conf_state());
         self.snapshots.memory_index = applied;
-        let conf_state = self.applied_conf_state();
         let recent = &mut self.raft.storage_mut().recent;
         match recent.create_snapshot(applied, Some(conf_state), Bytes::new()) {
             // A received snapshot may be further already.
-            Ok(_) | Err(StorageError::SnapshotOutOfDate | StorageError::Compacted) => {}
-            Err(error) => return Err(raft::Error::from(error).into()),
+            Ok(_) | Err(StorageError::SnapshotOutOfDate | StorageError::Compacted) => Ok(()),
+            Err(error) => Err(error.into()),
         }
+    }
 
-        self.discard_old_entries(now).map_err(raft::Error::from)?;
-        Ok(self.limit_log_memory(memory_max, now).map_err(raft::Error::from)?)
+    /// Runs at the start, with the entries of the log. An older etcd has applied some that would stop a new member, so
+    /// such a member gets the database instead.
+    pub(super) fn discard_legacy_entries(&mut self, entries: &[Entry]) -> Result<(), raft::Error> {
+        let applied = self.applied();
+        let is_legacy = |entry: &&Entry| {
+            entry.index <= applied && entry.r#type() == EntryType::EntryNormal && stops_new_members(&entry.data)
+        };
+        let Some(last) = entries.iter().rfind(is_legacy) else {
+            return Ok(());
+        };
+        self.offer_snapshot()?;
+        let log = self.raft.storage_mut();
+        log.count_applied(applied);
+        Ok(log.discard(last.index)?)
     }
 
     fn log_memory_max(&self) -> u64 {

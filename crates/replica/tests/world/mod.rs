@@ -65,7 +65,7 @@ pub struct World {
     pub snapshots_sent: usize,
     pub transfers: Transfers,
     /// The sender, message and database of each transfer that hangs.
-    hung_transfers: Vec<(u64, Message, Vec<Bytes>)>,
+    pub hung_transfers: Vec<(u64, Message, Vec<Bytes>)>,
     /// Selects messages that are lost.
     pub drops: fn(&Message) -> bool,
     /// Changes messages in transit.
