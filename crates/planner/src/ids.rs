@@ -1,8 +1,8 @@
 //! The identifiers of members, clusters and lineages. Their text forms are stored in records, manifests and object
 //! names.
 
-use crate::actions::resources::short_hash;
 use crate::prelude::*;
+use crate::vocabulary::resources::short_hash;
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -28,28 +28,34 @@ mod prelude {
     pub use alloc::vec::Vec;
 }
 
-mod actions;
 mod backoff;
+mod backups;
+pub mod cause;
 mod changes;
 mod data;
+mod facts;
+pub mod fleet;
+pub mod forecast;
 mod ids;
-mod input;
 mod members;
 mod report;
 mod safety;
 mod stages;
+mod vocabulary;
 
 #[cfg(test)]
 mod model;
 
 // The public modules.
-pub use actions::{resources, step};
-pub use changes::{fleet, requests, revocation, update};
+pub use backups::{backup, continuous, resolver};
+pub use changes::{revocation, update};
 pub use data::maintenance::DISARM_BELOW_PERCENT;
-pub use data::{backup, continuous, resolver, room, survey, verification};
-pub use input::{access, journal, limits, settings, spec, state};
+pub use data::{survey, verification};
+pub use facts::room;
+pub use forecast::estimate;
 pub use members::{migration, replacement};
-pub use report::{cause, credentials, estimate, forecast, reason, status};
+pub use report::{credentials, status};
+pub use vocabulary::{access, journal, limits, reason, requests, resources, settings, spec, state, step};
 
 use crate::prelude::*;
 pub use ids::{ClusterId, LineageLabel, MemberId};
@@ -69,7 +75,7 @@ use changes::{program, quota};
 use core::fmt;
 use core::time::Duration;
 use data::{recovery, restorable};
-use input::view;
+use facts::view;
 use members::{bootstrap, deletion, retention};
 
 /// Milliseconds since the Unix epoch, by the runtime's clock.

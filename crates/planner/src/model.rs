@@ -18,21 +18,18 @@ mod stores;
 mod updates;
 mod versions;
 
-use crate::input::state::AdoptedService;
-use crate::input::state::Salvage;
-use crate::prelude::*;
+use check::check;
 use std::time::Duration;
 
-use super::{BackgroundTask, ClusterId, MemberId, Next, Timestamp, plan};
-use crate::actions::step::CreateMode;
-use crate::actions::step::{Placement, Step};
-use crate::data::backup;
-use crate::input::journal::Journal;
-use crate::input::spec::{ClusterSpec, MinorVersion, Program};
-use crate::input::state::{
-    Alarm, AlarmKind, Data, HealthStatus, ListedMember, Node, Predecessor, RetiredVolume, Volume,
+use crate::backups::backup;
+use crate::prelude::*;
+use crate::vocabulary::spec::{ClusterSpec, MinorVersion, Program};
+use crate::vocabulary::state::{
+    AdoptedService, Alarm, AlarmKind, Data, HealthStatus, ListedMember, Node, Predecessor, RetiredVolume, Salvage,
+    Volume,
 };
-use check::check;
+use crate::vocabulary::step::{CreateMode, Placement, Step};
+use crate::{BackgroundTask, ClusterId, Journal, MemberId, Next, Timestamp, plan};
 
 /// SplitMix64.
 struct Random(u64);
@@ -157,7 +154,7 @@ struct World {
     /// New members receive nothing from the leader.
     stall_learners: bool,
     /// Why silent members do not respond.
-    rejected: Option<crate::input::state::Rejected>,
+    rejected: Option<crate::vocabulary::state::Rejected>,
     /// Recoveries fail after they have started to change data.
     interrupt_recovery: bool,
     fail_restores: bool,
@@ -185,7 +182,7 @@ struct World {
     /// No backup completes.
     no_backups: bool,
     /// What the archive adds to a backup.
-    archive: Option<crate::data::continuous::Window>,
+    archive: Option<crate::backups::continuous::Window>,
     is_store_down: bool,
     has_no_room: bool,
 }
@@ -524,7 +521,7 @@ impl World {
                 ) if cause == steps::UNUSABLE => {
                     let key = data.backup().unwrap_or_default();
                     self.journal
-                        .note_unusable(data, &crate::data::resolver::Defect { key, cause }, self.now);
+                        .note_unusable(data, &crate::backups::resolver::Defect { key, cause }, self.now);
                 }
                 (Err(error), _) => self.journal.note_failed(step, &error, self.now),
             }

@@ -5,11 +5,11 @@
 use core::time::Duration;
 use mutant::Bug;
 
+use crate::Reason;
 use crate::data::verification;
-use crate::input::state::{AlarmKind, ListedMember, Member, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::bootstrap;
-use crate::report::reason::Reason;
+use crate::vocabulary::state::{AlarmKind, ListedMember, Member, Process};
 
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
 /// stricter for long logs.

@@ -11,12 +11,12 @@ use mutant::Bug;
 use crate::changes::program::SelectedProgram;
 use crate::changes::{quota, revocation, rollout, volumes};
 use crate::data::{commits, maintenance, recovery, verification};
-use crate::input::state::Member;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::{
     bootstrap, deletion, denied, external, hibernation, membership, migration, processes, replacement,
 };
 use crate::prelude::*;
+use crate::vocabulary::state::Member;
 use crate::{Journal, Next, Reason, Step};
 
 /// The steps of later deciders that must not be taken while one waits. Each level includes those before it.

@@ -9,19 +9,17 @@
 //! - Members that adopt an older cluster join with its minor version, and are upgraded only after its members are gone.
 //! - If a policy takes verified backups, the data is converted only after one that is newer than the request.
 
-use crate::prelude::*;
 use core::time::Duration;
 
-use crate::Next;
-use crate::actions::resources;
-use crate::actions::step::Step;
-use crate::data::backup::{self, Policy, Request};
-use crate::input::journal::{Downgrade, Journal};
-use crate::input::spec::{ClusterSpec, Engine, MinorVersion, Mode, Program};
-use crate::input::state::{Member, MemberReport};
-use crate::input::view::ClusterView;
+use crate::backups::backup::{self, Policy, Request};
+use crate::facts::view::ClusterView;
 use crate::members::migration;
-use crate::report::reason::Reason;
+use crate::prelude::*;
+use crate::vocabulary::journal::{Downgrade, Journal};
+use crate::vocabulary::resources;
+use crate::vocabulary::spec::{ClusterSpec, Engine, MinorVersion, Mode, Program};
+use crate::vocabulary::state::{Member, MemberReport};
+use crate::{Next, Reason, Step};
 
 /// The oldest version that etcd can be downgraded to.
 const OLDEST_TARGET: MinorVersion = MinorVersion { major: 3, minor: 5 };

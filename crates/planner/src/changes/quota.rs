@@ -10,12 +10,10 @@ use alloc::borrow::Cow;
 use core::time::Duration;
 
 use super::volumes;
-use crate::Next;
-use crate::actions::resources;
-use crate::input::spec::{ClusterSpec, Program};
-use crate::input::state::Member;
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
+use crate::facts::view::ClusterView;
+use crate::vocabulary::resources;
+use crate::vocabulary::state::Member;
+use crate::{ClusterSpec, Next, Program, Reason};
 
 /// A quota is deferred after this long without progress.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -8,18 +8,18 @@
 //! - A revocation that has started is finished, even if its annotation is removed.
 //! - A request that is older than the cluster's journal revokes nothing.
 
-use crate::prelude::*;
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::rollout;
-use crate::input::access::PasswordSource;
-use crate::input::spec::{ClusterSpec, Engine, Issuer};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
 use crate::report::conditions::Draft;
 use crate::report::credentials::RevokedCas;
-use crate::report::status::values::{ConditionReason, ConditionType};
+use crate::vocabulary::access::PasswordSource;
+use crate::vocabulary::spec::{ClusterSpec, Engine, Issuer};
+use crate::vocabulary::values::{ConditionReason, ConditionType};
 use crate::{Journal, Next, Reason, Step};
 
 /// The last request.

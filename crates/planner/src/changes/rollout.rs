@@ -16,20 +16,18 @@
 //!   crash, and only if the quorum does not need them.
 //! - A voter that has never started has no settings that worked for it, so it gets the target settings at once.
 
-use crate::prelude::*;
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use super::update::{self, CandidateFailure, Evidence, Updates};
-use super::{program, quota};
-use crate::actions::resources;
-use crate::actions::step::Step;
-use crate::input::journal::Journal;
-use crate::input::state::{Data, Member, Process, Scheduling};
-use crate::input::view::ClusterView;
+use super::update::{CandidateFailure, Evidence, Updates};
+use super::{program, quota, update};
+use crate::facts::view::ClusterView;
 use crate::members::membership;
-use crate::report::reason::{Reason, ReplacementCause};
-use crate::{Next, safety};
+use crate::prelude::*;
+use crate::vocabulary::reason::{Reason, ReplacementCause};
+use crate::vocabulary::resources;
+use crate::vocabulary::state::{Data, Member, Process, Scheduling};
+use crate::{Journal, Next, Step, safety};
 
 /// A running member is down only if it has not been healthy for this long.
 const SILENCE_MIN: Duration = Duration::from_secs(10);

@@ -23,14 +23,14 @@ mod transition;
 mod trial;
 mod urgency;
 
-use crate::prelude::*;
 use core::time::Duration;
 
-use super::fleet::Turn;
-use crate::input::spec::Program;
-use crate::input::state::{Data, Member};
-use crate::input::view::ClusterView;
+use crate::Program;
+use crate::facts::view::ClusterView;
+use crate::fleet::Turn;
 use crate::members::migration;
+use crate::prelude::*;
+use crate::vocabulary::state::{Data, Member};
 pub use candidate::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
 pub(crate) use candidate::{awaits_its_node, has_missed_its_start, serves};
 pub(crate) use decision::Decision;

@@ -4,11 +4,10 @@
 
 use core::time::Duration;
 
-use crate::Next;
-use crate::actions::step::Step;
-use crate::input::state::{Data, ListedMember, Member};
-use crate::input::view::ClusterView;
-use crate::report::reason::{Reason, ReplacementCause};
+use crate::facts::view::ClusterView;
+use crate::vocabulary::reason::{Reason, ReplacementCause};
+use crate::vocabulary::state::{Data, ListedMember, Member};
+use crate::{Next, Step};
 
 pub(super) fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {
     let size = member.volume.size_bytes;

@@ -4,13 +4,12 @@
 //! - No membership change is proposed in this state: it would take effect when the disks return.
 //! - Members that were unhealthy together are not replaced because some of them recover a little later than others.
 
-use crate::prelude::*;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::Next;
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::{Next, Reason};
 
 const REQUEUE: Duration = Duration::from_secs(2);
 /// How long the remaining members get to recover after a quorum has.

@@ -8,20 +8,18 @@
 //! - An alarm is disarmed only when its cause is gone: every member is below the threshold, or the corrupt member was
 //!   removed.
 
-use crate::prelude::*;
 use core::time::Duration;
 
 use super::verification;
-use crate::actions::step::Step;
 use crate::changes::quota;
-use crate::input::journal::{DatabaseContent, Defragmentation, Journal};
-use crate::input::spec::{AutoCompaction, ClusterSpec, Engine};
-use crate::input::state::{AlarmKind, Member, MemberReport};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::membership;
-use crate::report::reason::Reason;
+use crate::prelude::*;
 use crate::report::status::percent;
-use crate::{Next, Timestamp, safety};
+use crate::vocabulary::journal::{DatabaseContent, Defragmentation, Journal};
+use crate::vocabulary::spec::{AutoCompaction, ClusterSpec, Engine};
+use crate::vocabulary::state::{AlarmKind, Member, MemberReport};
+use crate::{Next, Reason, Step, Timestamp, safety};
 
 /// NOSPACE is disarmed if every member uses less than this share of its quota.
 pub const DISARM_BELOW_PERCENT: u32 = 90;

@@ -31,22 +31,18 @@ mod replacement;
 pub(crate) mod stall;
 pub(crate) mod stores;
 
-use crate::actions::resources::short_hash;
-use crate::actions::step::Step;
-use crate::input::journal::RecoveryDecision;
-use crate::input::spec::RecoveryPreference;
-use crate::prelude::*;
 use core::time::Duration;
 use mutant::Bug;
 
-use crate::Next;
-use crate::input::journal::Journal;
-use crate::input::state::{Data, ListedMember, Member, MemberReport, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::bootstrap;
-use crate::report::cause;
-use crate::report::reason::Reason;
+use crate::prelude::*;
 use crate::report::status::AWAITS_QUORUM;
+use crate::vocabulary::journal::{Journal, RecoveryDecision};
+use crate::vocabulary::resources::short_hash;
+use crate::vocabulary::spec::RecoveryPreference;
+use crate::vocabulary::state::{Data, ListedMember, Member, MemberReport, Process};
+use crate::{Next, Reason, Step, cause};
 
 /// Grace period for members that restart, even if their loss is proven.
 const GRACE_PROVEN: Duration = Duration::from_secs(5);

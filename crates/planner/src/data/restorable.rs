@@ -3,16 +3,16 @@
 //!
 //! Invariant: once a store has been read, only its content counts, and not what the status of its backups claims.
 
-use super::resolver::{
+use super::survey::{Inquiry, Outcome, Purpose, Schedule};
+use crate::Journal;
+use crate::backups::resolver::{
     self, Caveat, Choice, Inventory, KnownStore, Link, Note, RefusalCause, Request, RestorePlan, Source, Subject,
     Unread,
 };
-use super::survey::{Inquiry, Outcome, Purpose, Schedule};
-use crate::actions::resources::short_hash;
-use crate::input::journal::Journal;
-use crate::input::spec::Bootstrap;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
+use crate::vocabulary::resources::short_hash;
+use crate::vocabulary::spec::Bootstrap;
 use alloc::borrow::Cow;
 use core::time::Duration;
 
@@ -118,7 +118,7 @@ pub(crate) fn unrecorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Ve
         };
         Unrecorded {
             store: store.name.clone(),
-            cause: cause.map(|cause| crate::report::cause::abridge(cause, 400)),
+            cause: cause.map(|cause| crate::cause::abridge(cause, 400)),
         }
     };
     let lacking = stores.iter().filter(|store| lacks_link(view, journal, &inquiry, store));

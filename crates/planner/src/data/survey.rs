@@ -12,16 +12,15 @@
 //! - A survey that fails, cannot start or takes too long leaves its store unread. It never makes the store look empty.
 //! - An outage does not erase what a store has shown to a restore that waits for approval.
 
-use super::continuous::Target;
-use super::resolver::{
+use crate::backups::continuous::Target;
+use crate::backups::resolver::{
     self, BackupRef, Defect, Inventory, KnownStore, Question, Reading, Refusal, Request, Resolution, Source, Subject,
     Survivor,
 };
-use crate::actions::resources::short_hash;
-use crate::input::journal::Journal;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::{Next, Reason, Timestamp, backoff};
+use crate::vocabulary::resources::short_hash;
+use crate::{Journal, Next, Reason, Timestamp, backoff};
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 

@@ -9,17 +9,16 @@
 
 mod verdict;
 
-use crate::prelude::*;
-use crate::report::status::values::ConditionReason;
 use alloc::collections::BTreeMap;
 use core::fmt;
 use core::time::Duration;
 
-use super::backup::Run;
-use crate::input::state::{AlarmKind, Data, ListedMember, Member};
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
-use crate::{BackgroundTask, MemberId, Next, Step, Timestamp};
+use crate::backups::backup::Run;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member};
+use crate::vocabulary::values::ConditionReason;
+use crate::{BackgroundTask, MemberId, Next, Reason, Step, Timestamp};
 pub(crate) use verdict::updated;
 
 /// A membership change relies on a comparison for this long.
@@ -63,8 +62,7 @@ impl DifferentKeys {
                 Ok(text) => format!("{text:?}"),
                 Err(_) => format!("\"{}\"", key.escape_ascii()),
             };
-            self.first
-                .push(crate::report::cause::abridge(&text, Self::KEY_BYTES_MAX));
+            self.first.push(crate::cause::abridge(&text, Self::KEY_BYTES_MAX));
         }
     }
 }
@@ -275,7 +273,7 @@ pub(crate) fn difference(view: &ClusterView<'_>) -> Option<Reason> {
         let others: Vec<String> = others.iter().map(|group| names(group)).collect();
         // A valid annotation would have decided the difference. Its token ties it to one particular difference.
         let ignored = view.spec.trust.as_ref().map_or_else(String::new, |trust| {
-            let trust = crate::report::cause::short(trust);
+            let trust = crate::cause::short(trust);
             format!(
                 ". quorate.dev/trust={trust:?} is ignored, because it lacks one of these members or the current token"
             )

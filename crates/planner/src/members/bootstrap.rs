@@ -14,18 +14,16 @@
 
 pub(crate) mod restore;
 
-use crate::prelude::*;
 use core::time::Duration;
 
 use super::processes;
-use crate::Next;
-use crate::actions::step::{CreateMode, StartMode, Step};
-use crate::input::journal::{BootstrapDecision, Journal};
-use crate::input::spec::Bootstrap;
-use crate::input::state::{Data, Member, Origin, Process};
-use crate::input::view::ClusterView;
-use crate::report::cause;
-use crate::report::reason::Reason;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::journal::{BootstrapDecision, Journal};
+use crate::vocabulary::spec::Bootstrap;
+use crate::vocabulary::state::{Data, Member, Origin, Process};
+use crate::vocabulary::step::{CreateMode, StartMode, Step};
+use crate::{Next, Reason, cause};
 
 /// Bootstraps the cluster; `None` once that is done.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {

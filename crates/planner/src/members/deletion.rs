@@ -12,19 +12,18 @@ mod final_backup;
 
 pub(crate) use final_backup::stall;
 
-use crate::prelude::*;
 use core::time::Duration;
 use mutant::Bug;
 
 use super::{migration, processes};
-use crate::Next;
-use crate::actions::step::{StartMode, Step};
-use crate::data::backup::Request;
-use crate::input::journal::{Fence, Journal, LiftCause};
-use crate::input::spec::DeletionPolicy;
-use crate::input::state::LastWrite;
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
+use crate::backups::backup::Request;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::journal::{Fence, Journal, LiftCause};
+use crate::vocabulary::spec::DeletionPolicy;
+use crate::vocabulary::state::LastWrite;
+use crate::vocabulary::step::{StartMode, Step};
+use crate::{Next, Reason};
 
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     view.spec.deleting?;

@@ -4,15 +4,12 @@
 //! proposed for it.
 
 use super::{bootstrap, processes};
-use crate::Next;
 use crate::changes::rollout;
 use crate::data::recovery;
-use crate::input::journal::Journal;
-use crate::input::state::Rejected;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::cause;
-use crate::report::reason::Reason;
+use crate::vocabulary::state::Rejected;
+use crate::{Journal, Next, Reason, cause};
 
 /// Starts members that should run, and otherwise reports the rejection. `None` if access is not denied.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {

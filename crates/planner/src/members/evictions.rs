@@ -8,17 +8,16 @@
 //! - A drain ends when the pods that it has found are gone, so a recovery keeps the pods of survivors on such volumes.
 //! - `repair.onCordon: Keep` states that nodes keep their disks. Only the first rule applies then.
 
-use crate::prelude::*;
 use core::time::Duration;
 use mutant::Bug;
 
-use super::bootstrap;
-use super::replacement::{self, Stage};
-use crate::input::journal::Journal;
-use crate::input::state::{Data, Member, Process, Topology};
-use crate::input::view::ClusterView;
-use crate::report::status::values::ConditionReason;
-use crate::safety;
+use super::replacement::Stage;
+use super::{bootstrap, replacement};
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::state::{Data, Member, Process, Topology};
+use crate::vocabulary::values::ConditionReason;
+use crate::{Journal, safety};
 
 /// A member that is down for less than this may only be restarting.
 const RESTART_TIME: Duration = Duration::from_secs(30);

@@ -2,17 +2,14 @@
 //!
 //! Invariant: no step needs a process or a volume, whatever the spec says.
 
-use crate::prelude::*;
 use core::time::Duration;
 
 use super::{denied, processes};
-use crate::Next;
-use crate::actions::step::Step;
 use crate::data::{maintenance, verification};
-use crate::input::journal::Journal;
-use crate::input::state::Member;
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::state::Member;
+use crate::{Journal, Next, Reason, Step};
 
 const REQUEUE: Duration = Duration::from_secs(5);
 

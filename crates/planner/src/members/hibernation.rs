@@ -1,13 +1,12 @@
 //! `replicas: 0`: no process runs, and all data stays. Nothing replaces a lost volume meanwhile, so each is reported.
 
 use super::processes;
-use crate::Next;
-use crate::input::state::{ListedMember, Member, NodeState};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::report::conditions::Draft;
-use crate::report::reason::Reason;
-use crate::report::status::values::{ConditionReason, ConditionType};
+use crate::vocabulary::state::{ListedMember, Member, NodeState};
+use crate::vocabulary::values::{ConditionReason, ConditionType};
+use crate::{Next, Reason};
 
 pub(crate) fn decide(view: &ClusterView<'_>) -> Option<Next> {
     if view.spec.replicas > 0 {

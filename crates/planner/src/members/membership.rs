@@ -20,25 +20,23 @@
 mod causes;
 mod room;
 
-use crate::prelude::*;
 use core::time::Duration;
-
 use mutant::Bug;
 
 use super::placement::Layout;
-use super::replacement::{self, Stage};
-use super::{bootstrap, migration, placement, processes};
-use crate::actions::resources;
-use crate::actions::step::{CreateMode, StartMode, Step};
+use super::replacement::Stage;
+use super::{bootstrap, migration, placement, processes, replacement};
 use crate::changes::volumes;
 use crate::data::verification;
-use crate::input::journal::Journal;
-use crate::input::spec::Engine;
-use crate::input::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
-use crate::input::view::ClusterView;
-use crate::report::estimate;
-use crate::report::reason::{Reason, ReplacementCause, rounded};
-use crate::{Next, backoff, safety};
+use crate::facts::view::ClusterView;
+use crate::forecast::estimate;
+use crate::prelude::*;
+use crate::vocabulary::reason::{Reason, ReplacementCause, rounded};
+use crate::vocabulary::resources;
+use crate::vocabulary::spec::Engine;
+use crate::vocabulary::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
+use crate::vocabulary::step::{CreateMode, StartMode, Step};
+use crate::{Journal, Next, backoff, safety};
 pub(crate) use causes::cause;
 use causes::unreachable_for;
 pub(crate) use room::waiting_learner;

@@ -22,20 +22,18 @@ mod alarms;
 mod checks;
 mod setbacks;
 
-use crate::prelude::*;
-use crate::report::status::values::{MigrationKind, MigrationStage};
 use alloc::borrow::Cow;
 use core::time::Duration;
 
 use super::membership;
-use crate::actions::step::Step;
 use crate::changes::program;
-use crate::input::journal::{Journal, Setbacks};
-use crate::input::spec::{AutoCompaction, ClusterSpec, Goal, Migration, Mode};
-use crate::input::state::{ListedMember, Member, Process, Route};
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
-use crate::{Next, safety};
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::journal::{Journal, Setbacks};
+use crate::vocabulary::spec::{AutoCompaction, ClusterSpec, Goal, Migration, Mode};
+use crate::vocabulary::state::{ListedMember, Member, Process, Route};
+use crate::vocabulary::values::{MigrationKind, MigrationStage};
+use crate::{Next, Reason, Step, safety};
 pub use checks::{Check, Outcome};
 
 /// A learner that has run for this long without a leader is probably not reached by the old members.

@@ -5,12 +5,12 @@
 //! - Zones come first: a voter gains if it has fewer neighbours in its zone, or as many there and fewer on its node.
 //! - A node without a zone label is neither a better nor a worse zone than any other.
 
-use crate::prelude::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::cmp::Ordering;
 
-use crate::input::state::{Member, Node, Topology};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::state::{Member, Node, Topology};
 
 /// The number of voters in a zone, and on one of its nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,14 +5,14 @@
 //! - No process is started on foreign or corrupt data, or for a member that was removed from the cluster. One is started
 //!   on lost data only to check whether the last copy has returned.
 
-use crate::prelude::*;
 use core::time::Duration;
 
-use crate::actions::step::{StartMode, Step};
-use crate::input::journal::{Journal, Shortage};
-use crate::input::state::{Data, Member, NodeState, Process};
-use crate::input::view::ClusterView;
-use crate::report::reason::{Reason, ReplacementCause};
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::journal::{Journal, Shortage};
+use crate::vocabulary::reason::{Reason, ReplacementCause};
+use crate::vocabulary::state::{Data, Member, NodeState, Process};
+use crate::vocabulary::step::{StartMode, Step};
 use crate::{Next, backoff};
 
 /// A paused cluster is left alone, unless it is being deleted.

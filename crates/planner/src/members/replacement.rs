@@ -15,17 +15,17 @@
 
 mod moves;
 
-use crate::prelude::*;
 use core::mem::discriminant;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::membership;
-use crate::actions::step::Placement;
-use crate::changes::fleet::MoveStatus;
-use crate::input::state::{Member, Process};
-use crate::input::view::ClusterView;
-use crate::report::reason::{Reason, ReplacementCause};
+use crate::facts::view::ClusterView;
+use crate::fleet::MoveStatus;
+use crate::prelude::*;
+use crate::vocabulary::reason::{Reason, ReplacementCause};
+use crate::vocabulary::state::{Member, Process};
+use crate::vocabulary::step::Placement;
 use crate::{Next, Timestamp};
 use moves::Move;
 pub(crate) use moves::{Delay, may_move_voters, must_leave_node};

@@ -1,13 +1,12 @@
 //! Checks the invariants of a plan independently of the deciders: from the observed state, without their helpers.
 
-use crate::actions::step::{CreateMode, MemberRef, StartMode, Step};
-use crate::input::journal::RecoverySource;
-use crate::input::spec::{ClusterSpec, Engine};
-use crate::input::state::{AlarmKind, ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
 use crate::prelude::*;
-use crate::report::status::values::ConditionStatus;
-use crate::report::status::values::ConditionType;
-use crate::{BackgroundTask, Journal, MemberId, Next, Plan};
+use crate::vocabulary::journal::{Journal, RecoverySource};
+use crate::vocabulary::spec::{ClusterSpec, Engine};
+use crate::vocabulary::state::{AlarmKind, ClusterState, Data, ListedMember, Member, MemberReport, Origin, Process};
+use crate::vocabulary::step::{CreateMode, MemberRef, StartMode, Step};
+use crate::vocabulary::values::{ConditionStatus, ConditionType};
+use crate::{BackgroundTask, MemberId, Next, Plan};
 
 /// All violated invariants; empty if the plan is safe.
 pub fn check(spec: &ClusterSpec, state: &ClusterState, plan: &Plan) -> Vec<String> {

@@ -1,10 +1,10 @@
 //! Damage that a member does not notice, as with upstream etcd. A new member inherits that of the leader.
 
-use crate::prelude::*;
 use std::collections::BTreeMap;
 
 use super::{Faults, World};
 use crate::data::verification::Comparison;
+use crate::prelude::*;
 use crate::{BackgroundTask, Next, Plan, Reason, Step};
 
 impl World {

@@ -1,14 +1,13 @@
 //! An external cluster: its members fail and return without the operator, which may only use etcd's API.
 
 use super::{Database, Disk, Faults, World};
-use crate::MemberId;
-use crate::actions::step::CreateMode;
-use crate::input::journal::Journal;
-use crate::input::spec::Mode;
-use crate::input::spec::Program;
-use crate::input::spec::{AutoCompaction, Bootstrap, Engine, External, Goal, Migration, MinorVersion};
-use crate::input::state::{Alarm, AlarmKind, ListedMember};
 use crate::prelude::*;
+use crate::vocabulary::spec::{
+    AutoCompaction, Bootstrap, Engine, External, Goal, Migration, MinorVersion, Mode, Program,
+};
+use crate::vocabulary::state::{Alarm, AlarmKind, ListedMember};
+use crate::vocabulary::step::CreateMode;
+use crate::{Journal, MemberId};
 
 impl World {
     /// From now on, the members are external. The operator sees them for the first time.

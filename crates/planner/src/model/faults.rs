@@ -1,11 +1,9 @@
 //! Faults of the model, and the convergence check after they stop.
 
-use crate::Next;
-use crate::input::state::ListedMember;
-use crate::prelude::*;
-use crate::report::reason::Reason;
-
 use super::{Faults, World};
+use crate::prelude::*;
+use crate::vocabulary::state::ListedMember;
+use crate::{Next, Reason};
 
 impl World {
     /// Voters of the latest configuration without data, and the total number of voters.

@@ -2,8 +2,8 @@
 
 use super::{Faults, World};
 use crate::Next;
+use crate::forecast::{End, forecast};
 use crate::prelude::*;
-use crate::report::forecast::{End, forecast};
 
 /// A healthy cluster.
 fn cluster(replicas: u32) -> World {

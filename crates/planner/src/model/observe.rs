@@ -1,9 +1,8 @@
 //! The model's state as the runtime observes it.
 
-use crate::input::state::{ClusterState, Data, Health, LogEnd, Member, MemberReport, Origin, Process};
-use crate::prelude::*;
-
 use super::{Disk, START, SimMember, World};
+use crate::prelude::*;
+use crate::vocabulary::state::{ClusterState, Data, Health, LogEnd, Member, MemberReport, Origin, Process};
 
 impl World {
     pub(super) fn observe(&mut self) -> ClusterState {
@@ -86,7 +85,7 @@ impl World {
             index: d.log_length + m.uncommitted,
             commit: d
                 .log_length
-                .saturating_sub(u64::from(self.spec.engine == crate::input::spec::Engine::Etcd)),
+                .saturating_sub(u64::from(self.spec.engine == crate::vocabulary::spec::Engine::Etcd)),
             revision: i64::try_from(d.log_length).unwrap_or(0),
         });
         Member {

@@ -45,24 +45,22 @@
 //!   only these
 //! - `leave-copy NAME..` adds the copy of an earlier release's recovery to volumes; `copies` prints which have one
 
-use crate::ClusterId;
-use crate::input::spec::Mode;
-use crate::input::spec::RestoreRequest;
-use crate::input::state::{AdoptedService, Rejected, Route};
-use crate::members::migration::Outcome;
-use crate::prelude::*;
-use crate::report::status::values::ConditionStatus;
-use crate::report::status::values::ConditionType;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
 use super::{Database, Faults, World};
-use crate::data::backup;
-use crate::input::spec::{AutoCompaction, DeletionPolicy, Engine, Goal, Migration, MinorVersion, RecoveryPreference};
-use crate::input::state::{Alarm, AlarmKind, Data, Node, NodeState, Scheduling, Topology};
-use crate::report::reason::Reason;
-use crate::{Next, plan};
+use crate::backups::backup;
+use crate::members::migration::Outcome;
+use crate::prelude::*;
+use crate::vocabulary::spec::{
+    AutoCompaction, DeletionPolicy, Engine, Goal, Migration, MinorVersion, Mode, RecoveryPreference, RestoreRequest,
+};
+use crate::vocabulary::state::{
+    AdoptedService, Alarm, AlarmKind, Data, Node, NodeState, Rejected, Route, Scheduling, Topology,
+};
+use crate::vocabulary::values::{ConditionStatus, ConditionType};
+use crate::{ClusterId, Next, Reason, plan};
 
 const MIB: u64 = 1 << 20;
 
@@ -128,7 +126,7 @@ impl Script {
             }
             "flags" => {
                 let plan = plan(&self.world.spec.clone(), &self.world.observe(), self.world.now);
-                let flags = crate::actions::resources::member_flags(&plan.effective);
+                let flags = crate::vocabulary::resources::member_flags(&plan.effective);
                 let compaction: Vec<_> = flags
                     .iter()
                     .filter(|(flag, _)| flag.starts_with("auto-compaction"))
@@ -157,7 +155,7 @@ impl Script {
                 w.members[i].exited = w.members[i].running.take().map(|_| (w.now, 0));
             })?,
             "unschedulable" if rest == ["spec"] => {
-                self.world.unschedulable_template = Some(crate::actions::resources::template(&self.world.spec))
+                self.world.unschedulable_template = Some(crate::vocabulary::resources::template(&self.world.spec))
             }
             "unschedulable" => {
                 self.world.unschedulable = on;
@@ -287,7 +285,7 @@ impl Script {
                 let revision = rest[0].parse().map_err(|_| "recorder REVISION")?;
                 let recorded = Some((revision, crate::Timestamp(0)));
                 for policy in &mut self.world.spec.backups {
-                    policy.continuous = Some(crate::data::continuous::Continuous {
+                    policy.continuous = Some(crate::backups::continuous::Continuous {
                         recorded,
                         ..Default::default()
                     });
@@ -407,7 +405,7 @@ impl Script {
                 }
             }
             ["recovery.target", target] => {
-                let target = crate::data::continuous::Target::decode(target);
+                let target = crate::backups::continuous::Target::decode(target);
                 spec.recovery.from = RecoveryPreference::Backup { name: None, target };
             }
             ["recovery.from", "survivor"] => spec.recovery.from = RecoveryPreference::Survivor,

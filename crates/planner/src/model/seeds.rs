@@ -1,15 +1,12 @@
 //! Random runs of the model: every plan is checked, no acknowledged write is lost, and the cluster converges.
 
-use crate::prelude::*;
 use std::time::Duration;
 
 use super::{Faults, SimMember, World};
-use crate::actions::resources;
-use crate::actions::step::Step;
-use crate::data::backup;
-use crate::input::journal::Journal;
-use crate::report::reason::Reason;
-use crate::{Next, plan};
+use crate::backups::backup;
+use crate::prelude::*;
+use crate::vocabulary::resources;
+use crate::{Journal, Next, Reason, Step, plan};
 
 /// `count` seeds starting at `first`; built with `QUORATE_SEEDS=20`, twenty times as many. (The variable is read at
 /// compile time, because the planner and its tests do not read the environment.)

@@ -1,18 +1,13 @@
 //! Carries out steps on the model, with the refusals of a real runtime.
 
-use crate::actions::resources;
-use crate::actions::step::RestoreData;
-use crate::actions::step::{CreateMode, MemberRef, Placement, StartMode, Step};
-use crate::data::backup::Fingerprint;
-use crate::data::backup::Provenance;
-use crate::data::resolver::REVISION_MARGIN;
-use crate::input::state::Route;
-use crate::input::state::Salvage;
-use crate::input::state::{Data, HealthStatus, ListedMember, Member, Node, RetiredVolume};
-use crate::prelude::*;
-use crate::{ClusterId, MemberId};
-
 use super::{Disk, SimMember, World};
+use crate::backups::backup::{Fingerprint, Provenance};
+use crate::backups::resolver::REVISION_MARGIN;
+use crate::prelude::*;
+use crate::vocabulary::resources;
+use crate::vocabulary::state::{Data, HealthStatus, ListedMember, Member, Node, RetiredVolume, Route, Salvage};
+use crate::vocabulary::step::{CreateMode, MemberRef, Placement, RestoreData, StartMode, Step};
+use crate::{ClusterId, MemberId};
 
 pub(super) const UNUSABLE: &str = "it is damaged";
 const MIB: u64 = 1 << 20;

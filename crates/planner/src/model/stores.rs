@@ -1,9 +1,9 @@
 //! One store, which holds the completed backups of the world and an optional archive.
 
 use super::World;
-use crate::data::backup::Phase;
-use crate::data::continuous::Window;
-use crate::data::resolver::{Branch, KnownStore, Snapshot, StoredBackup, Subject};
+use crate::backups::backup::Phase;
+use crate::backups::continuous::Window;
+use crate::backups::resolver::{Branch, KnownStore, Snapshot, StoredBackup, Subject};
 use crate::data::survey::{Outcome, Progress, Stores, SurveyJob};
 use crate::prelude::*;
 

@@ -6,15 +6,15 @@
 //! - `window open|closed`: an open one lasts for 20 seconds
 //! - `rollout-status` prints what the cluster reports to the others, and the image that its members are started with
 
-use crate::prelude::*;
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::{START, World};
-use crate::changes::fleet::Turn;
 use crate::changes::update::{Operator, Pending, Trial};
-use crate::input::spec::Window;
+use crate::fleet::Turn;
 use crate::plan;
+use crate::prelude::*;
+use crate::vocabulary::spec::Window;
 
 impl World {
     pub(super) fn update_command(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {
@@ -31,7 +31,7 @@ impl World {
         });
         let tried = match self.journal.updates.as_ref().map(|updates| &updates.pending) {
             Some(Pending::Admitted { template, .. }) => template.clone(),
-            _ => crate::actions::resources::template(&self.spec),
+            _ => crate::vocabulary::resources::template(&self.spec),
         };
         match *words {
             ["operator", "image", name] => (operator.default_image, self.spec.image) = (name.into(), Some(name.into())),

@@ -1,8 +1,8 @@
 //! Versions of servers and data, and downgrades, as in etcd (server/etcdserver/version/monitor.go).
 
 use super::{SimMember, World};
-use crate::input::spec::MinorVersion;
 use crate::prelude::*;
+use crate::vocabulary::spec::MinorVersion;
 
 impl World {
     /// The leader raises the cluster version when no member runs an older server, or lowers it for a downgrade. Members

@@ -3,20 +3,22 @@
 //! Invariant: `Available` is `True` only if a quorum confirmed a read in this observation and clients can reach a
 //! member.
 
-use super::reason::{Reason, ReplacementCause, UseVolumes};
 use super::status::Condition;
-use super::status::values::{ConditionReason, ConditionStatus, ConditionType};
 use super::{credentials, edits, progress};
+use crate::backups::backup;
+use crate::backups::resolver::Caveat;
 use crate::changes::{quota, revocation, rollout, volumes};
 use crate::data::recovery::stall;
-use crate::data::resolver::Caveat;
-use crate::data::restorable::{self, Assessment, Latest};
-use crate::data::verification::{self, Summary};
-use crate::data::{backup, commits, room};
-use crate::input::view::ClusterView;
-use crate::members::placement::{self, Spread};
-use crate::members::{deletion, evictions, hibernation, membership, migration, replacement};
+use crate::data::restorable::{Assessment, Latest};
+use crate::data::verification::Summary;
+use crate::data::{commits, restorable, verification};
+use crate::facts::room;
+use crate::facts::view::ClusterView;
+use crate::members::placement::Spread;
+use crate::members::{deletion, evictions, hibernation, membership, migration, placement, replacement};
 use crate::prelude::*;
+use crate::vocabulary::reason::{Reason, ReplacementCause, UseVolumes};
+use crate::vocabulary::values::{ConditionReason, ConditionStatus, ConditionType};
 use crate::{Journal, Next};
 use mutant::Bug;
 
@@ -726,7 +728,7 @@ fn within_limits(view: &ClusterView<'_>) -> Option<Draft> {
     let limits = &view.state.limits;
     let near = limits
         .iter()
-        .filter(|usage| usage.percent() >= crate::input::limits::NEARLY_USED_PERCENT);
+        .filter(|usage| usage.percent() >= crate::vocabulary::limits::NEARLY_USED_PERCENT);
     let near: Vec<String> = near.map(ToString::to_string).collect();
     (!limits.is_empty()).then(|| {
         Draft::none_of(

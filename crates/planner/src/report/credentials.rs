@@ -3,11 +3,11 @@
 use core::time::Duration;
 
 use super::conditions::Draft;
-use super::status::values::{ConditionReason, ConditionType};
-use crate::input::access::{ADMINISTRATORS, ROOT, SecretFormat};
-use crate::input::spec::{ClusterSpec, Issuer};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
+use crate::vocabulary::access::{ADMINISTRATORS, ROOT, SecretFormat};
+use crate::vocabulary::spec::{ClusterSpec, Issuer};
+use crate::vocabulary::values::{ConditionReason, ConditionType};
 use crate::{Journal, Timestamp};
 
 const DAY: Duration = Duration::from_secs(86_400);

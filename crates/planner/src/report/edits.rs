@@ -2,15 +2,14 @@
 
 use core::time::Duration;
 
-use super::cause;
 use super::conditions::Draft;
-use super::reason::Reason;
-use super::status::values::{ConditionReason, ConditionType};
 use crate::changes::quota;
 use crate::changes::update::Hold;
-use crate::input::state::{Member, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
+use crate::vocabulary::state::{Member, Process};
+use crate::vocabulary::values::{ConditionReason, ConditionType};
+use crate::{Reason, cause};
 
 /// Crashes and edits are reported for this long.
 const RECENT: Duration = Duration::from_secs(24 * 3600);

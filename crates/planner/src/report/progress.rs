@@ -6,10 +6,10 @@
 use mutant::Bug;
 
 use crate::Next;
-use crate::actions::step::{CreateMode, Step};
-use crate::input::journal::{Journal, Progress};
-use crate::input::state::{Member, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::vocabulary::journal::{Journal, Progress};
+use crate::vocabulary::state::{Member, Process};
+use crate::vocabulary::step::{CreateMode, Step};
 
 /// Whether a step that has succeeded brings a cluster closer to its spec for good.
 pub(crate) fn is_progress(step: &Step) -> bool {

@@ -2,24 +2,22 @@
 //!
 //! Invariant: it is derived from one observation, so no field is older than another.
 
-mod condition_names;
 pub mod problem;
-pub mod values;
 
-use super::reason::Occasion;
-use crate::input::spec::Engine;
-use crate::prelude::*;
+pub use crate::vocabulary::values;
+
 use core::fmt;
-use values::{ClusterPhase, ConditionReason, ConditionStatus, ConditionType, MemberRole};
 
-use super::cause;
 use super::conditions::conditions;
-use super::reason::{Reason, ReplacementCause};
 use crate::data::maintenance::quota;
-use crate::input::state::{AlarmKind, Data, HealthStatus, ListedMember, Member, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::migration::{self, MigrationStatus};
-use crate::{ClusterId, Journal, MemberId, Next, Timestamp};
+use crate::prelude::*;
+use crate::vocabulary::reason::{Occasion, Reason, ReplacementCause};
+use crate::vocabulary::spec::Engine;
+use crate::vocabulary::state::{AlarmKind, Data, HealthStatus, ListedMember, Member, Process};
+use crate::vocabulary::values::{ClusterPhase, ConditionReason, ConditionStatus, ConditionType, MemberRole};
+use crate::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
 
 /// The published next action if there is none.
 pub const SETTLED: &str = "Settled";
@@ -47,7 +45,7 @@ pub struct Status {
     pub revision: i64,
     /// Highest revision ever observed.
     pub revision_high_water: i64,
-    pub restored: Option<crate::data::backup::Provenance>,
+    pub restored: Option<crate::backups::backup::Provenance>,
     /// The last `quorate.dev/restore` request that was fulfilled.
     pub restore_request: Option<String>,
     /// Lowest version that a member runs.
@@ -61,7 +59,7 @@ pub struct Status {
     /// Share of the quota that the largest database uses.
     pub quota_percent: u32,
     pub members: Vec<MemberStatus>,
-    pub limits: Vec<crate::input::limits::LimitUsage>,
+    pub limits: Vec<crate::vocabulary::limits::LimitUsage>,
     /// A step, `Settled` or a wait.
     pub next_action: String,
     pub blocked_by: Option<String>,
@@ -344,7 +342,7 @@ fn member_without_volume(view: &ClusterView<'_>, listed: &ListedMember) -> Membe
 }
 
 fn engine(view: &ClusterView<'_>, member: &Member) -> Option<Engine> {
-    let is_current = *member.template.as_ref()? == crate::actions::resources::template(view.spec);
+    let is_current = *member.template.as_ref()? == crate::vocabulary::resources::template(view.spec);
     let journal = &view.state.journal;
     if is_current {
         return Some(view.spec.engine);

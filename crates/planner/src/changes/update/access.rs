@@ -6,11 +6,11 @@ use alloc::borrow::Cow;
 use mutant::Bug;
 
 use super::{Updates, own_members};
-use crate::input::access::{PasswordSource, Passwords, SecretFormat};
-use crate::input::settings::MemberSettings;
-use crate::input::spec::{ClusterSpec, Issuer};
-use crate::input::state::Member;
-use crate::input::view::ClusterView;
+use crate::MemberSettings;
+use crate::facts::view::ClusterView;
+use crate::vocabulary::access::{PasswordSource, Passwords, SecretFormat};
+use crate::vocabulary::spec::{ClusterSpec, Issuer};
+use crate::vocabulary::state::Member;
 
 const RESTRICTING_FLAGS: [&str; 2] = ["client-cert-allowed-hostname", "client-crl-file"];
 

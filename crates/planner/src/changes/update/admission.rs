@@ -1,14 +1,15 @@
-//! Lets a change wait for the maintenance window, then for its turn among all clusters ([`crate::changes::fleet`]), and
+//! Lets a change wait for the maintenance window, then for its turn among all clusters ([`crate::fleet`]), and
 //! then for its [`trial`].
 
-use super::urgency::{self, Urgency};
+use super::urgency::Urgency;
 use super::{
-    BROKEN_AFTER, Change, Hold, Pending, Scope, Transition, Updates, Verdict, is_active, is_complete, trial, voters,
+    BROKEN_AFTER, Change, Hold, Pending, Scope, Transition, Updates, Verdict, is_active, is_complete, trial, urgency,
+    voters,
 };
 use crate::Timestamp;
-use crate::changes::fleet::{RolloutPhase, Turn};
-use crate::input::spec::Window;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::fleet::{RolloutPhase, Turn};
+use crate::vocabulary::spec::Window;
 
 /// How far the requested change has come. `is_closed` means that it has to wait for the window.
 pub(super) enum Progress {

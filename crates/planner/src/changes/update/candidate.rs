@@ -5,7 +5,6 @@
 //!   that would lack a node with the working settings too.
 //! - Settings that have failed reach no further member until [`super::fallback`] retries them.
 
-use crate::prelude::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 use mutant::Bug;
@@ -13,12 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::fallback::RETURN_TIME;
 use super::{listed_members, new_members, urgency, voters};
-use crate::input::settings::MemberSettings;
-use crate::input::state::{Crash, Data, Member, NodeState, Process, Scheduling, Topology};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::bootstrap;
-use crate::report::cause;
-use crate::{Timestamp, safety};
+use crate::prelude::*;
+use crate::vocabulary::state::{Crash, Data, Member, NodeState, Process, Scheduling, Topology};
+use crate::{MemberSettings, Timestamp, cause, safety};
 
 /// One crash may be chance.
 const CRASHES_MAX: usize = 2;

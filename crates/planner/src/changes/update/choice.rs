@@ -5,10 +5,10 @@
 use mutant::Bug;
 
 use super::{Candidate, Scope, Updates, serves, voters};
-use crate::input::settings::MemberSettings;
-use crate::input::state::{Member, Scheduling};
-use crate::input::view::ClusterView;
-use crate::report::reason::ReplacementCause;
+use crate::MemberSettings;
+use crate::facts::view::ClusterView;
+use crate::vocabulary::reason::ReplacementCause;
+use crate::vocabulary::state::{Member, Scheduling};
 
 impl Updates {
     /// The settings for the next start of `member`.

@@ -4,13 +4,11 @@ use core::time::Duration;
 
 use super::admission::Progress;
 use super::{Candidate, Change, Hold, Probation, Updates, is_active, is_complete, is_managed, voters};
-use crate::Next;
-use crate::changes::fleet::{RolloutPhase, RolloutStatus};
-use crate::input::settings::MemberSettings;
-use crate::input::state::Member;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::fleet::{RolloutPhase, RolloutStatus};
 use crate::prelude::*;
-use crate::report::reason::Reason;
+use crate::vocabulary::state::Member;
+use crate::{MemberSettings, Next, Reason};
 
 /// The default is for a cluster whose members get the spec as it is.
 #[derive(Clone, Debug, Default)]

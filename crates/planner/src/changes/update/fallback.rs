@@ -14,10 +14,9 @@ use super::candidate::{STARTS_MAX, is_unplaced};
 use super::{
     Candidate, CandidateFailure, Evidence, Scope, Transition, awaits_its_node, listed_members, serves, urgency, voters,
 };
-use crate::input::settings::MemberSettings;
-use crate::input::state::{Data, Member, Process};
-use crate::input::view::ClusterView;
-use crate::{Timestamp, backoff};
+use crate::facts::view::ClusterView;
+use crate::vocabulary::state::{Data, Member, Process};
+use crate::{MemberSettings, Timestamp, backoff};
 
 const RETRY_READY_MIN: Duration = Duration::from_secs(100);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);

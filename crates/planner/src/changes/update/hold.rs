@@ -4,7 +4,7 @@ use core::fmt;
 
 use crate::Timestamp;
 use crate::prelude::*;
-use crate::report::status::values::ConditionReason;
+use crate::vocabulary::values::ConditionReason;
 
 /// Why an update does not start or continue.
 #[derive(Clone, Debug, PartialEq)]

@@ -8,14 +8,14 @@
 //! - A failure ends when the operator no longer has that change, or when the cluster has been healthy with it for twice
 //!   the soak time.
 
-use crate::prelude::*;
 use core::time::Duration;
 
 use super::{CandidateFailure, Operator, Transition, Updates, is_complete, voters};
 use crate::Timestamp;
-use crate::changes::fleet::RolloutPhase;
-use crate::input::state::{Crash, Member, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::fleet::RolloutPhase;
+use crate::prelude::*;
+use crate::vocabulary::state::{Crash, Member, Process};
 
 /// A crash is attributed to the change for this long.
 const ATTRIBUTION_TIME: Duration = Duration::from_secs(24 * 3600);

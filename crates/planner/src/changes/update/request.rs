@@ -1,10 +1,9 @@
 //! Determines which settings are requested, and whether the user or the operator has changed them.
 
 use super::{Candidate, CandidateFailure, Evidence, Probation, Updates, own_members, urgency};
-use crate::input::settings::MemberSettings;
-use crate::input::spec::Program;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
+use crate::{MemberSettings, Program};
 
 /// The settings that the spec and the operator's defaults request.
 pub(super) struct Change {

@@ -4,9 +4,8 @@ use mutant::Bug;
 use serde::{Deserialize, Serialize};
 
 use super::{Attempt, Candidate, Probation};
-use crate::Timestamp;
-use crate::input::settings::MemberSettings;
 use crate::prelude::*;
+use crate::{MemberSettings, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Updates {

@@ -20,8 +20,8 @@ use mutant::Bug;
 
 use super::{Attempt, Candidate, CandidateFailure, Change, Pending, Previous, Probation, Scope, Updates, Verdict};
 use crate::Timestamp;
-use crate::changes::fleet::RolloutPhase;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::fleet::RolloutPhase;
 use crate::prelude::*;
 
 /// For this long after all members have served with an operator upgrade, repeated crashes still undo it.

@@ -5,10 +5,9 @@
 //! (`Rejected`). If it fails with a change of the operator, the verdict in `probation` halts that change in other
 //! clusters.
 
-use crate::prelude::*;
-
 use super::{Change, Hold, Transition, Updates};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Trial {

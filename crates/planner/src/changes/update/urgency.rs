@@ -6,11 +6,11 @@ use core::time::Duration;
 
 use super::candidate::{awaits_its_node, is_stuck_without_running, is_unplaced};
 use super::{BROKEN_AFTER, Updates, new_members, own_members, probation};
-use crate::changes::fleet::Turn;
 use crate::data::maintenance;
-use crate::input::state::{Data, Member, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::fleet::Turn;
 use crate::report::{conditions, status};
+use crate::vocabulary::state::{Data, Member, Process};
 
 /// For this long after a crash, an edit is taken to be its remedy.
 const CRASH_TIME: Duration = Duration::from_secs(3600);

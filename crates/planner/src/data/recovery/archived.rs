@@ -13,17 +13,16 @@
 
 use super::execution::take;
 use super::stores;
-use crate::actions::resources::short_hash;
-use crate::actions::step::{RestoreData, Step};
-use crate::data::resolver::{Choice, Note, Resolution, Survivor};
+use crate::backups::resolver::{Choice, Note, Resolution, Survivor};
 use crate::data::survey::{self, Answer};
-use crate::input::journal::{DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
-use crate::input::spec::Engine;
-use crate::input::state::{ListedMember, Member};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::reason::Reason;
-use crate::{ClusterId, Next};
+use crate::vocabulary::journal::{DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
+use crate::vocabulary::resources::short_hash;
+use crate::vocabulary::spec::Engine;
+use crate::vocabulary::state::{ListedMember, Member};
+use crate::vocabulary::step::{RestoreData, Step};
+use crate::{ClusterId, Next, Reason};
 
 /// What the stores mean for a recovery from a survivor.
 #[derive(Default)]
@@ -226,7 +225,7 @@ pub(super) fn compare(
                 plan,
                 loss_bound,
                 approval_reason,
-                occasion: crate::report::reason::Occasion::QuorumLoss,
+                occasion: crate::vocabulary::reason::Occasion::QuorumLoss,
                 backup: addition.newer.as_ref().and_then(RestoreData::backup),
             },
         });

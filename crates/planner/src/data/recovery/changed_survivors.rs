@@ -11,10 +11,10 @@
 use mutant::Bug;
 
 use super::{QuorumLoss, execution};
-use crate::input::journal::{Journal, RecoveryDecision, RecoverySource};
-use crate::input::state::{ClusterState, Data, Member};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
+use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource};
+use crate::vocabulary::state::{ClusterState, Data, Member};
 use crate::{ClusterSpec, Timestamp};
 
 /// The survivor that this decision has changed.

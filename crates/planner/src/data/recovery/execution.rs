@@ -8,21 +8,19 @@
 //! - A survivor is a voter that still has its data. The recovery modifies one survivor to make it the only member.
 //! - A replacement is a new member into which a backup or salvaged data is restored.
 
-use super::proposal::{self, completeness};
+use super::proposal::completeness;
 use super::{
-    QuorumLoss, REQUEUE, archived, changed_survivors, in_place, input_hash, stores, wait_for_members, withdraw,
+    QuorumLoss, REQUEUE, archived, changed_survivors, in_place, input_hash, proposal, stores, wait_for_members,
+    withdraw,
 };
-use crate::Next;
-use crate::actions::step::{CreateMode, StartMode, Step};
-use crate::input::journal::Replacement;
-use crate::input::journal::{Journal, RecoveryDecision, RecoverySource, Shortage, StoreCheck};
-use crate::input::spec::{Engine, RecoveryPreference};
-use crate::input::state::NodeState;
-use crate::input::state::{Data, ListedMember, Member, Process};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::{evictions, processes};
 use crate::prelude::*;
-use crate::report::reason::Reason;
+use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource, Replacement, Shortage, StoreCheck};
+use crate::vocabulary::spec::{Engine, RecoveryPreference};
+use crate::vocabulary::state::{Data, ListedMember, Member, NodeState, Process};
+use crate::vocabulary::step::{CreateMode, StartMode, Step};
+use crate::{Next, Reason};
 
 /// The next step of a decided recovery. Drops the decision if a quorum is back, either because the recovery is complete
 /// or because the members returned.

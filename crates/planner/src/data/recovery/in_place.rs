@@ -7,19 +7,18 @@
 //! - The approval of a plan that backs up the present state does not hold without quorum, when that backup cannot be
 //!   taken.
 
-use super::proposal::{self, Proposal};
-use super::{GRACE_PROVEN, QuorumLoss, lost_for, stall, stores};
-use crate::Next;
-use crate::actions::resources::short_hash;
-use crate::actions::step::RestoreData;
-use crate::data::backup::{Phase, Policy, Request};
-use crate::data::resolver::{self, Choice, Resolution, Subject};
+use super::proposal::Proposal;
+use super::{GRACE_PROVEN, QuorumLoss, lost_for, proposal, stall, stores};
+use crate::backups::backup::{Phase, Policy, Request};
+use crate::backups::resolver::{self, Choice, Resolution, Subject};
 use crate::data::survey::{self, Answer, Inquiry, Purpose};
-use crate::input::journal::{Journal, RecoverySource};
-use crate::input::spec::{RecoveryPreference, RestoreRequest};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::reason::Reason;
+use crate::vocabulary::journal::{Journal, RecoverySource};
+use crate::vocabulary::resources::short_hash;
+use crate::vocabulary::spec::{RecoveryPreference, RestoreRequest};
+use crate::vocabulary::step::RestoreData;
+use crate::{Next, Reason};
 
 enum Stage {
     /// The names of the stores that are being read.

@@ -1,16 +1,15 @@
 //! Proposes a recovery plan with its evidence and potential data loss.
 
 use super::{QuorumLoss, archived, changed_survivors, input_hash, lost_for, replacement, stuck};
-use crate::Next;
-use crate::actions::resources::short_hash;
-use crate::actions::step::{MemberRef, Step};
 use crate::data::survey;
-use crate::input::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
-use crate::input::spec::Engine;
-use crate::input::state::{ListedMember, Member};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::reason::{Occasion, Reason, rounded};
+use crate::vocabulary::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
+use crate::vocabulary::reason::{Occasion, Reason, rounded};
+use crate::vocabulary::resources::short_hash;
+use crate::vocabulary::spec::Engine;
+use crate::vocabulary::state::{ListedMember, Member};
+use crate::{MemberRef, Next, Step};
 
 pub(super) const MANUAL: &str = "recovery.mode is Manual";
 /// Why a recovery is not automatic after the journal was lost.

@@ -8,17 +8,16 @@
 
 use super::proposal::{MANUAL, NoProposal, Proposal, UNCONFIRMED, all_reasons, hash};
 use super::{QuorumLoss, changed_survivors, stores};
-use crate::actions::step::{RestoreData, Step};
-use crate::data::backup::Fingerprint;
-use crate::data::resolver::{Choice, Refusal, RefusalCause, Request, Resolution, RestorePlan, Survivor};
+use crate::backups::backup::Fingerprint;
+use crate::backups::resolver::{Choice, Refusal, RefusalCause, Request, Resolution, RestorePlan, Survivor};
 use crate::data::survey::{self, Answer};
-use crate::input::journal::{Journal, RecoverySource};
-use crate::input::spec::RecoveryPreference;
-use crate::input::state::{Data, Member, Process, Salvage};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::cause;
-use crate::report::reason::Reason;
+use crate::vocabulary::journal::{Journal, RecoverySource};
+use crate::vocabulary::spec::RecoveryPreference;
+use crate::vocabulary::state::{Data, Member, Process, Salvage};
+use crate::vocabulary::step::{RestoreData, Step};
+use crate::{Reason, cause};
 
 /// An inspection that fails this often does not delay the offer of a backup any longer.
 const INSPECTIONS_MAX: u32 = 3;

@@ -3,15 +3,15 @@
 //! Invariant: a stall changes only the status. The operator keeps retrying, and only the user changes the source.
 
 use super::{QuorumLoss, archived, changed_survivors, execution, proposal, replacement, stores};
-use crate::actions::step::RestoreData;
-use crate::data::resolver::{Choice, RestorePlan};
+use crate::backups::resolver::{Choice, RestorePlan};
+use crate::cause;
 use crate::data::survey::Answer;
-use crate::input::journal::{Journal, RecoveryDecision, RecoverySource};
-use crate::input::spec::Bootstrap;
-use crate::input::state::{Crash, Member};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::cause;
+use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource};
+use crate::vocabulary::spec::Bootstrap;
+use crate::vocabulary::state::{Crash, Member};
+use crate::vocabulary::step::RestoreData;
 
 /// Fewer failures in a row may be chance.
 const FAILURES_MAX: u32 = 3;

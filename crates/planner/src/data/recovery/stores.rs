@@ -6,15 +6,15 @@
 //!   `recovery.fromBackup` accepts such a loss.
 
 use super::{GRACE_PROVEN, QuorumLoss, in_place, lost_for, stall};
-use crate::actions::step::RestoreData;
-use crate::data::continuous::Target;
-use crate::data::resolver::{Caveat, Choice, Request, Resolution, RestorePlan, Subject, Survivor};
+use crate::backups::continuous::Target;
+use crate::backups::resolver::{Caveat, Choice, Request, Resolution, RestorePlan, Subject, Survivor};
 use crate::data::survey::{Answer, Inquiry, Purpose};
-use crate::input::journal::{Journal, RecoverySource, Replacement, StoreCheck};
-use crate::input::spec::RecoveryPreference;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::reason::{Reason, rounded};
+use crate::vocabulary::journal::{Journal, RecoverySource, Replacement, StoreCheck};
+use crate::vocabulary::reason::{Reason, rounded};
+use crate::vocabulary::spec::RecoveryPreference;
+use crate::vocabulary::step::RestoreData;
 
 /// What `spec.recovery` requests.
 pub(super) fn request(view: &ClusterView<'_>) -> Request {

@@ -6,13 +6,13 @@
 //! - A difference is forgotten only if its members agree again or have left the cluster. One that does not respond
 //!   changes nothing.
 
-use crate::prelude::*;
 use core::cmp::Reverse;
 
 use super::{Comparison, Difference, LastComparison, Verification};
 use crate::MemberId;
-use crate::input::state::Origin;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::state::Origin;
 
 /// The recorded verification, updated with this observation.
 pub(crate) fn updated(view: &ClusterView<'_>) -> Verification {

@@ -7,18 +7,18 @@
 //! - The result is recorded, so that a store that keeps growing does not restart the restore.
 
 use crate::Next;
-use crate::actions::resources::short_hash;
-use crate::actions::step::{CreateMode, RestoreData};
-use crate::data::continuous::Target;
+use crate::backups::continuous::Target;
+use crate::backups::resolver::{BackupRef, Caveat, Choice, RefusalCause, Request, Resolution, RestorePlan, Subject};
+use crate::cause::abridge;
 use crate::data::recovery::stores;
-use crate::data::resolver::{BackupRef, Caveat, Choice, RefusalCause, Request, Resolution, RestorePlan, Subject};
 use crate::data::survey::{self, Answer, Inquiry, Outcome, Purpose};
-use crate::input::journal::{BootstrapRestore, Journal};
-use crate::input::spec::{BackupSource, Bootstrap, RestoreSource};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::cause::abridge;
-use crate::report::reason::{Occasion, Reason, rounded};
+use crate::vocabulary::journal::{BootstrapRestore, Journal};
+use crate::vocabulary::reason::{Occasion, Reason, rounded};
+use crate::vocabulary::resources::short_hash;
+use crate::vocabulary::spec::{BackupSource, Bootstrap, RestoreSource};
+use crate::vocabulary::step::{CreateMode, RestoreData};
 
 /// The one object that `bootstrap.restore.source` names. Whether a path is a file is known once it was surveyed.
 fn source_key(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {

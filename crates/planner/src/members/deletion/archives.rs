@@ -2,14 +2,13 @@
 //!
 //! Invariant: the archives delay a deletion for at most [`ARCHIVE_TIME`] after the fence is complete.
 
-use crate::prelude::*;
 use core::time::Duration;
 
-use crate::Next;
-use crate::data::backup::{self, Phase, Policy, Request, Run};
-use crate::input::journal::{Fence, Journal};
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
+use crate::backups::backup::{self, Phase, Policy, Request, Run};
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::journal::{Fence, Journal};
+use crate::{Next, Reason};
 
 /// How long the archives may take to get the last revision.
 const ARCHIVE_TIME: Duration = Duration::from_secs(120);

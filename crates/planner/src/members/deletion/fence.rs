@@ -13,14 +13,13 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::final_backup;
-use crate::actions::step::{StartMode, Step};
-use crate::data::backup::Run;
-use crate::input::journal::{Fence, Journal, LiftCause};
-use crate::input::state::{Data, LastWrite, ListedMember, Member, Process};
-use crate::input::view::ClusterView;
+use crate::backups::backup::Run;
+use crate::facts::view::ClusterView;
 use crate::members::{membership, processes};
-use crate::report::reason::Reason;
-use crate::{Next, Timestamp, safety};
+use crate::vocabulary::journal::{Fence, Journal, LiftCause};
+use crate::vocabulary::state::{Data, LastWrite, ListedMember, Member, Process};
+use crate::vocabulary::step::{StartMode, Step};
+use crate::{Next, Reason, Timestamp, safety};
 
 /// The fence is lifted after this time without progress.
 const FENCE_TIME: Duration = Duration::from_secs(180);

@@ -4,15 +4,14 @@
 //! - Only a verified backup is final. If the cluster is fenced, it must have been created after that.
 //! - A deletion waits for it without a limit. A stall changes only the status.
 
-use crate::prelude::*;
 use core::time::Duration;
 
-use crate::Timestamp;
-use crate::data::backup::{self, Phase, Request, Run, Series};
-use crate::input::journal::{Fence, Journal};
-use crate::input::spec::DeletionPolicy;
-use crate::input::view::ClusterView;
-use crate::report::cause;
+use crate::backups::backup::{self, Phase, Request, Run, Series};
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::journal::{Fence, Journal};
+use crate::vocabulary::spec::DeletionPolicy;
+use crate::{Timestamp, cause};
 
 /// Fewer failed attempts may be chance.
 pub(super) const FAILURES_MAX: u32 = 2;

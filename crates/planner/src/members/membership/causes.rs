@@ -1,13 +1,13 @@
 //! Why a listed member must be replaced, from facts about that member.
 
-use crate::prelude::*;
 use core::time::Duration;
 
 use crate::changes::{rollout, update};
 use crate::data::commits;
-use crate::input::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
-use crate::input::view::ClusterView;
-use crate::report::reason::ReplacementCause;
+use crate::facts::view::ClusterView;
+use crate::prelude::*;
+use crate::vocabulary::reason::ReplacementCause;
+use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
 
 /// Why a listed member must be replaced.
 pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<ReplacementCause> {

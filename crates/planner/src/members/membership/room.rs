@@ -8,12 +8,10 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::{VoterSet, remove_voter};
-use crate::Next;
-use crate::actions::step::Step;
-use crate::input::journal::{Journal, Shortage};
-use crate::input::state::{Data, Member, Process};
-use crate::input::view::ClusterView;
-use crate::report::reason::Reason;
+use crate::facts::view::ClusterView;
+use crate::vocabulary::journal::{Journal, Shortage};
+use crate::vocabulary::state::{Data, Member, Process};
+use crate::{Next, Reason, Step};
 
 /// The scheduler, and a provisioner that binds volumes at once, get this long.
 const SCHEDULING_MIN: Duration = Duration::from_secs(20);

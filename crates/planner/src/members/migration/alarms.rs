@@ -3,12 +3,11 @@
 //!
 //! Invariant: while a cluster is being adopted, its history is never compacted to clear an alarm.
 
-use crate::actions::step::Step;
 use crate::data::maintenance::quota;
-use crate::input::state::{Alarm, AlarmKind};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::report::status::percent;
-use crate::{Next, Reason};
+use crate::vocabulary::state::{Alarm, AlarmKind};
+use crate::{Next, Reason, Step};
 
 /// NOSPACE is disarmed if every member uses less than this share of its quota.
 const DISARM_BELOW_PERCENT: u32 = 90;

@@ -3,13 +3,13 @@
 //!
 //! Invariant: a check passes only on what was observed. One that could not be made is reported as unchecked.
 
-use super::super::denied;
 use crate::changes::program;
-use crate::input::spec::{Engine, MinorVersion};
-use crate::input::state::{Member, PeerProblem, Route, Tokens};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
+use crate::members::denied;
 use crate::prelude::*;
-use crate::report::reason::in_units;
+use crate::vocabulary::reason::in_units;
+use crate::vocabulary::spec::{Engine, MinorVersion};
+use crate::vocabulary::state::{Member, PeerProblem, Route, Tokens};
 
 /// A database above this share of the new quota would raise NOSPACE soon, and for all members.
 const QUOTA_PERCENT_MAX: u64 = 90;

@@ -8,12 +8,11 @@
 //!   else.
 //! - A stopped adoption continues only when `bootstrap.adopt.attempt` changes.
 
-use crate::actions::step::Step;
-use crate::input::journal::{Journal, Setbacks};
-use crate::input::spec::Goal;
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::{MemberId, Next, Reason, safety};
+use crate::vocabulary::journal::{Journal, Setbacks};
+use crate::vocabulary::spec::Goal;
+use crate::{MemberId, Next, Reason, Step, safety};
 
 /// Learners in a row that may fail. Each leaves a volume behind.
 const FAILED_LEARNERS_MAX: usize = 3;

@@ -9,20 +9,20 @@
 //! - The only voter of a cluster waits for a new node without a deadline. Its pending successor makes an autoscaler add
 //!   one.
 
-use crate::prelude::*;
 use alloc::collections::BTreeSet;
 use core::fmt;
 use core::time::Duration;
 use mutant::Bug;
 
 use super::{DRAIN_ATTEMPTS, MemberReplacement, Stage, joining};
-use crate::actions::step::Placement;
 use crate::changes::rollout;
-use crate::input::state::{Member, Node, Scheduling};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::placement::{Gain, Layout, usable_nodes};
 use crate::members::{bootstrap, migration};
-use crate::report::reason::ReplacementCause;
+use crate::prelude::*;
+use crate::vocabulary::reason::ReplacementCause;
+use crate::vocabulary::state::{Member, Node, Scheduling};
+use crate::vocabulary::step::Placement;
 use crate::{Timestamp, backoff, safety};
 
 const PAUSE_MIN: Duration = Duration::from_secs(300);

@@ -2,9 +2,9 @@
 //!
 //! Invariant: `kubectl get`, the command line, the status page and the metrics all take their problems from [`select`].
 
-use super::values::ConditionStatus::{self, False, True, Unknown};
-use super::values::{ConditionReason, ConditionType};
 use crate::prelude::*;
+use crate::vocabulary::values::ConditionStatus::{False, True, Unknown};
+use crate::vocabulary::values::{ConditionReason, ConditionStatus, ConditionType};
 
 /// A condition, whether it was just planned or read from an object.
 pub trait Reported {
@@ -119,6 +119,6 @@ pub(super) fn summarize(conditions: &[super::Condition]) -> Option<String> {
     Some(format!(
         "{}: {}",
         first.reason,
-        crate::report::cause::truncate(&describe(first))
+        crate::cause::truncate(&describe(first))
     ))
 }

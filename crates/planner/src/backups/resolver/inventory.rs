@@ -3,8 +3,8 @@
 //!
 //! Invariant: an inventory describes each branch separately. It never says which branch is the right one.
 
-use crate::data::backup::{Fingerprint, Parent};
-use crate::data::continuous::{Target, Window};
+use crate::backups::backup::{Fingerprint, Parent};
+use crate::backups::continuous::{Target, Window};
 use crate::prelude::*;
 use crate::{ClusterId, Timestamp};
 use core::fmt;

@@ -5,12 +5,12 @@
 //! - `members` contains every volume that carries the cluster's uid and is not retired, whatever its process does.
 //! - `fresh_names` were never used by any volume of the cluster, retired or not.
 
-use crate::prelude::*;
 use core::time::Duration;
 
 use super::journal::Journal;
 use super::settings::MemberSettings;
-use crate::data::backup;
+use crate::backups::backup;
+use crate::prelude::*;
 use crate::{ClusterId, MemberId, Timestamp};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -187,7 +187,7 @@ pub struct Member {
     pub salvage: Option<Salvage>,
     /// Its process is running again after a crash, and the runtime restarted it without the planner.
     pub last_crash: Option<Crash>,
-    /// Hash of the [`resources::template`](crate::actions::resources::template) that the process was started with.
+    /// Hash of the [`resources::template`](crate::vocabulary::resources::template) that the process was started with.
     pub template: Option<String>,
     /// The current spec differs from its settings only in resources, which can change without a restart.
     pub is_resizable: bool,
@@ -247,7 +247,7 @@ pub struct Volume {
     /// An earlier release has recovered it, and has left a copy of the previous data.
     pub has_leftover_copy: bool,
     /// Set if its data was restored.
-    pub provenance: Option<crate::data::backup::Provenance>,
+    pub provenance: Option<crate::backups::backup::Provenance>,
 }
 
 impl Volume {
@@ -561,7 +561,7 @@ impl ClusterState {
     }
 
     /// What the data of the cluster with this id was last restored from. The volume of the restored member may be gone.
-    pub fn provenance(&self, cluster_id: ClusterId) -> Option<crate::data::backup::Provenance> {
+    pub fn provenance(&self, cluster_id: ClusterId) -> Option<crate::backups::backup::Provenance> {
         let serves = |member: &&Member| {
             member
                 .report

@@ -3,13 +3,12 @@
 //! The durations are typical for a small cluster on Kubernetes whose nodes have the images. A copy of the database
 //! takes longer with its size.
 
-use crate::input::spec::ClusterSpec;
-use crate::prelude::*;
 use core::time::Duration;
 
-use super::forecast::ExpectedStep;
-use crate::actions::step::{CreateMode, StartMode, Step};
-use crate::input::state::ClusterState;
+use super::ExpectedStep;
+use crate::prelude::*;
+use crate::vocabulary::step::{CreateMode, StartMode, Step};
+use crate::{ClusterSpec, ClusterState};
 
 /// Bytes per second of a database that is sent to another member, or rewritten.
 const COPY_RATE: u64 = 50 << 20;

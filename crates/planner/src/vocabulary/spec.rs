@@ -2,19 +2,18 @@
 //!
 //! Invariants: `replicas` is 0 or odd; durations and sizes are in range; nothing is looked up or defaulted later.
 
-use super::access::{Passwords, SecretKey, SignedTokens};
-use crate::data::continuous::Target;
-use crate::prelude::*;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use core::fmt;
 use core::time::Duration;
 
-use super::access::Client;
+use super::access::{Client, Passwords, SecretKey, SignedTokens};
 use super::journal::Journal;
 use super::settings::MemberSettings;
 use crate::Timestamp;
-use crate::data::backup::Policy;
+use crate::backups::backup::Policy;
+use crate::backups::continuous::Target;
+use crate::prelude::*;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterSpec {

@@ -1,9 +1,9 @@
 //! The output of the resolver: a plan, or a refusal with the choices.
 
 use super::inventory::Route;
-use crate::data::continuous::Target;
+use crate::backups::continuous::Target;
+use crate::cause::abridge;
 use crate::prelude::*;
-use crate::report::cause::abridge;
 use crate::{ClusterId, LineageLabel, Timestamp};
 use core::fmt;
 use serde::{Deserialize, Serialize};

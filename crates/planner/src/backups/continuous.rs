@@ -238,7 +238,7 @@ pub fn refusal(windows: &[Window], target: Target) -> String {
 mod tests {
     use super::*;
 
-    use crate::data::backup::{self, Phase, Retention};
+    use crate::backups::backup::{self, Phase, Retention};
 
     const HOUR: u64 = 3_600_000;
 

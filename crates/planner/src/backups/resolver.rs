@@ -743,7 +743,7 @@ impl<'a> Resolver<'a> {
         warnings.extend(caveats.iter().map(ToString::to_string));
         warnings.extend(unread.iter().map(ToString::to_string));
         if !warnings.is_empty() {
-            plan.warning = Some(crate::report::cause::abridge(&warnings.join("; "), 900));
+            plan.warning = Some(crate::cause::abridge(&warnings.join("; "), 900));
         }
         Resolution {
             choice: Choice::Backup(Box::new(plan)),

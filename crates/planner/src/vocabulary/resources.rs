@@ -1,18 +1,18 @@
 //! Resources that a cluster needs besides its members, and the settings of the members. Idempotent and safe to apply at
 //! any time.
 
-use crate::prelude::*;
 use core::time::Duration;
 
+use super::access::{Client, Passwords};
+use super::journal::Journal;
+use super::settings::MemberSettings;
+use super::spec::{AutoCompaction, ClientService, ClusterSpec, Engine, Tls};
+use super::state::{ClusterState, Data};
 use crate::ClusterId;
 use crate::changes::revocation::Revocation;
-use crate::input::access::{Client, Passwords};
-use crate::input::journal::Journal;
-use crate::input::settings::MemberSettings;
-use crate::input::spec::{AutoCompaction, ClientService, ClusterSpec, Engine, Tls};
-use crate::input::state::{ClusterState, Data};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::{deletion, evictions, membership};
+use crate::prelude::*;
 
 /// A resource to keep in place. A runtime ignores what it does not support, such as Services on the local runtime.
 #[derive(Clone, Debug, PartialEq)]

@@ -6,7 +6,7 @@ use super::{
     Caveat, Choice, Note, Part, Refusal, RefusalCause, Request, Resolution, Resolver, Route, Source, Subject, Survivor,
     Unread,
 };
-use crate::data::continuous::{Target, Window};
+use crate::backups::continuous::{Target, Window};
 use crate::prelude::*;
 use crate::{ClusterId, Timestamp};
 use core::cmp::Reverse;

@@ -10,14 +10,12 @@
 //! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
 //!   Revisions decide which one is the last.
 
-use super::continuous::Continuous;
-use crate::LineageLabel;
-use crate::prelude::*;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::input::state::ClusterState;
-use crate::{ClusterId, Timestamp};
+use super::continuous::Continuous;
+use crate::prelude::*;
+use crate::{ClusterId, ClusterState, LineageLabel, Timestamp};
 
 /// The failed backups that a policy keeps for their messages.
 const FAILED_MAX: usize = 10;

@@ -3,26 +3,25 @@
 //! The planner itself decides: the expected effect of its step is applied to the observed state, and the result is
 //! planned again. Members that do not respond now are not expected to recover by themselves.
 
-use super::credentials::RevokedCas;
-use crate::input::spec::Mode;
-use crate::prelude::*;
+pub mod estimate;
+
 use core::time::Duration;
 
-use super::estimate;
-use super::reason::Reason;
-use crate::actions::resources;
-use crate::actions::step::{CreateMode, MemberRef, StartMode, Step};
-use crate::data::backup::{Fingerprint, Phase, Request, Run};
+use crate::backups::backup::{Fingerprint, Phase, Request, Run};
 use crate::data::survey::{Outcome, Progress, SurveyJob};
 use crate::data::verification::Comparison;
-use crate::input::spec::{ClusterSpec, Goal, MinorVersion, Program};
-use crate::input::state::{
-    Alarm, ClusterState, Data, Health, HealthStatus, ListedMember, Member, MemberReport, Process, RetiredVolume, Route,
-};
-use crate::input::view::ClusterView;
+use crate::facts::view::ClusterView;
 use crate::members::bootstrap;
 use crate::members::migration::MigrationStatus;
-use crate::{BackgroundTask, ClusterId, MemberId, Next, Timestamp, plan};
+use crate::prelude::*;
+use crate::report::credentials::RevokedCas;
+use crate::vocabulary::resources;
+use crate::vocabulary::spec::{ClusterSpec, Goal, MinorVersion, Mode, Program};
+use crate::vocabulary::state::{
+    Alarm, ClusterState, Data, Health, HealthStatus, ListedMember, Member, MemberReport, Process, RetiredVolume, Route,
+};
+use crate::vocabulary::step::{CreateMode, MemberRef, StartMode, Step};
+use crate::{BackgroundTask, ClusterId, MemberId, Next, Reason, Timestamp, plan};
 
 /// A process that has been running for less than this is expected to become healthy.
 const STARTUP: Duration = Duration::from_secs(60);

@@ -3,7 +3,7 @@
 //! Invariant: the names of the variants are their wire format.
 
 pub use super::condition_names::{ConditionReason, ConditionType};
-pub use crate::input::state::HealthStatus;
+pub use crate::vocabulary::state::HealthStatus;
 use strum::{Display, EnumString};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Display, EnumString)]

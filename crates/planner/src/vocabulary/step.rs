@@ -3,13 +3,13 @@
 
 pub use super::step_kind::StepKind;
 
-use crate::prelude::*;
 use core::fmt;
 
-use crate::data::backup::Fingerprint;
-use crate::data::resolver::RestorePlan;
-use crate::input::spec::MinorVersion;
-use crate::input::state::{AlarmKind, LastWrite, Node, Origin};
+use super::spec::MinorVersion;
+use super::state::{AlarmKind, LastWrite, Node, Origin};
+use crate::backups::backup::Fingerprint;
+use crate::backups::resolver::RestorePlan;
+use crate::prelude::*;
 use crate::{ClusterId, MemberId};
 
 /// Identifies one member: a step is refused if the volume or the member id has changed.
@@ -261,7 +261,7 @@ pub enum Step {
         /// The `quorate.dev/defrag` annotation, recorded in the journal.
         token: String,
         /// Also recorded in the journal.
-        content: Option<crate::input::journal::DatabaseContent>,
+        content: Option<crate::vocabulary::journal::DatabaseContent>,
     },
     DisarmAlarm {
         member: MemberId,

@@ -4,14 +4,14 @@
 //! - A set is whole. Its flags are stored as they were rendered, so a later release starts members with the same ones.
 //! - A set refers to Secrets, but contains none, so using an earlier one brings back no deleted or replaced credential.
 
-use crate::prelude::*;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::access::SignedTokens;
+use super::resources;
 use super::spec::{ClusterSpec, PodSettings, Program};
-use crate::actions::resources;
+use crate::prelude::*;
 
 const QUOTA_FLAG: &str = "quota-backend-bytes";
 

@@ -5,17 +5,16 @@
 //!   volumes and are rebuilt from them.
 //! - Once set, `cluster_id` changes only through a recovery that the journal records.
 
+use super::reason::Reason;
 use super::spec::{MinorVersion, Program};
 use super::state::LastWrite;
-use crate::actions::step::StepKind;
-use crate::actions::step::{RestoreData, Step};
+use super::step::{RestoreData, Step, StepKind};
+use crate::backups::backup::Provenance;
+use crate::backups::resolver::{Defect, Link};
 use crate::changes::revocation::{Revocation, Stage};
-use crate::data::backup::Provenance;
-use crate::data::resolver::{Defect, Link};
 use crate::data::survey::Survey;
 use crate::data::verification::Verification;
 use crate::prelude::*;
-use crate::report::reason::Reason;
 use crate::{ClusterId, MemberId, Next, Timestamp};
 
 /// Its name in earlier releases.
@@ -81,7 +80,7 @@ pub struct Journal {
     pub learner_progress: Vec<LearnerProgress>,
     pub replacements: crate::members::replacement::Replacements,
     pub revocation: Option<Revocation>,
-    pub requests: crate::changes::requests::Requests,
+    pub requests: crate::vocabulary::requests::Requests,
     /// A restarted operator reports it before it has read the CA again.
     pub client_ca_change: Option<crate::report::credentials::CaChange>,
     /// Failed steps; cleared when a step succeeds.

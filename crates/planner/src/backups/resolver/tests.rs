@@ -3,7 +3,7 @@
 use super::history;
 use super::*;
 use crate::ClusterId;
-use crate::data::backup::Parent;
+use crate::backups::backup::Parent;
 
 const M: i64 = REVISION_MARGIN;
 
@@ -12,7 +12,7 @@ fn branch(id: u64, uid: &str, parent: Option<(u64, i64, i64)>, last: i64, span: 
     let snapshot = Snapshot {
         key: format!("db/{id:x}"),
         backup: "once".into(),
-        fingerprint: crate::data::backup::Fingerprint::decode(&format!("{id:x}/{last}/c")),
+        fingerprint: crate::backups::backup::Fingerprint::decode(&format!("{id:x}/{last}/c")),
         revision: last,
         taken: Timestamp::from_seconds(span.1),
         ..Snapshot::default()

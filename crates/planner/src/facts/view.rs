@@ -5,17 +5,18 @@
 //!   observation.
 //! - `list` is that list. Without quorum it is the last confirmed one, and no membership change may rely on it.
 
-use super::journal::{Journal, KnownMember, LastLeader, LearnerProgress};
-use super::spec::ClusterSpec;
-use super::state::{Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process};
+use crate::backups::backup::{self, Lineage, Run};
+use crate::backups::resolver::{Identity, Link};
 use crate::changes::update;
-use crate::data::backup::{self, Lineage, Run};
-use crate::data::resolver::{Identity, Link};
 use crate::data::verification::{self, Verification};
 use crate::members::migration;
 use crate::members::replacement::Replacements;
 use crate::prelude::*;
-use crate::{ClusterId, MemberId, MemberRef, Timestamp};
+use crate::vocabulary::journal::{BootstrapDecision, Journal, KnownMember, LastLeader, LearnerProgress};
+use crate::vocabulary::state::{
+    Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process,
+};
+use crate::{ClusterId, ClusterSpec, MemberId, MemberRef, Timestamp};
 
 /// The journal keeps this many restores. The stores have the earlier ones.
 const LINKS_MAX: usize = 16;
@@ -403,15 +404,15 @@ impl<'a> ClusterView<'a> {
     }
 
     /// Rebuilds a lost bootstrap decision from the volumes of the initial members.
-    fn bootstrap_from_volumes(&self) -> Option<super::journal::BootstrapDecision> {
+    fn bootstrap_from_volumes(&self) -> Option<BootstrapDecision> {
         self.state.members.iter().find_map(|m| match &m.volume.origin {
-            Origin::Initial { cluster, token } => Some(super::journal::BootstrapDecision {
+            Origin::Initial { cluster, token } => Some(BootstrapDecision {
                 restore: None,
                 members: cluster.clone(),
                 token: token.clone(),
                 at: m.volume.created,
             }),
-            Origin::Restored { token } => Some(super::journal::BootstrapDecision {
+            Origin::Restored { token } => Some(BootstrapDecision {
                 restore: None,
                 members: vec![m.name.clone()],
                 token: token.clone(),

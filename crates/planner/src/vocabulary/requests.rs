@@ -6,10 +6,11 @@
 use alloc::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
-use super::update::Updates;
-use crate::actions::resources::{short_hash, template};
+use super::journal::Journal;
+use super::resources::{short_hash, template};
+use super::spec::ClusterSpec;
+use crate::changes::update::Updates;
 use crate::prelude::*;
-use crate::{ClusterSpec, Journal};
 
 /// For each kind of request.
 const TOKENS_MAX: usize = 256;

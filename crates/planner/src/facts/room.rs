@@ -1,10 +1,10 @@
 //! The room that a member's data needs on its volume. A recovery and a restore need no more than a running member.
 
-use super::maintenance;
-use crate::input::state::Member;
-use crate::input::view::ClusterView;
+use super::view::ClusterView;
+use crate::data::maintenance;
 use crate::prelude::*;
-use crate::report::reason::in_units;
+use crate::vocabulary::reason::in_units;
+use crate::vocabulary::state::Member;
 
 /// Six log segments of 64 MB, the log that a recovery creates beside them, and the file system's own structures.
 const LOG_BYTES: u64 = 512 << 20;

@@ -2,14 +2,14 @@
 //!
 //! Invariant: a reason that requires manual action names the remedy.
 
-use super::status::values::ConditionReason;
-use crate::prelude::*;
 use core::fmt;
 use core::time::Duration;
 
-use super::cause::{damage, short};
-use crate::input::spec::MinorVersion;
-use crate::input::state::{AlarmKind, LeftVolumes, Rejected};
+use super::spec::MinorVersion;
+use super::state::{AlarmKind, LeftVolumes, Rejected};
+use super::values::ConditionReason;
+use crate::cause::{damage, short};
+use crate::prelude::*;
 use crate::{ClusterId, MemberId};
 
 /// Its name in earlier releases.
@@ -79,7 +79,7 @@ pub enum Reason {
     },
     /// The same, while clients can write.
     FinalBackupUnfenced {
-        cause: crate::input::journal::LiftCause,
+        cause: crate::vocabulary::journal::LiftCause,
     },
     Bootstrap,
     Restore {

@@ -1,9 +1,9 @@
 //! The stores of a cluster, and what the status of its `EtcdBackup`s claims about their content.
 
 use super::inventory::{BackupRef, Branch, Defect, Inventory, Request, Route, Scope, Snapshot};
-use crate::data::continuous::{Target, Window};
+use crate::backups::continuous::{Target, Window};
+use crate::cause::abridge;
 use crate::prelude::*;
-use crate::report::cause::abridge;
 use crate::{ClusterId, Timestamp};
 use alloc::collections::BTreeMap;
 

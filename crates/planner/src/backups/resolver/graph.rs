@@ -7,7 +7,7 @@
 //! Invariant: a name or a time can only prevent a choice, by showing that two clusters may have run at once.
 
 use super::inventory::{Branch, Identity};
-use crate::data::backup::Parent;
+use crate::backups::backup::Parent;
 use crate::prelude::*;
 use crate::{ClusterId, LineageLabel, Timestamp};
 use alloc::collections::{BTreeMap, BTreeSet};
