@@ -32,6 +32,9 @@ const UNKNOWN_FLAG: &str = "flag provided but not defined: -";
 /// The prefix of messages about data that the server refuses to open.
 pub(crate) const CORRUPT: &str = "corrupt data: ";
 
+/// The message of a member that is silent, but may be intact.
+pub const AWAITS_QUORUM: &str = "running; a member that starts without a quorum does not respond until there is one";
+
 /// The cause that a member's message, or that of its process, names.
 pub fn short(message: &str) -> String {
     if let Some(reason) = message.strip_prefix(CORRUPT) {

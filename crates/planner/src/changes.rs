@@ -2,7 +2,7 @@
 
 pub(crate) mod program;
 pub(crate) mod quota;
-pub mod revocation;
+pub(crate) mod revocation;
 pub(crate) mod rollout;
-pub mod update;
+pub(crate) mod update;
 pub(crate) mod volumes;

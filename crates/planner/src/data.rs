@@ -4,5 +4,5 @@ pub(crate) mod commits;
 pub(crate) mod maintenance;
 pub(crate) mod recovery;
 pub(crate) mod restorable;
-pub mod survey;
-pub mod verification;
+pub(crate) mod survey;
+pub(crate) mod verification;

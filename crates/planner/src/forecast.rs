@@ -8,19 +8,19 @@ pub mod estimate;
 use core::time::Duration;
 
 use crate::backups::backup::{Fingerprint, Phase, Request, Run};
-use crate::data::survey::{Outcome, Progress, SurveyJob};
-use crate::data::verification::Comparison;
 use crate::facts::view::ClusterView;
 use crate::members::bootstrap;
 use crate::members::migration::MigrationStatus;
 use crate::prelude::*;
-use crate::report::credentials::RevokedCas;
+use crate::vocabulary::credentials::RevokedCas;
 use crate::vocabulary::resources;
 use crate::vocabulary::spec::{ClusterSpec, Goal, MinorVersion, Mode, Program};
 use crate::vocabulary::state::{
     Alarm, ClusterState, Data, Health, HealthStatus, ListedMember, Member, MemberReport, Process, RetiredVolume, Route,
 };
 use crate::vocabulary::step::{CreateMode, MemberRef, StartMode, Step};
+use crate::vocabulary::survey::{Outcome, Progress, SurveyJob};
+use crate::vocabulary::verification::Comparison;
 use crate::{BackgroundTask, ClusterId, MemberId, Next, Reason, Timestamp, plan};
 
 /// A process that has been running for less than this is expected to become healthy.

@@ -2,7 +2,6 @@
 //! names.
 
 use crate::prelude::*;
-use crate::vocabulary::resources::short_hash;
 use core::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -101,4 +100,13 @@ impl fmt::Display for LineageLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
+}
+
+/// 64-bit FNV-1a as 16 hexadecimal digits: stable across versions and machines, but not cryptographic. Only for the
+/// project's own texts.
+pub fn short_hash(text: &str) -> String {
+    let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    format!("{hash:016x}")
 }

@@ -10,5 +10,6 @@ pub(crate) mod membership;
 pub mod migration;
 pub(crate) mod placement;
 pub(crate) mod processes;
-pub mod replacement;
+pub(crate) mod replacement;
+pub(crate) mod resources;
 pub(crate) mod retention;

@@ -18,7 +18,6 @@ mod stores;
 mod updates;
 mod versions;
 
-use check::check;
 use std::time::Duration;
 
 use crate::backups::backup;
@@ -30,6 +29,7 @@ use crate::vocabulary::state::{
 };
 use crate::vocabulary::step::{CreateMode, Placement, Step};
 use crate::{BackgroundTask, ClusterId, Journal, MemberId, Next, Timestamp, plan};
+use check::check;
 
 /// SplitMix64.
 struct Random(u64);
@@ -144,7 +144,7 @@ struct World {
     loss_accepted: bool,
     recovered: bool,
     backups: Vec<backup::Run>,
-    operator: Option<crate::changes::update::Operator>,
+    operator: Option<crate::vocabulary::update::Operator>,
     /// Followers never lag.
     no_delays: bool,
     /// Started members wait for a node.

@@ -1,7 +1,7 @@
 //! Describes a cluster and its plan to people and tools.
 
 pub(crate) mod conditions;
-pub mod credentials;
+mod credentials;
 mod edits;
 pub(crate) mod progress;
 pub mod status;

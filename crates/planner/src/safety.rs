@@ -6,9 +6,8 @@ use core::time::Duration;
 use mutant::Bug;
 
 use crate::Reason;
-use crate::data::verification;
+use crate::facts::comparison;
 use crate::facts::view::ClusterView;
-use crate::members::bootstrap;
 use crate::vocabulary::state::{AlarmKind, ListedMember, Member, Process};
 
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
@@ -71,9 +70,9 @@ pub(super) fn reason_unsafe_to_promote(view: &ClusterView<'_>, learner: &Member)
     }
     let listed = view.listed_for(learner);
     if listed.is_some_and(|listed| view.verification.is_damaged(listed.id)) {
-        return verification::difference(view);
+        return comparison::difference(view);
     }
-    if let Some(reason) = verification::reason_to_compare(view, listed) {
+    if let Some(reason) = comparison::reason_to_compare(view, listed) {
         return Some(reason);
     }
     let healthy = view.healthy_voters() + 1;
@@ -112,7 +111,7 @@ pub(super) fn reason_unsafe_to_disrupt(view: &ClusterView<'_>, next: &Member, se
 
         if !member.healthy() {
             let detail = match (&member.process, view.state.journal.start_failure(&member.name)) {
-                (Process::Pending { .. } | Process::Exited { .. }, _) => bootstrap::detail(member),
+                (Process::Pending { .. } | Process::Exited { .. }, _) => member.health_detail(),
                 (Process::Absent, Some(refusal)) => format!("it could not be started: {}", refusal.error),
                 (Process::Absent | Process::Running { .. } | Process::Unknown { .. }, _) => {
                     member.health.message.clone()

@@ -9,7 +9,7 @@ use core::ops::ControlFlow::{self, Break, Continue};
 use mutant::Bug;
 
 use crate::changes::program::SelectedProgram;
-use crate::changes::{quota, revocation, rollout, volumes};
+use crate::changes::{quota, revocation, rollout, update, volumes};
 use crate::data::{commits, maintenance, recovery, verification};
 use crate::facts::view::ClusterView;
 use crate::members::{
@@ -42,7 +42,7 @@ struct Search<'a> {
 
 pub(crate) fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal: &mut Journal) -> Next {
     if view.spec.is_external() {
-        return external::decide(view, journal);
+        return for_external(view, journal);
     }
     let mut search = Search {
         view,
@@ -71,7 +71,7 @@ impl Search<'_> {
         let view = self.view;
         self.consider(Holds::Everything, processes::paused(view))?;
         self.consider(Holds::Everything, deletion::decide(view, journal))?;
-        self.consider(Holds::Everything, denied::decide(view, journal))?;
+        self.consider(Holds::Everything, while_denied(view, journal))?;
         self.consider(Holds::Everything, migration::decide(view, journal))?;
         self.consider(Holds::Everything, hibernation::decide(view))
     }
@@ -165,7 +165,7 @@ impl Search<'_> {
             rollout::wait(view),
             revocation::wait(view, journal),
             volumes::wait(view),
-            view.update.wait().filter(|_| view.spec.rejected.is_none()),
+            update::wait(view).filter(|_| view.spec.rejected.is_none()),
         ];
         self.waits.extend(waits.into_iter().flatten());
         Continue(())
@@ -200,6 +200,64 @@ impl Search<'_> {
         };
         self.holds >= level
     }
+}
+
+/// Starts members that should run, and otherwise reports the rejection. `None` if access is not denied.
+fn while_denied(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let reason = denied::reason(view)?;
+    let is_step = |next: &Next| matches!(next, Next::Take { .. });
+    let has_own_members = view.state.members.iter().any(|m| m.external_url.is_none());
+    let step = match (has_own_members, view.state.journal.recovery.is_some()) {
+        (false, _) => None,
+        // It was decided while the cluster could be observed.
+        (true, true) => recovery::decide(view, journal).filter(is_step),
+        (true, false) => None
+            .or_else(|| rollout::restart_stuck_member(view))
+            .or_else(|| bootstrap::decide(view, journal).filter(is_step))
+            .or_else(|| processes::start(view, journal)),
+    };
+    step.or(Some(Next::Blocked { reason }))
+}
+
+/// The order for an external cluster. No step needs a process or a volume, whatever the spec says.
+fn for_external(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
+    if view.spec.deleting.is_some() {
+        return Next::Take {
+            step: Step::Release {
+                delete_data: false,
+                retained: Vec::new(),
+            },
+            reason: Reason::Deleting,
+        };
+    }
+    None.or_else(|| processes::paused(view))
+        .or_else(|| denied::reason(view).map(|reason| Next::Blocked { reason }))
+        .or_else(|| external::unreachable(view, journal))
+        .or_else(|| maintenance::while_members_differ(view, journal))
+        .or_else(|| verification::wait_for_agreement(view))
+        .or_else(|| match maintain_external(view, journal) {
+            // Its owner has to repair it, and maintenance follows.
+            Some(
+                waiting @ Next::Wait {
+                    reason: Reason::OtherUnhealthy { .. },
+                    ..
+                },
+            ) => external::unhealthy(view).or(Some(waiting)),
+            decided => decided.or_else(|| external::unhealthy(view)),
+        })
+        .unwrap_or(Next::Settled)
+}
+
+/// A leader transfer does not wait for maintenance that has no step.
+fn maintain_external(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    let results = [
+        maintenance::decide(view, journal),
+        maintenance::requested_leader(view, journal),
+    ];
+    results.into_iter().flatten().min_by_key(|next| {
+        let is_between_members = matches!(next.reason(), Some(Reason::Settle | Reason::SettlingDown { .. }));
+        !next.is_due(view) && !is_between_members
+    })
 }
 
 /// Work that disrupts one member after the other lets each of them settle, and another disruption would restart that time.

@@ -15,7 +15,7 @@ use core::time::Duration;
 
 use super::continuous::Continuous;
 use crate::prelude::*;
-use crate::{ClusterId, ClusterState, LineageLabel, Timestamp};
+use crate::{ClusterId, LineageLabel, Timestamp};
 
 /// The failed backups that a policy keeps for their messages.
 const FAILED_MAX: usize = 10;
@@ -343,14 +343,13 @@ pub enum ScheduleState {
 }
 
 /// A backup that is newer than `since`, unless there is one or one is in progress. Retried a minute after a failure.
-pub(crate) fn one_since(series: &Series, state: &ClusterState, since: Timestamp, now: Timestamp) -> Option<Request> {
-    let newest = state
-        .backups
+pub(crate) fn one_since(series: &Series, runs: &[Run], since: Timestamp, now: Timestamp) -> Option<Request> {
+    let newest = runs
         .iter()
         .filter(|run| run.scheduled >= since && (run.verified || run.is_disputed() || run.phase != Phase::Completed))
         .max_by_key(|run| run.scheduled);
     match newest {
-        None => Some(request_since(series, state, since)),
+        None => Some(request_since(series, runs, since)),
         Some(run) if run.is_disputed() || matches!(run.phase, Phase::Failed | Phase::Unusable) => {
             let retry = run.scheduled.plus(Duration::from_secs(60));
             (now >= retry).then(|| series.request(retry))
@@ -360,9 +359,9 @@ pub(crate) fn one_since(series: &Series, state: &ClusterState, since: Timestamp,
 }
 
 /// Requests a backup that is not older than `since`. Names have minute resolution, so minutes in use are skipped.
-pub(crate) fn request_since(series: &Series, state: &ClusterState, since: Timestamp) -> Request {
+pub(crate) fn request_since(series: &Series, runs: &[Run], since: Timestamp) -> Request {
     let mut request = series.request(since);
-    while state.backups.iter().any(|run| run.name == request.name) {
+    while runs.iter().any(|run| run.name == request.name) {
         request = series.request(request.scheduled.plus(Duration::from_secs(60)));
     }
     request
@@ -622,17 +621,14 @@ mod tests {
 
     #[test]
     fn disputed_backups_displace_none_and_are_taken_again() {
-        let mut state = ClusterState::default();
         let disputed = |hour| Run {
             problem: Some("the members disagree".into()),
             ..run(hour * HOUR, Phase::Completed, false)
         };
-        state
-            .backups
-            .extend([2, 3].map(|hour| run(hour * HOUR, Phase::Completed, true)));
-        state.backups.extend([4, 5].map(disputed));
-        assert!(plan(&policy(&[]), &state.backups, None, at(7 * HOUR)).prune.is_empty());
-        let next = one_since(&Series::from(&policy(&[])), &state, at(4 * HOUR), at(7 * HOUR));
+        let mut runs = Vec::from([2, 3].map(|hour| run(hour * HOUR, Phase::Completed, true)));
+        runs.extend([4, 5].map(disputed));
+        assert!(plan(&policy(&[]), &runs, None, at(7 * HOUR)).prune.is_empty());
+        let next = one_since(&Series::from(&policy(&[])), &runs, at(4 * HOUR), at(7 * HOUR));
         assert_eq!(next.map(|request| request.scheduled), Some(at(5 * HOUR + MINUTE)));
     }
 
@@ -673,13 +669,7 @@ mod tests {
     #[test]
     fn requests_one_backup_and_retries_failures() {
         let series = Series::from(&policy(&[HOUR]));
-        let request = |runs: &[Run], now| {
-            let state = ClusterState {
-                backups: runs.to_vec(),
-                ..ClusterState::default()
-            };
-            one_since(&series, &state, at(2 * HOUR), at(now))
-        };
+        let request = |runs: &[Run], now| one_since(&series, runs, at(2 * HOUR), at(now));
         let create = |scheduled| Request {
             policy: "nightly".into(),
             name: child_name("nightly", at(scheduled)),

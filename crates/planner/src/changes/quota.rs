@@ -9,37 +9,14 @@
 use alloc::borrow::Cow;
 use core::time::Duration;
 
-use super::volumes;
+use crate::facts::outdated::{is_outdated, reason_to_keep_quota};
+use crate::facts::room::quota_obstacle;
 use crate::facts::view::ClusterView;
 use crate::vocabulary::resources;
-use crate::vocabulary::state::Member;
 use crate::{ClusterSpec, Next, Program, Reason};
 
 /// A quota is deferred after this long without progress.
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Why a quota does not suit a member: its volume has not grown, or its database is larger. The default quota is smaller
-/// with upstream etcd.
-pub(super) fn obstacle_of(view: &ClusterView<'_>, member: &Member, quota: u64) -> Option<Reason> {
-    let report = member.report.as_ref();
-    let is_raised = report.is_none_or(|report| report.quota_bytes < quota);
-    // A kubelet starts no container before it has expanded the file system.
-    let stays_small = volumes::is_small(view, member) && !member.volume.grows_at_start;
-    if is_raised && stays_small && quota > member.volume.size_bytes / 3 * 2 {
-        return Some(Reason::VolumeNotGrown {
-            member: member.name.clone(),
-            size: member.volume.size_bytes,
-            quota,
-        });
-    }
-
-    let report = report?;
-    (quota < report.quota_bytes && report.db_bytes >= quota).then(|| Reason::QuotaTooSmall {
-        member: member.name.clone(),
-        size: report.db_bytes,
-        quota,
-    })
-}
 
 /// The quota of the spec, if it is deferred. `program` is the server that members should run.
 pub(crate) fn deferred(view: &ClusterView<'_>, program: &Program) -> Option<u64> {
@@ -51,7 +28,7 @@ pub(crate) fn deferred(view: &ClusterView<'_>, program: &Program) -> Option<u64>
     }
 
     let mut members = view.state.members.iter();
-    let is_obstructed = members.any(|member| obstacle_of(view, member, quota).is_some());
+    let is_obstructed = members.any(|member| quota_obstacle(view, member, quota).is_some());
     if updates.deferred_quota == Some(quota) {
         // The size of a database varies, so a lower quota returns only between two rollouts. A higher one joins the
         // rollout at once, because writes may be waiting for it, and a volume does not shrink again.
@@ -89,10 +66,10 @@ pub(crate) fn spec_without<'a>(view: &ClusterView<'a>, deferred: Option<u64>) ->
 pub(crate) fn obstacle(view: &ClusterView<'_>) -> Option<Reason> {
     let mut members = view.state.members.iter();
     match view.update.updates.as_ref().and_then(|updates| updates.deferred_quota) {
-        Some(quota) => members.find_map(|member| obstacle_of(view, member, quota)),
+        Some(quota) => members.find_map(|member| quota_obstacle(view, member, quota)),
         None => members
-            .filter(|member| super::rollout::is_outdated(view, member) && view.spec.update.rolling)
-            .find_map(|member| super::rollout::reason_to_keep_quota(view, member)),
+            .filter(|member| is_outdated(view, member) && view.spec.update.rolling)
+            .find_map(|member| reason_to_keep_quota(view, member)),
     }
 }
 

@@ -10,54 +10,14 @@
 
 use alloc::collections::BTreeSet;
 use core::time::Duration;
-use serde::{Deserialize, Serialize};
 
 use super::rollout;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::conditions::Draft;
-use crate::report::credentials::RevokedCas;
-use crate::vocabulary::access::PasswordSource;
-use crate::vocabulary::spec::{ClusterSpec, Engine, Issuer};
-use crate::vocabulary::values::{ConditionReason, ConditionType};
+use crate::vocabulary::credentials::RevokedCas;
+use crate::vocabulary::revocation::{Revocation, Stage};
+use crate::vocabulary::spec::Engine;
 use crate::{Journal, Next, Reason, Step};
-
-/// The last request.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Revocation {
-    /// The value of the annotation.
-    pub token: String,
-    pub stage: Stage,
-    /// The members that have yet to restart in this stage.
-    pub restarts: BTreeSet<String>,
-    /// The id of the cluster whose passwords were replaced.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Stage {
-    /// The annotation came with a new cluster.
-    Inherited,
-    Requested,
-    Replacing,
-    /// Like `Replacing`, while members restart because upstream etcd reads CAs only at its start.
-    LoadingCas,
-    /// A restore may have brought back revoked passwords.
-    ResettingPasswords,
-    EndingConnections,
-    Done,
-}
-
-impl Revocation {
-    pub(crate) fn is_replacing(&self) -> bool {
-        matches!(
-            self.stage,
-            Stage::Replacing | Stage::LoadingCas | Stage::ResettingPasswords
-        )
-    }
-}
 
 /// Moves the revocation in the journal to the stage that this observation justifies.
 pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
@@ -116,6 +76,13 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     }
 }
 
+pub(crate) fn note_ca_change(view: &ClusterView<'_>, journal: &mut Journal) {
+    let observed = &view.state.credentials;
+    if observed.client_ca_change.is_some() || observed.revoked_cas.is_some() {
+        journal.client_ca_change = observed.client_ca_change;
+    }
+}
+
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let revocation = journal.revocation.as_ref()?;
     if !view.quorate || view.spec.has_external_members(journal) {
@@ -141,7 +108,7 @@ pub(crate) fn wait(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
 }
 
 /// What has yet to happen; `None` if the revocation is over.
-fn progress(view: &ClusterView<'_>, journal: &Journal, revocation: &Revocation) -> Option<String> {
+pub(crate) fn progress(view: &ClusterView<'_>, journal: &Journal, revocation: &Revocation) -> Option<String> {
     let next = match revocation.stage {
         Stage::Inherited | Stage::Done => return None,
         _ if view.spec.is_external() || view.spec.has_external_members(journal) => {
@@ -164,66 +131,4 @@ fn progress(view: &ClusterView<'_>, journal: &Journal, revocation: &Revocation) 
         Some(obstacle) => format!("{next} ({obstacle})"),
         None => next,
     })
-}
-
-/// The fields that name credentials which only their owner can replace.
-pub fn user_managed_fields(spec: &ClusterSpec) -> Vec<String> {
-    let mut fields = Vec::new();
-    for (name, side) in [("client", &spec.tls.client), ("peer", &spec.tls.peer)] {
-        match side.as_ref().map(|side| &side.issuer) {
-            Some(Issuer::CertManager { .. }) => fields.push(format!("tls.{name}.certManager")),
-            Some(Issuer::Secret { .. }) => fields.push(format!("tls.{name}.secretRef")),
-            Some(Issuer::SelfSigned) | None => {}
-        }
-    }
-    if spec
-        .passwords
-        .as_ref()
-        .is_some_and(|passwords| matches!(passwords.root, PasswordSource::Secret(_)))
-    {
-        fields.push("auth.rootPasswordSecretRef".to_owned());
-    }
-    if spec.signed_tokens().is_some_and(|tokens| tokens.key.is_some()) {
-        fields.push("auth.token.keySecretRef".to_owned());
-    }
-    let clients = spec
-        .clients
-        .iter()
-        .filter(|client| matches!(client.password, Some(PasswordSource::Secret(_))));
-    fields.extend(clients.map(|client| format!("password.secretRef of client {}", client.name)));
-    fields
-}
-
-/// Returns `CredentialsRevoked` if a revocation was requested. An inherited request came with a new cluster and revokes
-/// nothing, so it has no condition. The message starts with the request's token, the value of its annotation.
-pub(crate) fn condition(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
-    let revocation = journal
-        .revocation
-        .as_ref()
-        .filter(|last| last.stage != Stage::Inherited)?;
-    let (kind, token) = (ConditionType::CredentialsRevoked, &revocation.token);
-    if let Some(detail) = progress(view, journal, revocation) {
-        let message = format!("{token}: earlier credentials may still work, because {detail}");
-        return Some(Draft::new(kind, false, ConditionReason::Revoking, message));
-    }
-
-    let kept = user_managed_fields(view.spec);
-    let (reason, result) = if !kept.is_empty() {
-        let result = format!("but only you can replace the credentials in {}", kept.join(", "));
-        (ConditionReason::PartlyRevoked, result)
-    } else if !view.spec.tls.client_cert_auth && view.spec.auth != Some(true) {
-        let result = "but the spec requires neither client certificates nor auth.enabled";
-        (ConditionReason::PartlyRevoked, result.to_owned())
-    } else {
-        (
-            ConditionReason::Revoked,
-            "and earlier Secrets give no access".to_owned(),
-        )
-    };
-    Some(Draft::new(
-        kind,
-        true,
-        reason,
-        format!("{token}: all connections were ended, {result}"),
-    ))
 }

@@ -19,14 +19,15 @@
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use super::update::{CandidateFailure, Evidence, Updates};
-use super::{program, quota, update};
+use super::{program, update};
+use crate::facts::outdated::{failure_of, is_outdated, may_keep_failed_settings, outdated_members};
 use crate::facts::view::ClusterView;
 use crate::members::membership;
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause};
 use crate::vocabulary::resources;
 use crate::vocabulary::state::{Data, Member, Process, Scheduling};
+use crate::vocabulary::update::Updates;
 use crate::{Journal, Next, Step, safety};
 
 /// A running member is down only if it has not been healthy for this long.
@@ -73,11 +74,6 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
     })
 }
 
-pub(super) fn is_outdated(view: &ClusterView<'_>, member: &Member) -> bool {
-    let template = member.template.as_ref();
-    template.is_some_and(|own| *own != resources::template(view.spec))
-}
-
 fn restart(view: &ClusterView<'_>, member: &Member) -> Step {
     let falls_back = failure_of(view, member).is_some();
     Step::RestartMember {
@@ -97,11 +93,6 @@ fn has_working_settings(view: &ClusterView<'_>, member: &Member) -> bool {
         .is_some_and(|updates| member.has(&updates.working))
 }
 
-/// The failure of the member's settings.
-fn failure_of<'a>(view: &'a ClusterView<'_>, member: &Member) -> Option<&'a CandidateFailure> {
-    view.update.candidate_of(member)?.attempt.failure.as_ref()
-}
-
 fn outdated(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> Reason {
     if let Some(failure) = failure_of(view, member).and(view.update.failure()) {
         return failure;
@@ -110,41 +101,6 @@ fn outdated(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> Reaso
         member: member.name.clone(),
         change: program::change(view.spec, journal),
     }
-}
-
-/// Why a member is not restarted with the target quota. One that goes back keeps a higher quota anyway.
-pub(super) fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
-    let is_protected = member.healthy() && failure_of(view, member).is_none();
-    quota::obstacle_of(view, member, view.spec.options.quota_bytes).filter(|_| is_protected)
-}
-
-/// Whether a member may keep settings that have failed elsewhere. Those that only keep a pod from starting do not harm
-/// one that serves. A member that has joined with them may have a volume that the working settings cannot reach.
-fn may_keep_failed_settings(view: &ClusterView<'_>, member: &Member) -> bool {
-    let (Some(candidate), Some(failure)) = (view.update.candidate_of(member), failure_of(view, member)) else {
-        return false;
-    };
-    let is_harmless = failure.evidence == Evidence::Timeout || member.volume.created > candidate.attempt.since;
-    let is_needed = view.voters().count() <= 2;
-    update::serves(member) && (is_harmless || is_needed)
-}
-
-/// Members that are to be restarted with the current settings.
-pub(crate) fn outdated_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
-    view.state.members.iter().filter(move |m| {
-        view.spec.update.rolling
-            && is_outdated(view, m)
-            && !may_keep_failed_settings(view, m)
-            && m.data == Data::Present
-            // Its volume would vanish with its pod.
-            && !m.volume.deleted
-            && matches!(
-                m.process,
-                Process::Running { .. } | Process::Pending { .. } | Process::Exited { .. }
-            )
-            && view.listed_for(m).is_some()
-            && reason_to_keep_quota(view, m).is_none()
-    })
 }
 
 /// Whether a restart with the target settings costs no availability, and may help.
@@ -205,7 +161,7 @@ pub(crate) fn unproven_member<'a>(view: &ClusterView<'a>) -> Option<&'a Member> 
     view.state
         .members
         .iter()
-        .find(|member| is_on_trial(member) && view.is_voter(member) && !update::serves(member))
+        .find(|member| is_on_trial(member) && view.is_voter(member) && !member.serves())
 }
 
 /// The next member to restart, or `None` if all are up to date.
@@ -215,13 +171,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     }
     let rank = |m: &&Member| {
         let leads = view.leader.is_some() && m.id() == view.leader;
-        (
-            !is_down(view, m),
-            update::serves(m),
-            leads,
-            view.is_voter(m),
-            m.name.clone(),
-        )
+        (!is_down(view, m), m.serves(), leads, view.is_voter(m), m.name.clone())
     };
     // The target settings cannot reach the volume of such a member, so it serves until it is replaced.
     let is_excluded = |member: &&Member| {
@@ -266,7 +216,7 @@ pub(crate) fn force_restart(view: &ClusterView<'_>, members: &BTreeSet<String>, 
         is_forced: true,
         displaces: membership::waiting_learner(view).map(|learner| learner.name.clone()),
     };
-    let all_serve = view.voter_members().all(update::serves) || !view.voter_members().any(update::serves);
+    let all_serve = view.voter_members().all(Member::serves) || !view.voter_members().any(Member::serves);
     disrupt(view, member, step, reason).filter(|next| all_serve && matches!(next, Next::Take { .. }))
 }
 

@@ -12,64 +12,33 @@
 mod access;
 mod admission;
 mod candidate;
-mod choice;
 mod decision;
 mod fallback;
-mod hold;
 mod probation;
 mod request;
-mod state;
 mod transition;
 mod trial;
 mod urgency;
 
 use core::time::Duration;
 
-use crate::Program;
 use crate::facts::view::ClusterView;
-use crate::fleet::Turn;
 use crate::members::migration;
-use crate::prelude::*;
 use crate::vocabulary::state::{Data, Member};
-pub use candidate::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
-pub(crate) use candidate::{awaits_its_node, has_missed_its_start, serves};
-pub(crate) use decision::Decision;
-pub use hold::Hold;
-pub use probation::{Probation, Verdict};
+use crate::vocabulary::update::{Decision, Hold, Updates};
+use crate::{Next, Program, Reason};
+pub(crate) use access::with_needed_credentials;
+pub(crate) use candidate::has_missed_its_start;
 use request::Change;
-pub use state::{Pending, Previous, Requested, Updates};
 use transition::Transition;
-pub use trial::Trial;
 
 /// A member that has been unhealthy for this long is not just restarting.
 const BROKEN_AFTER: Duration = Duration::from_secs(60);
 
-/// What the operator on Kubernetes knows beyond one cluster.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Operator {
-    /// Identifies its version.
-    pub release: String,
-    /// The image of this cluster's members if the spec named none.
-    pub default_image: String,
-    pub is_image_default: bool,
-    /// How long a cluster must stay healthy with a change before more clusters get it.
-    pub soak: Duration,
-    pub turn: Turn,
-    /// It is the turn of this cluster to move a member for a better spread.
-    pub may_move: bool,
-    /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to
-    /// support.
-    pub needs_trial: bool,
-    /// The scheduler may find other nodes for the spec than for the working settings.
-    pub changes_placement: bool,
-    /// The hash of the settings that are being tried, once there is a result.
-    pub trial: Option<(String, Trial)>,
-}
-
 /// Judges the change in progress, and starts the next one or determines its hold. `selected` is the engine, version and
 /// image that the members should run.
 pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
-    let has_joined = migration::adoption(view).is_none() || own_members(view).any(|m| m.data == Data::Present);
+    let has_joined = migration::adoption(view).is_none() || view.own_members().any(|m| m.data == Data::Present);
     // The first members of a cluster have nothing to lose.
     if view.spec.is_external() || view.state.journal.cluster_id.is_none() || !has_joined {
         return Decision::default();
@@ -97,6 +66,17 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     Decision::new(view, updates, &change, progress)
 }
 
+/// Reports the hold when the cluster has nothing else to do.
+pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
+    let hold = view.update.hold.clone()?;
+    let needs_action = hold.is_failure() || matches!(hold, Hold::Unusable { .. });
+    let (reason, requeue_after) = (Reason::UpdateHeld(hold), Duration::from_secs(1));
+    if needs_action {
+        return Some(Next::Blocked { reason });
+    }
+    Some(Next::Wait { reason, requeue_after })
+}
+
 fn is_managed(view: &ClusterView<'_>) -> bool {
     !view.spec.paused && view.spec.deleting.is_none()
 }
@@ -108,24 +88,20 @@ fn is_active(view: &ClusterView<'_>) -> bool {
 
 /// Includes a recovered member, which has no id until it responds.
 fn listed_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
-    own_members(view).filter(|member| member.id().is_none() || view.listed_for(member).is_some())
+    view.own_members()
+        .filter(|member| member.id().is_none() || view.listed_for(member).is_some())
 }
 
 /// Learners, and initial members that have not started yet.
 fn new_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
     view.learner_members()
-        .chain(voters(view).filter(|voter| voter.is_new()))
-}
-
-fn own_members<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a Member> {
-    view.state.members.iter().filter(|member| member.external_url.is_none())
-}
-
-fn voters<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
-    own_members(view).filter(|member| view.is_voter(member))
+        .chain(view.own_voters().filter(|voter| voter.is_new()))
 }
 
 /// Whether all voters are healthy with the settings that have started.
 fn is_complete(view: &ClusterView<'_>, updates: &Updates) -> bool {
-    view.quorate && voters(view).all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started().template))
+    view.quorate
+        && view
+            .own_voters()
+            .all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started().template))
 }

@@ -4,15 +4,10 @@
 
 use core::time::Duration;
 
+use crate::facts::room::is_small;
 use crate::facts::view::ClusterView;
-use crate::vocabulary::reason::{Reason, ReplacementCause};
-use crate::vocabulary::state::{Data, ListedMember, Member};
-use crate::{Next, Step};
-
-pub(super) fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {
-    let size = member.volume.size_bytes;
-    size > 0 && size < view.spec.storage.size_bytes
-}
+use crate::vocabulary::state::{Data, Member};
+use crate::{Next, Reason, Step};
 
 /// The members whose volumes have yet to grow in place.
 fn expandable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
@@ -51,22 +46,4 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
         },
         requeue_after: Duration::from_secs(5),
     })
-}
-
-/// The next voter to get a larger volume or another storage class by replacement: unhealthy ones first, the leader
-/// last. Unlike stopping a member until its detached volume has grown, this never leaves the cluster without a spare
-/// voter for long.
-pub(crate) fn voter_to_replace<'a>(view: &'a ClusterView<'_>) -> Option<(&'a ListedMember, ReplacementCause)> {
-    let storage = &view.spec.storage;
-    let cause = |member: &Member| {
-        let is_too_small = !storage.expands_in_place && is_small(view, member);
-        let other_class = (!storage.accepts(&member.volume.classes)).then_some(ReplacementCause::OtherStorageClass);
-        other_class.or(is_too_small.then_some(ReplacementCause::VolumeTooSmall))
-    };
-    let (listed, member) = view
-        .voters()
-        .filter_map(|listed| Some((listed, view.member_for(listed)?)))
-        .filter(|(_, member)| cause(member).is_some())
-        .min_by_key(|(listed, member)| (member.healthy(), view.leader == Some(listed.id), &member.name))?;
-    Some((listed, cause(member)?))
 }

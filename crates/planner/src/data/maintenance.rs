@@ -12,12 +12,14 @@ use core::time::Duration;
 
 use super::verification;
 use crate::changes::quota;
+use crate::facts::comparison;
+use crate::facts::room::quota;
 use crate::facts::view::ClusterView;
 use crate::members::membership;
 use crate::prelude::*;
-use crate::report::status::percent;
 use crate::vocabulary::journal::{DatabaseContent, Defragmentation, Journal};
-use crate::vocabulary::spec::{AutoCompaction, ClusterSpec, Engine};
+use crate::vocabulary::limits::percent;
+use crate::vocabulary::spec::{AutoCompaction, Engine};
 use crate::vocabulary::state::{AlarmKind, Member, MemberReport};
 use crate::{Next, Reason, Step, Timestamp, safety};
 
@@ -62,7 +64,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
     let listed = |id| view.list.iter().any(|l| l.id == id);
     if let Some(stale) = alarms.iter().find(|a| !listed(a.member)) {
         // etcd names member 0 if no hash has a majority, so the cause of such an alarm may still exist.
-        if let Some(reason) = verification::reason_to_compare(view, None) {
+        if let Some(reason) = comparison::reason_to_compare(view, None) {
             return Some(membership::wait_for(reason));
         }
         let step = Step::DisarmAlarm {
@@ -451,13 +453,4 @@ fn reports<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a Member, &'a 
         .members
         .iter()
         .filter_map(|m| m.report.as_ref().map(|a| (m, a)))
-}
-
-/// The reported quota, else the configured one.
-pub(crate) fn quota(spec: &ClusterSpec, report: &MemberReport) -> u64 {
-    if report.quota_bytes > 0 {
-        report.quota_bytes
-    } else {
-        spec.options.quota_bytes
-    }
 }

@@ -34,12 +34,11 @@ pub(crate) mod stores;
 use core::time::Duration;
 use mutant::Bug;
 
+use crate::cause::AWAITS_QUORUM;
 use crate::facts::view::ClusterView;
-use crate::members::bootstrap;
+use crate::ids::short_hash;
 use crate::prelude::*;
-use crate::report::status::AWAITS_QUORUM;
 use crate::vocabulary::journal::{Journal, RecoveryDecision};
-use crate::vocabulary::resources::short_hash;
 use crate::vocabulary::spec::RecoveryPreference;
 use crate::vocabulary::state::{Data, ListedMember, Member, MemberReport, Process};
 use crate::{Next, Reason, Step, cause};
@@ -366,7 +365,7 @@ fn describe_unreachable(view: &ClusterView<'_>, listed: &ListedMember) -> String
             Process::Running { .. } if member.is_opening(view.now) => format!("{name}: is opening its data"),
             Process::Running { .. } => format!("{name}: {HANGS}"),
             Process::Pending { .. } | Process::Exited { .. } => {
-                format!("{name}: does not start ({})", bootstrap::detail(member))
+                format!("{name}: does not start ({})", member.health_detail())
             }
             Process::Absent | Process::Unknown { .. } => format!("{name}: not running, but not proven lost"),
         },
@@ -432,7 +431,7 @@ fn wait_for_members(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss
     let starting = || {
         slow().map(|m| Reason::Starting {
             member: m.name.clone(),
-            detail: bootstrap::detail(m),
+            detail: m.health_detail(),
         })
     };
 

@@ -1,18 +1,29 @@
 //! The room that a member's data needs on its volume. A recovery and a restore need no more than a running member.
 
 use super::view::ClusterView;
-use crate::data::maintenance;
+use crate::ClusterSpec;
 use crate::prelude::*;
-use crate::vocabulary::reason::in_units;
-use crate::vocabulary::state::Member;
+use crate::vocabulary::reason::{Reason, in_units};
+use crate::vocabulary::state::{Member, MemberReport};
 
 /// Six log segments of 64 MB, the log that a recovery creates beside them, and the file system's own structures.
 const LOG_BYTES: u64 = 512 << 20;
 const OVERSHOOT_BYTES: u64 = 16 << 20;
+/// `StorageReady` turns `False` at this share of the quota, in percent.
+pub(crate) const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
 
 /// The smallest volume on which a database of this size can be recovered, in bytes.
 pub fn needed_for(db_bytes: u64) -> u64 {
     db_bytes.saturating_add(LOG_BYTES)
+}
+
+/// The reported quota, else the configured one.
+pub(crate) fn quota(spec: &ClusterSpec, report: &MemberReport) -> u64 {
+    if report.quota_bytes > 0 {
+        report.quota_bytes
+    } else {
+        spec.options.quota_bytes
+    }
 }
 
 /// The size of a member's volume. Where the platform reports none, it is that of the spec.
@@ -23,13 +34,41 @@ pub(crate) fn volume_bytes(view: &ClusterView<'_>, member: &Member) -> u64 {
     }
 }
 
+pub(crate) fn is_small(view: &ClusterView<'_>, member: &Member) -> bool {
+    let size = member.volume.size_bytes;
+    size > 0 && size < view.spec.storage.size_bytes
+}
+
+/// Why a quota does not suit a member: its volume has not grown, or its database is larger. The default quota is smaller
+/// with upstream etcd.
+pub(crate) fn quota_obstacle(view: &ClusterView<'_>, member: &Member, quota: u64) -> Option<Reason> {
+    let report = member.report.as_ref();
+    let is_raised = report.is_none_or(|report| report.quota_bytes < quota);
+    // A kubelet starts no container before it has expanded the file system.
+    let stays_small = is_small(view, member) && !member.volume.grows_at_start;
+    if is_raised && stays_small && quota > member.volume.size_bytes / 3 * 2 {
+        return Some(Reason::VolumeNotGrown {
+            member: member.name.clone(),
+            size: member.volume.size_bytes,
+            quota,
+        });
+    }
+
+    let report = report?;
+    (quota < report.quota_bytes && report.db_bytes >= quota).then(|| Reason::QuotaTooSmall {
+        member: member.name.clone(),
+        size: report.db_bytes,
+        quota,
+    })
+}
+
 /// Describes the first volume on which a recovery of the current database may not fit.
 pub(crate) fn shortfall(view: &ClusterView<'_>) -> Option<String> {
     let mut own = view.state.members.iter().filter(|member| member.external_url.is_none());
     own.find_map(|member| {
         let (report, size) = (member.report.as_ref()?, volume_bytes(view, member));
         // The last writes take a database slightly beyond its quota, and the manual's rule allows for that.
-        let quota = maintenance::quota(view.spec, report);
+        let quota = quota(view.spec, report);
         let db_bytes = report
             .db_bytes
             .min(quota)

@@ -5,18 +5,21 @@
 //!   observation.
 //! - `list` is that list. Without quorum it is the last confirmed one, and no membership change may rely on it.
 
+mod verdict;
+
 use crate::backups::backup::{self, Lineage, Run};
 use crate::backups::resolver::{Identity, Link};
-use crate::changes::update;
-use crate::data::verification::{self, Verification};
-use crate::members::migration;
-use crate::members::replacement::Replacements;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapDecision, Journal, KnownMember, LastLeader, LearnerProgress};
+use crate::vocabulary::replacement::Replacements;
+use crate::vocabulary::spec::{ClusterSpec, Goal, Migration, Mode};
 use crate::vocabulary::state::{
     Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process,
 };
-use crate::{ClusterId, ClusterSpec, MemberId, MemberRef, Timestamp};
+use crate::vocabulary::update::Decision;
+use crate::vocabulary::values::{ConditionStatus, ConditionType};
+use crate::vocabulary::verification::Verification;
+use crate::{ClusterId, MemberId, MemberRef, Next, Timestamp};
 
 /// The journal keeps this many restores. The stores have the earlier ones.
 const LINKS_MAX: usize = 16;
@@ -35,7 +38,7 @@ pub(crate) struct ClusterView<'a> {
     pub confirmed: Option<&'a MemberReport>,
     /// Includes the comparison that has just finished.
     pub verification: Verification,
-    pub update: update::Decision,
+    pub update: Decision,
     pub replacements: Replacements,
 }
 
@@ -60,10 +63,10 @@ impl<'a> ClusterView<'a> {
             leader,
             confirmed,
             verification: Verification::default(),
-            update: update::Decision::default(),
+            update: Decision::default(),
             replacements: state.journal.replacements.clone(),
         };
-        view.verification = verification::updated(&view);
+        view.verification = verdict::updated(&view);
         view
     }
 
@@ -126,6 +129,16 @@ impl<'a> ClusterView<'a> {
         backup::newest_verified(&self.state.backups, self.lineage())
     }
 
+    /// Whether the cluster has served since it was created or woken, before this observation.
+    pub(crate) fn has_served(&self) -> bool {
+        let mut recorded = self.state.journal.conditions.iter();
+        match recorded.find(|(kind, ..)| *kind == ConditionType::Started) {
+            Some((_, status, _)) => *status == ConditionStatus::True.to_string(),
+            // The journal is new, lost, or from an earlier release.
+            None => self.cluster_id().is_some(),
+        }
+    }
+
     /// The members that deny access, if that may be why no quorum is confirmed. A cluster that is to stop needs no
     /// access.
     pub fn denying_members(&self) -> impl Iterator<Item = &'a Member> {
@@ -145,6 +158,15 @@ impl<'a> ClusterView<'a> {
         self.voters().filter_map(|listed| self.member_for(listed))
     }
 
+    /// The members that the operator runs.
+    pub fn own_members(&self) -> impl Iterator<Item = &'a Member> + use<'a> {
+        self.state.members.iter().filter(|member| member.external_url.is_none())
+    }
+
+    pub fn own_voters(&self) -> impl Iterator<Item = &'a Member> {
+        self.own_members().filter(|member| self.is_voter(member))
+    }
+
     pub fn learner_members(&self) -> impl Iterator<Item = &'a Member> {
         self.learners().filter_map(|listed| self.member_for(listed))
     }
@@ -157,20 +179,22 @@ impl<'a> ClusterView<'a> {
     /// ours to replace.
     pub fn is_external(&self, listed: &ListedMember) -> bool {
         let known = || self.state.journal.members.iter().find(|known| known.id == listed.id);
-        match (self.member_for(listed), migration::active(self)) {
+        match (self.member_for(listed), self.migration()) {
             (Some(member), _) => member.external_url.is_some(),
             (None, Some(_)) => known().is_none_or(|known| known.external_url.is_some()),
             (None, None) => false,
         }
     }
 
-    /// The number of voters that should exist. An external cluster has as many as its owner runs.
-    pub fn desired_voters(&self) -> usize {
-        if self.spec.is_external() {
-            self.voters().count().max(1)
-        } else {
-            migration::desired_voters(self).unwrap_or(self.spec.replicas as usize)
-        }
+    /// The migration, until it is finished.
+    pub(crate) fn migration(&self) -> Option<&'a Migration> {
+        static HANDED_OVER: Migration = Migration::new(Goal::Leave, None);
+        let migration = match &self.spec.mode {
+            Mode::Migrating(migration) => migration,
+            Mode::Managed => &HANDED_OVER,
+            Mode::External(_) => return None,
+        };
+        self.spec.has_external_members(&self.state.journal).then_some(migration)
     }
 
     pub fn quorum(&self) -> usize {
@@ -500,4 +524,11 @@ fn last_known_members(state: &ClusterState) -> Vec<ListedMember> {
         })
     };
     state.members.iter().filter_map(entry).collect()
+}
+
+impl Next {
+    /// Whether it is a step that is not delayed after a failure.
+    pub(crate) fn is_due(&self, view: &ClusterView<'_>) -> bool {
+        matches!(self, Next::Take { step, .. } if view.state.journal.failure_backoff(step, view.now).is_none())
+    }
 }

@@ -26,7 +26,11 @@ pub(crate) fn duration(step: &Step, state: &ClusterState) -> Duration {
         } | Step::RecoverQuorum { .. }
             | Step::Defragment { .. }
     );
-    let copied = if copies { largest_database(state) / COPY_RATE } else { 0 };
+    let copied = if copies {
+        state.largest_database() / COPY_RATE
+    } else {
+        0
+    };
 
     let fixed = match step {
         Step::StartMember { .. } | Step::RestartMember { .. } | Step::FenceMember { .. } => 12,
@@ -53,11 +57,6 @@ pub(crate) fn duration(step: &Step, state: &ClusterState) -> Duration {
         | Step::ExpandVolume { .. } => 1,
     };
     Duration::from_secs(fixed + copied)
-}
-
-pub(crate) fn largest_database(state: &ClusterState) -> u64 {
-    let reports = state.members.iter().filter_map(|member| member.report.as_ref());
-    reports.map(|report| report.db_bytes).max().unwrap_or(0)
 }
 
 /// A duration for people, rounded so that it seldom changes.
@@ -99,7 +98,7 @@ pub fn effects<'a>(steps: impl Iterator<Item = &'a ExpectedStep>) -> Vec<String>
 /// Returns what clients and users notice of a migration, besides the effects of its steps. `replaces` is set if the
 /// forecast includes the later replacement of the old, external members.
 pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool) -> Vec<String> {
-    let mib = largest_database(state) >> 20;
+    let mib = state.largest_database() >> 20;
     let copy = format!(
         "the leader sends a copy of the database ({} MiB) to each new member",
         mib.max(1)

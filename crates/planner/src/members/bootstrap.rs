@@ -21,9 +21,9 @@ use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapDecision, Journal};
 use crate::vocabulary::spec::Bootstrap;
-use crate::vocabulary::state::{Data, Member, Origin, Process};
+use crate::vocabulary::state::{Data, Member, Origin};
 use crate::vocabulary::step::{CreateMode, StartMode, Step};
-use crate::{Next, Reason, cause};
+use crate::{Next, Reason};
 
 /// Bootstraps the cluster; `None` once that is done.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
@@ -103,7 +103,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     let slow = initial().find(|m| !m.healthy());
     let reason = slow.map_or(reason, |m| Reason::Starting {
         member: m.name.clone(),
-        detail: detail(m),
+        detail: m.health_detail(),
     });
     Some(Next::Wait {
         reason,
@@ -191,15 +191,6 @@ fn create(view: &ClusterView<'_>, journal: &mut Journal, decision: &BootstrapDec
             create,
         },
         reason: reason(view),
-    }
-}
-
-/// What an unhealthy member is waiting for.
-pub(crate) fn detail(member: &Member) -> String {
-    match &member.process {
-        Process::Pending { reason, .. } => reason.clone(),
-        Process::Exited { message, restarts, .. } => format!("exited {restarts} times: {}", cause::short(message)),
-        Process::Absent | Process::Running { .. } | Process::Unknown { .. } => cause::short(&member.health.message),
     }
 }
 

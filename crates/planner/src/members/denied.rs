@@ -3,33 +3,10 @@
 //! Invariant: such a cluster may serve its clients, so it is not reported as without quorum, and no recovery is
 //! proposed for it.
 
-use super::{bootstrap, processes};
-use crate::changes::rollout;
-use crate::data::recovery;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::Rejected;
-use crate::{Journal, Next, Reason, cause};
-
-/// Starts members that should run, and otherwise reports the rejection. `None` if access is not denied.
-pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
-    let reason = reason(view)?;
-    if view.spec.is_external() {
-        return Some(Next::Blocked { reason });
-    }
-    let is_step = |next: &Next| matches!(next, Next::Take { .. });
-    let has_own_members = view.state.members.iter().any(|m| m.external_url.is_none());
-    let step = match (has_own_members, view.state.journal.recovery.is_some()) {
-        (false, _) => None,
-        // It was decided while the cluster could be observed.
-        (true, true) => recovery::decide(view, journal).filter(is_step),
-        (true, false) => None
-            .or_else(|| rollout::restart_stuck_member(view))
-            .or_else(|| bootstrap::decide(view, journal).filter(is_step))
-            .or_else(|| processes::start(view, journal)),
-    };
-    step.or(Some(Next::Blocked { reason }))
-}
+use crate::{Reason, cause};
 
 /// Describes the first member's rejection of the operator, with the remedy. Returns `None` if there is none.
 pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {

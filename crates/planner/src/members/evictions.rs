@@ -11,10 +11,10 @@
 use core::time::Duration;
 use mutant::Bug;
 
-use super::replacement::Stage;
-use super::{bootstrap, replacement};
+use super::replacement;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
+use crate::vocabulary::replacement::Stage;
 use crate::vocabulary::state::{Data, Member, Process, Topology};
 use crate::vocabulary::values::ConditionReason;
 use crate::{Journal, safety};
@@ -168,7 +168,7 @@ fn awaited(view: &ClusterView<'_>, member: &Member) -> String {
         (Stage::Failed(why), ..) => format!("a new member is tried again at {}, because {why}", record.deadline),
         (Stage::Joining, _, Some(failure)) => format!("a new member cannot join ({})", failure.error),
         (Stage::Joining, Some(new), _) if new.awaits_node_since().is_some() => {
-            format!("the new member {} needs a node ({})", new.name, bootstrap::detail(new))
+            format!("the new member {} needs a node ({})", new.name, new.health_detail())
         }
         (Stage::Joining, ..) => "a new member joins first".into(),
     }

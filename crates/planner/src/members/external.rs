@@ -1,61 +1,16 @@
-//! Care for an external cluster: maintenance through etcd's API, and reports of what its owner has to repair.
-//!
-//! Invariant: no step needs a process or a volume, whatever the spec says.
+//! Reports what the owner of an external cluster has to repair.
 
 use core::time::Duration;
 
-use super::{denied, processes};
-use crate::data::{maintenance, verification};
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::Member;
-use crate::{Journal, Next, Reason, Step};
+use crate::{Journal, Next, Reason};
 
 const REQUEUE: Duration = Duration::from_secs(5);
 
-/// The next action for an external cluster.
-pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
-    if view.spec.deleting.is_some() {
-        return Next::Take {
-            step: Step::Release {
-                delete_data: false,
-                retained: Vec::new(),
-            },
-            reason: Reason::Deleting,
-        };
-    }
-    None.or_else(|| processes::paused(view))
-        .or_else(|| denied::decide(view, journal))
-        .or_else(|| unreachable(view, journal))
-        .or_else(|| maintenance::while_members_differ(view, journal))
-        .or_else(|| verification::wait_for_agreement(view))
-        .or_else(|| match maintain(view, journal) {
-            // Its owner has to repair it, and maintenance follows.
-            Some(
-                waiting @ Next::Wait {
-                    reason: Reason::OtherUnhealthy { .. },
-                    ..
-                },
-            ) => unhealthy(view).or(Some(waiting)),
-            decided => decided.or_else(|| unhealthy(view)),
-        })
-        .unwrap_or(Next::Settled)
-}
-
-/// A leader transfer does not wait for maintenance that has no step.
-fn maintain(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
-    let results = [
-        maintenance::decide(view, journal),
-        maintenance::requested_leader(view, journal),
-    ];
-    results.into_iter().flatten().min_by_key(|next| {
-        let is_between_members = matches!(next.reason(), Some(Reason::Settle | Reason::SettlingDown { .. }));
-        !next.is_due(view) && !is_between_members
-    })
-}
-
 /// Reports what only the owner can repair: members of different clusters, even with a quorum, or a lost quorum.
-fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
+pub(crate) fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let mut found: Vec<(String, crate::ClusterId)> = Vec::new();
     for (name, report) in view
         .state
@@ -93,7 +48,7 @@ fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
 }
 
 /// Reports a member that its owner has to repair.
-fn unhealthy(view: &ClusterView<'_>) -> Option<Next> {
+pub(crate) fn unhealthy(view: &ClusterView<'_>) -> Option<Next> {
     let listed = view.list.iter().filter_map(|listed| view.member_for(listed));
     let member: &Member = listed.filter(|m| !m.healthy()).max_by_key(|m| m.health_for(view.now))?;
     let reason = Reason::RepairElsewhere {

@@ -3,9 +3,7 @@
 use super::processes;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::report::conditions::Draft;
 use crate::vocabulary::state::{ListedMember, Member, NodeState};
-use crate::vocabulary::values::{ConditionReason, ConditionType};
 use crate::{Next, Reason};
 
 pub(crate) fn decide(view: &ClusterView<'_>) -> Option<Next> {
@@ -51,24 +49,4 @@ pub(crate) fn losses(view: &ClusterView<'_>) -> Vec<String> {
     };
     let describe = |listed: &ListedMember| view.proof_of_loss(listed).or_else(|| doubt(view.member_for(listed)?));
     view.voters().filter_map(describe).collect()
-}
-
-/// Only while a cluster hibernates on node-local volumes. A PodDisruptionBudget protects only pods.
-pub(crate) fn volumes_protected(view: &ClusterView<'_>) -> Option<Draft> {
-    let local = view.voter_members().filter(|member| member.volume.is_bound_to_node());
-    let nodes: Vec<&str> = local.map(|member| member.node.name.as_str()).collect();
-
-    (view.spec.replicas == 0 && !nodes.is_empty()).then(|| {
-        let message = format!(
-            "the data is on node-local volumes, and no disruption budget protects them during hibernation: keep a \
-             backup, and wake the cluster before you drain or remove {}",
-            nodes.join(", ")
-        );
-        Draft::new(
-            ConditionType::VolumesProtected,
-            false,
-            ConditionReason::NoBudget,
-            message,
-        )
-    })
 }

@@ -12,7 +12,7 @@
 //! - Membership changes only if a quorum confirmed the member list in this observation.
 //! - There is at most one learner, and at most one volume that is not in the member list yet.
 //! - A voter is removed only if `reason_unsafe_to_remove_member` allows it, and not while it leads.
-//! - Promotions, and removals of live voters, wait for a comparison of the data (see [`verification`]).
+//! - Promotions, and removals of live voters, wait for a comparison of the data (see [`comparison`]).
 //! - An unreachable member is kept until `repair.after`; a member whose data is lost is replaced immediately.
 //! - A voter is moved to another node or to another volume only if none has to be replaced for another reason.
 //! - A learner without progress is removed, with a longer timeout each time.
@@ -24,21 +24,19 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::placement::Layout;
-use super::replacement::Stage;
-use super::{bootstrap, migration, placement, processes, replacement};
-use crate::changes::volumes;
-use crate::data::verification;
+use super::{migration, placement, processes, replacement};
+use crate::facts::comparison;
 use crate::facts::view::ClusterView;
-use crate::forecast::estimate;
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause, rounded};
+use crate::vocabulary::replacement::Stage;
 use crate::vocabulary::resources;
 use crate::vocabulary::spec::Engine;
-use crate::vocabulary::state::{Data, ListedMember, Member, Origin, Process, Scheduling};
+use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, Origin, Process, Scheduling};
 use crate::vocabulary::step::{CreateMode, StartMode, Step};
 use crate::{Journal, Next, backoff, safety};
-pub(crate) use causes::cause;
 use causes::unreachable_for;
+pub(crate) use causes::{cause, voter_with_outdated_volume};
 pub(crate) use room::waiting_learner;
 
 /// Maximum requeue interval while waiting for members.
@@ -61,7 +59,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
         return unlisted(view, &voter_set).or_else(|| start_next_change(view, &voter_set));
     }
     None.or_else(|| depose_damaged_leader(view))
-        .or_else(|| verification::disarm_wrong_alarm(view))
+        .or_else(|| disarm_wrong_alarm(view))
         .or_else(|| room::decide(view, journal, &voter_set))
         .or_else(|| remove_hung_etcd_voter(view, &voter_set))
         .or_else(|| start_listed(view, &voter_set))
@@ -72,7 +70,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
             if !voter_set.needs_member() {
                 return None;
             }
-            verification::reason_to_delay_copy(view).map(wait_for)
+            comparison::reason_to_delay_copy(view).map(wait_for)
         })
         .or_else(|| start_next_change(view, &voter_set))
 }
@@ -94,10 +92,10 @@ pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a L
             view.leader == Some(listed.id),
         )
     });
-    let migrates = migration::active(view).is_some();
+    let migrates = view.migration().is_some();
     // Also with one voter too many: a single voter leaves after its successor was promoted.
     if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
-        to_replace.extend(volumes::voter_to_replace(view));
+        to_replace.extend(voter_with_outdated_volume(view));
     }
     to_replace
 }
@@ -110,12 +108,34 @@ fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
     if migration::is_undone(view) {
         return None;
     }
-    let reason = verification::difference(view)?;
+    let reason = comparison::difference(view)?;
     match move_leader(view, leader, reason.clone()) {
         step @ Next::Take { .. } => Some(step),
         _ if view.learners().any(|learner| !is_damaged(learner)) => None,
         _ => Some(Next::Blocked { reason }),
     }
+}
+
+/// The members' own vote counts copies too, so their alarm may name the only intact member. It would be replaced
+/// otherwise.
+fn disarm_wrong_alarm(view: &ClusterView<'_>) -> Option<Next> {
+    let correct = view
+        .verification
+        .difference
+        .as_ref()
+        .filter(|found| found.is_decided)?
+        .groups
+        .first()?;
+    let alarm = view
+        .alarms()
+        .find(|alarm| alarm.kind == AlarmKind::Corrupt && correct.contains(&alarm.member))?;
+    Some(Next::Take {
+        step: Step::DisarmAlarm {
+            member: alarm.member,
+            kind: alarm.kind,
+        },
+        reason: comparison::difference(view)?,
+    })
 }
 
 /// A new member of upstream etcd takes the member list from the first peer that answers, and exits if it is not in it.
@@ -157,7 +177,7 @@ impl<'a> VoterSet<'a> {
         VoterSet {
             to_replace,
             remaining,
-            desired: migration::desired_voters(view).unwrap_or(view.spec.replicas as usize),
+            desired: migration::desired_voters(view),
             is_on_hold: migration::hold(view, journal).is_some(),
             keeps_learner: migration::keeps_learner(view),
         }
@@ -177,7 +197,7 @@ impl<'a> VoterSet<'a> {
                 member: view.name_of(listed.id),
                 cause: cause.clone(),
             },
-            None if migration::active(view).is_some() => Reason::Adopting,
+            None if view.migration().is_some() => Reason::Adopting,
             None => Reason::ScaleOut {
                 from: view.voters().count(),
                 to: view.spec.replicas,
@@ -273,7 +293,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
             });
         }
         Some(_) => {
-            let mut detail = bootstrap::detail(member);
+            let mut detail = member.health_detail();
             if let Some(hint) = migration::contact_problem(view, member) {
                 detail = format!("{detail}; {hint}");
             }
@@ -362,7 +382,7 @@ fn stays_until_promotion(
 
 /// How long a snapshot of the largest database may take to reach a member.
 fn transfer_time(view: &ClusterView<'_>) -> Duration {
-    Duration::from_secs(estimate::largest_database(view.state) / SNAPSHOT_BYTES_PER_SECOND_MIN)
+    Duration::from_secs(view.state.largest_database() / SNAPSHOT_BYTES_PER_SECOND_MIN)
 }
 
 /// Whether a learner has just been started, or may be receiving its data.
@@ -514,7 +534,7 @@ fn remove_voter(view: &ClusterView<'_>, gone: &ListedMember, reason: Reason) -> 
     }
     // It may have the last intact copy.
     if !migration::is_undone(view)
-        && let Some(veto) = verification::reason_to_keep(view, gone)
+        && let Some(veto) = comparison::reason_to_keep(view, gone)
     {
         return Some(wait_for(veto));
     }

@@ -26,11 +26,11 @@ use alloc::borrow::Cow;
 use core::time::Duration;
 
 use super::membership;
-use crate::changes::program;
+use crate::facts::versions;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, Setbacks};
-use crate::vocabulary::spec::{AutoCompaction, ClusterSpec, Goal, Migration, Mode};
+use crate::vocabulary::spec::{AutoCompaction, ClusterSpec, Goal, Migration};
 use crate::vocabulary::state::{ListedMember, Member, Process, Route};
 use crate::vocabulary::values::{MigrationKind, MigrationStage};
 use crate::{Next, Reason, Step, safety};
@@ -55,20 +55,9 @@ pub struct MigrationStatus {
     pub notes: Vec<String>,
 }
 
-/// The migration, until it is finished.
-pub(crate) fn active<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
-    static HANDED_OVER: Migration = Migration::new(Goal::Leave, None);
-    let migration = match &view.spec.mode {
-        Mode::Migrating(migration) => migration,
-        Mode::Managed => &HANDED_OVER,
-        Mode::External(_) => return None,
-    };
-    view.spec.has_external_members(&view.state.journal).then_some(migration)
-}
-
 /// A deleted cluster leaves before its processes are stopped.
 fn goal(view: &ClusterView<'_>) -> Option<Goal> {
-    let migration = active(view)?;
+    let migration = view.migration()?;
     Some(if view.spec.deleting.is_some() || is_canceled_too_late(view) {
         Goal::Leave
     } else {
@@ -78,7 +67,9 @@ fn goal(view: &ClusterView<'_>) -> Option<Goal> {
 
 /// Whether a handover is canceled after the last of the operator's voters has left.
 fn is_canceled_too_late(view: &ClusterView<'_>) -> bool {
-    let is_canceled = active(view).is_some_and(|migration| migration.goal == Goal::Replace);
+    let is_canceled = view
+        .migration()
+        .is_some_and(|migration| migration.goal == Goal::Replace);
     let (own, external) = sides(view);
     is_canceled && !view.spec.adopts() && own.is_empty() && !external.is_empty()
 }
@@ -115,7 +106,7 @@ pub(crate) fn adoption<'a>(view: &'a ClusterView<'_>) -> Option<&'a Migration> {
     let (own, external) = sides(view);
     let is_finished = view.quorate && external.is_empty() && !own.is_empty();
     if view.spec.adopts() && !is_finished {
-        active(view)
+        view.migration()
     } else {
         None
     }
@@ -301,7 +292,7 @@ pub(crate) fn contact_problem(view: &ClusterView<'_>, learner: &Member) -> Optio
 
 /// Promotes an external learner, once it has caught up. Others can join only afterwards.
 pub(crate) fn external_learner(view: &ClusterView<'_>) -> Option<Next> {
-    active(view)?;
+    view.migration()?;
     let listed = view.learners().find(|listed| view.is_external(listed))?;
     let name = view.name_of(listed.id);
     let member = view.member_for(listed);
@@ -318,7 +309,7 @@ pub(crate) fn external_learner(view: &ClusterView<'_>) -> Option<Next> {
         Some(_) | None => Next::Wait {
             reason: Reason::LearnerElsewhere {
                 member: name,
-                version: program::data_version(view),
+                version: versions::data_version(view),
             },
             requeue_after: Duration::from_secs(1),
         },
@@ -386,15 +377,17 @@ fn joined_message(view: &ClusterView<'_>) -> String {
     )
 }
 
-/// How many voters there should be; `None` without a migration.
-pub(crate) fn desired_voters(view: &ClusterView<'_>) -> Option<usize> {
+/// The number of voters that should exist. An external cluster has as many as its owner runs.
+pub(crate) fn desired_voters(view: &ClusterView<'_>) -> usize {
     let (_, external) = sides(view);
     let replicas = view.spec.replicas as usize;
-    Some(match goal(view)? {
-        Goal::Replace if is_complete(view) => replicas,
-        Goal::Join | Goal::Replace => joined_voters(view) + external.len(),
-        Goal::Leave => external.len(),
-    })
+    match goal(view) {
+        None if view.spec.is_external() => view.voters().count().max(1),
+        None => replicas,
+        Some(Goal::Replace) if is_complete(view) => replicas,
+        Some(Goal::Join | Goal::Replace) => joined_voters(view) + external.len(),
+        Some(Goal::Leave) => external.len(),
+    }
 }
 
 /// The next voter to leave: an unhealthy or damaged one, else a follower, else the leader.

@@ -8,6 +8,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::cmp::Ordering;
 
+use super::migration;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{Member, Node, Topology};
@@ -133,7 +134,7 @@ pub(crate) fn judge(view: &ClusterView<'_>) -> Spread {
     let mut voters = view.voters().count();
     // Between a promotion and a removal, only the voters that stay count.
     if let Some(replacement) = &view.replacements.current
-        && voters > view.desired_voters()
+        && voters > migration::desired_voters(view)
     {
         layout.voters.retain(|member| member.name != replacement.old);
         voters -= 1;

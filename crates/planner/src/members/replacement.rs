@@ -17,13 +17,13 @@ mod moves;
 
 use core::mem::discriminant;
 use core::time::Duration;
-use serde::{Deserialize, Serialize};
 
 use super::membership;
 use crate::facts::view::ClusterView;
 use crate::fleet::MoveStatus;
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause};
+use crate::vocabulary::replacement::{Arrival, MemberReplacement, Replacements, Stage};
 use crate::vocabulary::state::{Member, Process};
 use crate::vocabulary::step::Placement;
 use crate::{Next, Timestamp};
@@ -37,48 +37,6 @@ const ROOM_WAIT: Duration = Duration::from_secs(30);
 /// A drain waits for this many attempts. An edit, or a cordon of the new node, ends one without a lasting cause.
 const DRAIN_ATTEMPTS: u32 = 5;
 const ARRIVALS_MAX: usize = 8;
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Replacements {
-    pub current: Option<MemberReplacement>,
-    /// The last moves to another zone, oldest first. A zone that needs them repeatedly is flapping.
-    pub arrivals: Vec<Arrival>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Arrival {
-    pub zone: String,
-    pub at: Timestamp,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct MemberReplacement {
-    pub old: String,
-    /// The member of the last attempt, once it has a volume.
-    pub new: Option<String>,
-    pub cause: ReplacementCause,
-    /// The number of attempts that have started.
-    pub attempts: u32,
-    pub stage: Stage,
-    pub deadline: Timestamp,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Stage {
-    /// The next attempt cannot start yet. A drain waits until the deadline.
-    Queued,
-    /// The new member should run by the deadline.
-    Joining,
-    /// Why the last attempt was given up. The next one is queued at the deadline.
-    Failed(String),
-}
-
-impl Replacements {
-    pub fn is_empty(&self) -> bool {
-        *self == Replacements::default()
-    }
-}
 
 /// Chooses the voter to replace, and returns the updated records. A required replacement comes before a move. The
 /// current record is kept only while its voter and its kind of cause are chosen again.
@@ -178,7 +136,7 @@ impl MemberReplacement {
     }
 
     /// The new member, unless it has been removed.
-    pub(crate) fn new_member<'a>(&self, view: &ClusterView<'a>) -> Option<&'a Member> {
+    pub(super) fn new_member<'a>(&self, view: &ClusterView<'a>) -> Option<&'a Member> {
         let new = view.member(self.new.as_ref()?)?;
         (new.id().is_none() || view.listed_for(new).is_some()).then_some(new)
     }
@@ -188,7 +146,7 @@ impl MemberReplacement {
     }
 
     /// Why the next attempt cannot start.
-    pub(crate) fn delay(&self, view: &ClusterView<'_>) -> Option<Delay> {
+    pub(super) fn delay(&self, view: &ClusterView<'_>) -> Option<Delay> {
         Move::of(view, self)?.delay()
     }
 
@@ -201,7 +159,7 @@ impl MemberReplacement {
     }
 
     /// Whether a drain should wait for this replacement.
-    pub(crate) fn may_finish_soon(&self, view: &ClusterView<'_>) -> bool {
+    pub(super) fn may_finish_soon(&self, view: &ClusterView<'_>) -> bool {
         let is_on_time = match self.stage {
             Stage::Queued => view.now < self.deadline,
             Stage::Joining => !self.is_overdue(view) && (self.cause.is_move() || self.attempts <= DRAIN_ATTEMPTS),

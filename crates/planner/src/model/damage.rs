@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Faults, World};
-use crate::data::verification::Comparison;
 use crate::prelude::*;
+use crate::vocabulary::verification::Comparison;
 use crate::{BackgroundTask, Next, Plan, Reason, Step};
 
 impl World {

@@ -4,8 +4,8 @@ use super::World;
 use crate::backups::backup::Phase;
 use crate::backups::continuous::Window;
 use crate::backups::resolver::{Branch, KnownStore, Snapshot, StoredBackup, Subject};
-use crate::data::survey::{Outcome, Progress, Stores, SurveyJob};
 use crate::prelude::*;
+use crate::vocabulary::survey::{Outcome, Progress, Stores, SurveyJob};
 
 impl World {
     fn store(&self) -> KnownStore {

@@ -10,11 +10,11 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::{START, World};
-use crate::changes::update::{Operator, Pending, Trial};
 use crate::fleet::Turn;
 use crate::plan;
 use crate::prelude::*;
 use crate::vocabulary::spec::Window;
+use crate::vocabulary::update::{Operator, Pending, Trial};
 
 impl World {
     pub(super) fn update_command(&mut self, words: &[&str], out: &mut String) -> Result<(), String> {

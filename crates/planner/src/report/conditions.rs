@@ -7,12 +7,13 @@ use super::status::Condition;
 use super::{credentials, edits, progress};
 use crate::backups::backup;
 use crate::backups::resolver::Caveat;
-use crate::changes::{quota, revocation, rollout, volumes};
+use crate::changes::{quota, rollout, volumes};
 use crate::data::recovery::stall;
 use crate::data::restorable::{Assessment, Latest};
 use crate::data::verification::Summary;
 use crate::data::{commits, restorable, verification};
-use crate::facts::room;
+use crate::facts::outdated::outdated_members;
+use crate::facts::room::{self, QUOTA_NEARLY_USED_PERCENT};
 use crate::facts::view::ClusterView;
 use crate::members::placement::Spread;
 use crate::members::{deletion, evictions, hibernation, membership, migration, placement, replacement};
@@ -21,9 +22,6 @@ use crate::vocabulary::reason::{Reason, ReplacementCause, UseVolumes};
 use crate::vocabulary::values::{ConditionReason, ConditionStatus, ConditionType};
 use crate::{Journal, Next};
 use mutant::Bug;
-
-/// `StorageReady` turns `False` at this share of the quota, in percent.
-pub(crate) const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
 
 /// Conditions that only members can answer. They are `Unknown` while the members deny access.
 const FROM_REPORTS: [ConditionType; 4] = [
@@ -87,11 +85,11 @@ pub(crate) fn conditions(
     let planned = planned_reason(journal, next);
     let planned = planned.as_ref();
     let upgrading = upgrading(view, planned);
-    let is_rolling = !view.update.is_suspended && rollout::outdated_members(view).next().is_some();
+    let is_rolling = !view.update.is_suspended && outdated_members(view).next().is_some();
     // An update that is deferred, for example to a maintenance window, leaves the cluster ready until members restart.
     let is_deferred = view.update.is_deferred && !is_rolling;
     let changes_class = matches!(
-        volumes::voter_to_replace(view),
+        membership::voter_with_outdated_volume(view),
         Some((_, ReplacementCause::OtherStorageClass))
     );
     let ready = is_ready(view)
@@ -185,7 +183,7 @@ fn optional_conditions(view: &ClusterView<'_>, journal: &Journal, planned: Optio
     let mut drafts = Vec::new();
     drafts.extend(credentials::clients_must_reload(view, journal));
     drafts.extend(credentials::authentication_enabled(view));
-    drafts.extend(revocation::condition(view, journal));
+    drafts.extend(credentials::credentials_revoked(view, journal));
 
     let assessment = restorable::assess(view, journal);
     drafts.extend(backup_ready(view, assessment.as_ref()));
@@ -213,7 +211,7 @@ fn optional_conditions(view: &ClusterView<'_>, journal: &Journal, planned: Optio
     );
     drafts.extend(edits::spec_applied(view, planned));
     drafts.extend(edits::crashes(view));
-    drafts.extend(hibernation::volumes_protected(view));
+    drafts.extend(volumes_protected(view));
     drafts.extend(within_limits(view));
     drafts
 }
@@ -224,7 +222,7 @@ fn has_obstacle(view: &ClusterView<'_>, planned: Option<&Reason>) -> bool {
         planned,
         Some(Reason::DowngradeBackup { .. } | Reason::VersionTooFar { .. })
     );
-    let is_storage_outdated = volumes::wait(view).is_some() || volumes::voter_to_replace(view).is_some();
+    let is_storage_outdated = volumes::wait(view).is_some() || membership::voter_with_outdated_volume(view).is_some();
     let is_active = !view.spec.paused && view.spec.replicas > 0;
     is_active && (is_program_held || is_storage_outdated || quota::obstacle(view).is_some())
 }
@@ -252,7 +250,7 @@ fn needs_action(next: &Next) -> bool {
 
 /// All desired members serve, on volumes that will last. Maintenance of a healthy cluster does not change that.
 fn is_ready(view: &ClusterView<'_>) -> bool {
-    let desired = view.desired_voters();
+    let desired = migration::desired_voters(view);
     let serving = view.quorate
         && commits::failure(view).is_none()
         && view.verification.difference.is_none()
@@ -313,16 +311,6 @@ fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     }
 }
 
-/// Whether the cluster has served since it was created or woken, before this observation.
-pub(crate) fn has_served(view: &ClusterView<'_>) -> bool {
-    let mut recorded = view.state.journal.conditions.iter();
-    match recorded.find(|(kind, ..)| *kind == ConditionType::Started) {
-        Some((_, status, _)) => *status == ConditionStatus::True.to_string(),
-        // The journal is new, lost, or from an earlier release.
-        None => view.cluster_id().is_some(),
-    }
-}
-
 /// Tells an outage from a cluster that is not meant to serve, or not yet.
 fn started(view: &ClusterView<'_>, is_available: bool) -> Draft {
     let kind = ConditionType::Started;
@@ -330,7 +318,7 @@ fn started(view: &ClusterView<'_>, is_available: bool) -> Draft {
         ConditionReason::Deleting
     } else if view.spec.replicas == 0 && !view.spec.is_external() {
         ConditionReason::Hibernating
-    } else if has_served(view) || is_available {
+    } else if view.has_served() || is_available {
         ConditionReason::HasServed
     } else {
         ConditionReason::Starting
@@ -411,8 +399,8 @@ fn upgrading(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
         Some(Reason::LeaderFirst { goal, .. }) => is_upgrade(goal),
         planned => planned.is_some_and(is_upgrade),
     };
-    let unfinished = !view.spec.paused
-        && (rollout::outdated_members(view).next().is_some() || rollout::unproven_member(view).is_some());
+    let unfinished =
+        !view.spec.paused && (outdated_members(view).next().is_some() || rollout::unproven_member(view).is_some());
     if rolling || unfinished || view.update.hold.is_some() {
         Draft::planned(kind, true, planned, ConditionReason::Outdated)
     } else {
@@ -720,6 +708,26 @@ fn backups_left(view: &ClusterView<'_>) -> Option<Draft> {
             ConditionReason::EarlierCluster,
             message,
         ))
+    })
+}
+
+/// Only while a cluster hibernates on node-local volumes. A PodDisruptionBudget protects only pods.
+fn volumes_protected(view: &ClusterView<'_>) -> Option<Draft> {
+    let local = view.voter_members().filter(|member| member.volume.is_bound_to_node());
+    let nodes: Vec<&str> = local.map(|member| member.node.name.as_str()).collect();
+
+    (view.spec.replicas == 0 && !nodes.is_empty()).then(|| {
+        let message = format!(
+            "the data is on node-local volumes, and no disruption budget protects them during hibernation: keep a \
+             backup, and wake the cluster before you drain or remove {}",
+            nodes.join(", ")
+        );
+        Draft::new(
+            ConditionType::VolumesProtected,
+            false,
+            ConditionReason::NoBudget,
+            message,
+        )
     })
 }
 

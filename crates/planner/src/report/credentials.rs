@@ -1,60 +1,20 @@
-//! What is known about a cluster's certificates and users, and the conditions that report it.
+//! The conditions about a cluster's certificates and users.
 
 use core::time::Duration;
 
 use super::conditions::Draft;
+use crate::Journal;
+use crate::changes::revocation;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::vocabulary::access::{ADMINISTRATORS, ROOT, SecretFormat};
-use crate::vocabulary::spec::{ClusterSpec, Issuer};
+use crate::vocabulary::access::SecretFormat;
+use crate::vocabulary::credentials::{Authentication, CaChange};
+use crate::vocabulary::revocation::{Stage, user_managed_fields};
 use crate::vocabulary::values::{ConditionReason, ConditionType};
-use crate::{Journal, Timestamp};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const EXPIRY_WARNING_MAX: Duration = DAY.saturating_mul(30);
 const RELOAD_WARNING: Duration = DAY.saturating_mul(60);
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Credentials {
-    /// `None` until the Secrets and etcd's users are known to be up to date.
-    pub revoked_cas: Option<RevokedCas>,
-    pub client_ca_change: Option<CaChange>,
-    /// `None` if the members have not been queried.
-    pub authentication: Option<Authentication>,
-    /// Those of [`certificate_users`] whom authentication keeps out.
-    pub refused_users: Vec<String>,
-}
-
-/// What is left of revoked CAs in the members' Secrets.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RevokedCas {
-    #[default]
-    Gone,
-    /// They stay trusted until all members present new certificates.
-    Trusted,
-    /// They sign until all members trust the new CAs.
-    Signing,
-    /// The Secret of a CA was deleted. Its successor trusts the earlier CAs, even if they were being revoked.
-    Forgotten,
-}
-
-/// A routine rotation of the client CA.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct CaChange {
-    /// Secrets contain the new CA since this time.
-    pub published: Timestamp,
-    /// Members present its certificates from this time on.
-    pub deadline: Timestamp,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Authentication {
-    Enabled,
-    /// With the number of users other than the administrators.
-    Disabled {
-        users: usize,
-    },
-}
 
 pub(crate) fn certificates_valid(view: &ClusterView<'_>) -> Draft {
     let kind = ConditionType::CertificatesValid;
@@ -83,13 +43,6 @@ fn expiry_warning(view: &ClusterView<'_>) -> Duration {
     margins.fold(EXPIRY_WARNING_MAX, Duration::min)
 }
 
-pub(crate) fn note_ca_change(view: &ClusterView<'_>, journal: &mut Journal) {
-    let observed = &view.state.credentials;
-    if observed.client_ca_change.is_some() || observed.revoked_cas.is_some() {
-        journal.client_ca_change = observed.client_ca_change;
-    }
-}
-
 /// Only during a routine rotation of the client CA.
 pub(crate) fn clients_must_reload(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
     let CaChange { published, deadline } = journal.client_ca_change?;
@@ -103,19 +56,6 @@ pub(crate) fn clients_must_reload(view: &ClusterView<'_>, journal: &Journal) -> 
          ca.crt since {published}, such as kube-apiservers"
     );
     Some(Draft::new(ConditionType::ClientsMustReload, true, reason, message))
-}
-
-/// The users that the certificates for clients name. Those from a Secret of the user have unknown names.
-pub fn certificate_users(spec: &ClusterSpec) -> Vec<&str> {
-    let client = spec.tls.client.as_ref();
-    let are_issued = client.is_some_and(|side| !matches!(side.issuer, Issuer::Secret { .. }));
-    if !are_issued || !spec.tls.client_cert_auth || spec.is_external() {
-        return Vec::new();
-    }
-    let shared = ADMINISTRATORS.into_iter().filter(|name| *name != ROOT);
-    shared
-        .chain(spec.clients.iter().map(|client| client.name.as_str()))
-        .collect()
 }
 
 /// Authentication that the spec does not manage, as after a restore of data with users. It is no problem by itself,
@@ -157,5 +97,39 @@ pub(crate) fn authentication_enabled(view: &ClusterView<'_>) -> Option<Draft> {
         false,
         ConditionReason::PermissionsIgnored,
         message,
+    ))
+}
+
+/// Returns `CredentialsRevoked` if a revocation was requested. An inherited request came with a new cluster and revokes
+/// nothing, so it has no condition. The message starts with the request's token, the value of its annotation.
+pub(crate) fn credentials_revoked(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
+    let revocation = journal
+        .revocation
+        .as_ref()
+        .filter(|last| last.stage != Stage::Inherited)?;
+    let (kind, token) = (ConditionType::CredentialsRevoked, &revocation.token);
+    if let Some(detail) = revocation::progress(view, journal, revocation) {
+        let message = format!("{token}: earlier credentials may still work, because {detail}");
+        return Some(Draft::new(kind, false, ConditionReason::Revoking, message));
+    }
+
+    let kept = user_managed_fields(view.spec);
+    let (reason, result) = if !kept.is_empty() {
+        let result = format!("but only you can replace the credentials in {}", kept.join(", "));
+        (ConditionReason::PartlyRevoked, result)
+    } else if !view.spec.tls.client_cert_auth && view.spec.auth != Some(true) {
+        let result = "but the spec requires neither client certificates nor auth.enabled";
+        (ConditionReason::PartlyRevoked, result.to_owned())
+    } else {
+        (
+            ConditionReason::Revoked,
+            "and earlier Secrets give no access".to_owned(),
+        )
+    };
+    Some(Draft::new(
+        kind,
+        true,
+        reason,
+        format!("{token}: all connections were ended, {result}"),
     ))
 }

@@ -4,10 +4,10 @@ use core::time::Duration;
 
 use super::conditions::Draft;
 use crate::changes::quota;
-use crate::changes::update::Hold;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{Member, Process};
+use crate::vocabulary::update::Hold;
 use crate::vocabulary::values::{ConditionReason, ConditionType};
 use crate::{Reason, cause};
 

@@ -9,38 +9,6 @@ use crate::Next;
 use crate::facts::view::ClusterView;
 use crate::vocabulary::journal::{Journal, Progress};
 use crate::vocabulary::state::{Member, Process};
-use crate::vocabulary::step::{CreateMode, Step};
-
-/// Whether a step that has succeeded brings a cluster closer to its spec for good.
-pub(crate) fn is_progress(step: &Step) -> bool {
-    match step {
-        Step::CreateMember { create, .. } => *create != CreateMode::Joiner,
-        Step::RemoveMember { learner, .. } => !learner,
-        Step::RestartMember { .. }
-        | Step::Promote { .. }
-        | Step::InspectLog { .. }
-        | Step::InspectDamage { .. }
-        | Step::RecoverQuorum { .. }
-        | Step::EnableDowngrade { .. }
-        | Step::CancelDowngrade { .. }
-        | Step::RevokeCredentials { .. }
-        | Step::PointService { .. }
-        | Step::ExpandVolume { .. } => true,
-        // A plan may be decided and withdrawn again and again.
-        Step::Record { .. }
-        | Step::StartMember { .. }
-        | Step::StopMember { .. }
-        | Step::SuspendMember { .. }
-        | Step::FenceMember { .. }
-        | Step::AddLearner { .. }
-        | Step::MoveLeader { .. }
-        | Step::RetireMember { .. }
-        | Step::Compact { .. }
-        | Step::Defragment { .. }
-        | Step::DisarmAlarm { .. }
-        | Step::Release { .. } => false,
-    }
-}
 
 /// Starts or stops the deadline, and returns whether it has passed. In a cluster that matches its spec, it applies to
 /// each step or wait of the maintenance.

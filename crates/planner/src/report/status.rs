@@ -4,15 +4,18 @@
 
 pub mod problem;
 
+pub use crate::cause::AWAITS_QUORUM;
 pub use crate::vocabulary::values;
 
 use core::fmt;
 
 use super::conditions::conditions;
-use crate::data::maintenance::quota;
+use crate::changes::update;
+use crate::facts::room::quota;
 use crate::facts::view::ClusterView;
 use crate::members::migration::{self, MigrationStatus};
 use crate::prelude::*;
+use crate::vocabulary::limits::percent;
 use crate::vocabulary::reason::{Occasion, Reason, ReplacementCause};
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{AlarmKind, Data, HealthStatus, ListedMember, Member, Process};
@@ -23,8 +26,6 @@ use crate::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
 pub const SETTLED: &str = "Settled";
 /// Starts the published next action if that is a wait.
 pub const WAIT_PREFIX: &str = "wait: ";
-/// The message of a member that is silent, but may be intact.
-pub const AWAITS_QUORUM: &str = "running; a member that starts without a quorum does not respond until there is one";
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Status {
@@ -88,7 +89,7 @@ pub struct MemberStatus {
     pub message: String,
     pub health_since: Timestamp,
     pub observed_at: Timestamp,
-    /// See [`Verification::verified`](crate::data::verification::Verification::verified).
+    /// See [`Verification::verified`](crate::vocabulary::verification::Verification::verified).
     pub verified_at: Option<Timestamp>,
     pub version: Option<String>,
     /// Unknown for external members and those without a process.
@@ -179,7 +180,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         last_backup: view.newest_backup().map(|run| run.name.clone()),
         disputed_members: view.verification.undecided_members(),
         last_defrag: journal.defragmented.iter().map(|d| d.at).max(),
-        is_update_held: Some(next) == view.update.wait().as_ref(),
+        is_update_held: Some(next) == update::wait(view).as_ref(),
         recovery: recovery(view, journal, next),
         migration: migration::status(view, journal),
         ..Status::default()
@@ -378,13 +379,6 @@ fn message(view: &ClusterView<'_>, m: &Member) -> String {
     let own = (!m.health.message.is_empty()).then(|| m.health.message.clone());
     let parts: Vec<String> = [data, process, own].into_iter().flatten().collect();
     parts.join("; ")
-}
-
-/// `part` of `whole` in percent, rounded down; 0 when there is no whole.
-pub(crate) fn percent(part: u64, whole: u64) -> u32 {
-    (u128::from(part) * 100)
-        .checked_div(u128::from(whole))
-        .map_or(0, |p| u32::try_from(p).unwrap_or(u32::MAX))
 }
 
 fn lowest_version<'a>(versions: impl Iterator<Item = &'a str>) -> Option<String> {

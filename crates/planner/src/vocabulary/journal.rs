@@ -6,16 +6,17 @@
 //! - Once set, `cluster_id` changes only through a recovery that the journal records.
 
 use super::reason::Reason;
+use super::revocation::{Revocation, Stage};
 use super::spec::{MinorVersion, Program};
 use super::state::LastWrite;
 use super::step::{RestoreData, Step, StepKind};
+use super::survey::Survey;
+use super::verification::Verification;
 use crate::backups::backup::Provenance;
 use crate::backups::resolver::{Defect, Link};
-use crate::changes::revocation::{Revocation, Stage};
-use crate::data::survey::Survey;
-use crate::data::verification::Verification;
 use crate::prelude::*;
-use crate::{ClusterId, MemberId, Next, Timestamp};
+use crate::{ClusterId, MemberId, Next, Timestamp, backoff};
+use core::time::Duration;
 
 /// Its name in earlier releases.
 pub use self::StepFailure as Failure;
@@ -66,7 +67,7 @@ pub struct Journal {
     pub defragmented: Vec<Defragmentation>,
     pub verification: Verification,
     /// `None` until the cluster has formed.
-    pub updates: Option<crate::changes::update::Updates>,
+    pub updates: Option<crate::vocabulary::update::Updates>,
     /// The server that members run.
     pub program: Option<Program>,
     /// The one before, until no member runs it any more.
@@ -78,11 +79,11 @@ pub struct Journal {
     /// The last `quorate.dev/move-leader` request that was fulfilled.
     pub leader_moved: Option<String>,
     pub learner_progress: Vec<LearnerProgress>,
-    pub replacements: crate::members::replacement::Replacements,
+    pub replacements: crate::vocabulary::replacement::Replacements,
     pub revocation: Option<Revocation>,
     pub requests: crate::vocabulary::requests::Requests,
     /// A restarted operator reports it before it has read the CA again.
-    pub client_ca_change: Option<crate::report::credentials::CaChange>,
+    pub client_ca_change: Option<crate::vocabulary::credentials::CaChange>,
     /// Failed steps; cleared when a step succeeds.
     pub failures: Vec<StepFailure>,
     /// The current step or wait and its start.
@@ -419,7 +420,7 @@ impl Journal {
         self.failures.retain(|failure| {
             is_recovering && failure.subject(StepKind::StopMember).is_some() && failure.step != step.key()
         });
-        if crate::report::progress::is_progress(step) {
+        if step.is_progress() {
             self.note_progress(now);
         }
 
@@ -521,6 +522,16 @@ impl Journal {
     /// The last failure of a step, if nothing has succeeded since.
     pub(crate) fn failure(&self, step: &Step) -> Option<&StepFailure> {
         self.failures.iter().find(|failure| failure.step == step.key())
+    }
+
+    /// The last failure of this step and the remaining delay; `None` if the step may be tried.
+    pub(crate) fn failure_backoff(&self, step: &Step, now: Timestamp) -> Option<(&StepFailure, Duration)> {
+        let failure = self.failure(step)?;
+        let pause = backoff::doubled(Duration::from_millis(500), failure.count.min(6));
+        let left = pause
+            .checked_sub(now.since(failure.at))
+            .filter(|left| !left.is_zero())?;
+        Some((failure, left))
     }
 
     /// Call after the data of a restore turned out to be unusable. Nothing was changed yet, so the resolver is asked

@@ -29,7 +29,7 @@ pub struct LimitUsage {
 
 impl LimitUsage {
     pub fn percent(&self) -> u32 {
-        crate::report::status::percent(self.used, self.allowed)
+        percent(self.used, self.allowed)
     }
 }
 
@@ -48,4 +48,11 @@ impl fmt::Display for LimitUsage {
             self.limit
         )
     }
+}
+
+/// `part` of `whole` in percent, rounded down; 0 when there is no whole.
+pub(crate) fn percent(part: u64, whole: u64) -> u32 {
+    (u128::from(part) * 100)
+        .checked_div(u128::from(whole))
+        .map_or(0, |p| u32::try_from(p).unwrap_or(u32::MAX))
 }

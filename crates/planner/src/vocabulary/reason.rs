@@ -351,7 +351,7 @@ pub enum Reason {
         from: MinorVersion,
         to: MinorVersion,
     },
-    UpdateHeld(crate::changes::update::Hold),
+    UpdateHeld(crate::vocabulary::update::Hold),
     VolumeTooSmall {
         member: String,
     },

@@ -7,9 +7,10 @@ use alloc::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::journal::Journal;
-use super::resources::{short_hash, template};
+use super::resources::template;
 use super::spec::ClusterSpec;
-use crate::changes::update::Updates;
+use super::update::Updates;
+use crate::ids::short_hash;
 use crate::prelude::*;
 
 /// For each kind of request.

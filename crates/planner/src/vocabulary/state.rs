@@ -11,7 +11,7 @@ use super::journal::Journal;
 use super::settings::MemberSettings;
 use crate::backups::backup;
 use crate::prelude::*;
-use crate::{ClusterId, MemberId, Timestamp};
+use crate::{ClusterId, MemberId, Timestamp, cause};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterState {
@@ -26,11 +26,11 @@ pub struct ClusterState {
     pub journal: Journal,
     /// Backups of this cluster, including those in progress.
     pub backups: Vec<backup::Run>,
-    pub stores: crate::data::survey::Stores,
+    pub stores: crate::vocabulary::survey::Stores,
     /// Latest past tick of `maintenance.defrag.schedule`.
     pub defrag_tick: Option<Timestamp>,
     /// `None` on the local runtime and in previews.
-    pub operator: Option<crate::changes::update::Operator>,
+    pub operator: Option<crate::vocabulary::update::Operator>,
     /// What a member serves with, if the journal has no settings and the spec has other ones.
     pub running_settings: Option<MemberSettings>,
     /// Problems of the runtime to report, such as an exceeded quota or a missing storage class.
@@ -45,9 +45,9 @@ pub struct ClusterState {
     /// The use of the limits of clients; empty if no member has reported it.
     pub limits: Vec<super::limits::LimitUsage>,
     /// The comparison of members that has finished since the journal was last persisted.
-    pub comparison: Option<crate::data::verification::Comparison>,
+    pub comparison: Option<crate::vocabulary::verification::Comparison>,
     pub is_comparing: bool,
-    pub credentials: crate::report::credentials::Credentials,
+    pub credentials: crate::vocabulary::credentials::Credentials,
 }
 
 /// A Service through which clients reach an adopted cluster.
@@ -576,6 +576,11 @@ impl ClusterState {
         let known = self.journal.provenance.as_ref();
         restored.map(|restored| restored.after(known)).or(known.cloned())
     }
+
+    pub(crate) fn largest_database(&self) -> u64 {
+        let reports = self.members.iter().filter_map(|member| member.report.as_ref());
+        reports.map(|report| report.db_bytes).max().unwrap_or(0)
+    }
 }
 
 impl Member {
@@ -658,6 +663,28 @@ impl Member {
 
     pub fn healthy(&self) -> bool {
         self.health.status == HealthStatus::Healthy
+    }
+
+    /// A learner gets no clients.
+    pub(crate) fn serves(&self) -> bool {
+        self.healthy() && (self.in_service || self.report.as_ref().is_some_and(|report| report.learner))
+    }
+
+    /// Whether a member could not run with any settings.
+    pub(crate) fn awaits_its_node(&self) -> bool {
+        let is_drained = matches!(self.process, Process::Pending { .. })
+            && self.volume.is_bound_to_node()
+            && self.node.scheduling == Scheduling::Cordoned;
+        is_drained || self.node.state != NodeState::Ready
+    }
+
+    /// What an unhealthy member is waiting for.
+    pub(crate) fn health_detail(&self) -> String {
+        match &self.process {
+            Process::Pending { reason, .. } => reason.clone(),
+            Process::Exited { message, restarts, .. } => format!("exited {restarts} times: {}", cause::short(message)),
+            Process::Absent | Process::Running { .. } | Process::Unknown { .. } => cause::short(&self.health.message),
+        }
     }
 
     /// `None` unless its process runs.

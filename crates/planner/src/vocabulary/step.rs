@@ -330,6 +330,37 @@ impl Step {
         }
     }
 
+    /// Whether a step that has succeeded brings a cluster closer to its spec for good.
+    pub(crate) fn is_progress(&self) -> bool {
+        match self {
+            Step::CreateMember { create, .. } => *create != CreateMode::Joiner,
+            Step::RemoveMember { learner, .. } => !learner,
+            Step::RestartMember { .. }
+            | Step::Promote { .. }
+            | Step::InspectLog { .. }
+            | Step::InspectDamage { .. }
+            | Step::RecoverQuorum { .. }
+            | Step::EnableDowngrade { .. }
+            | Step::CancelDowngrade { .. }
+            | Step::RevokeCredentials { .. }
+            | Step::PointService { .. }
+            | Step::ExpandVolume { .. } => true,
+            // A plan may be decided and withdrawn again and again.
+            Step::Record { .. }
+            | Step::StartMember { .. }
+            | Step::StopMember { .. }
+            | Step::SuspendMember { .. }
+            | Step::FenceMember { .. }
+            | Step::AddLearner { .. }
+            | Step::MoveLeader { .. }
+            | Step::RetireMember { .. }
+            | Step::Compact { .. }
+            | Step::Defragment { .. }
+            | Step::DisarmAlarm { .. }
+            | Step::Release { .. } => false,
+        }
+    }
+
     /// The CamelCase name in events and metrics.
     pub fn kind(&self) -> StepKind {
         match self {

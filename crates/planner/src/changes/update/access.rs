@@ -5,12 +5,12 @@
 use alloc::borrow::Cow;
 use mutant::Bug;
 
-use super::{Updates, own_members};
 use crate::MemberSettings;
 use crate::facts::view::ClusterView;
 use crate::vocabulary::access::{PasswordSource, Passwords, SecretFormat};
 use crate::vocabulary::spec::{ClusterSpec, Issuer};
 use crate::vocabulary::state::Member;
+use crate::vocabulary::update::Updates;
 
 const RESTRICTING_FLAGS: [&str; 2] = ["client-cert-allowed-hostname", "client-crl-file"];
 
@@ -20,7 +20,7 @@ impl Updates {
         let has_other_settings =
             |member: &Member| member.may_run() && !member.has(&self.working) && !member.has(self.started());
         self.has_mixed_access = self.started().client_cert_auth != self.working.client_cert_auth
-            || (self.has_mixed_access && own_members(view).any(has_other_settings));
+            || (self.has_mixed_access && view.own_members().any(has_other_settings));
     }
 
     /// Whether a member may admit a client that it would refuse with the edit.
@@ -34,35 +34,35 @@ impl Updates {
             || tokens.any(|(old, new)| old.key != new.key)
             || new_flags.any(|(flag, _)| RESTRICTING_FLAGS.contains(&flag.as_str()))
     }
+}
 
-    /// The spec, with the certificates or passwords that it has dropped and that members still need.
-    pub(crate) fn with_needed_credentials<'a>(&self, spec: &'a ClusterSpec) -> Cow<'a, ClusterSpec> {
-        let differs = self.has_mixed_access || self.working.client_cert_auth != spec.tls.client_cert_auth;
-        // With a provided certificate, clients have passwords and no certificates of their own in either case.
-        let issuer = spec.tls.client.as_ref().map(|side| &side.issuer);
-        let can_issue = !matches!(issuer, None | Some(Issuer::Secret { .. }));
-        if !differs || !can_issue || spec.auth != Some(true) || mutant::planted(Bug::PublishSecretsOfSpec) {
-            return Cow::Borrowed(spec);
-        }
-
-        // The user's own Secrets may have been deleted with the edit, so nothing here refers to them.
-        let mut spec = spec.clone();
-        let passwords = spec.passwords.get_or_insert_with(|| Passwords {
-            root: PasswordSource::Unchanged,
-            tokens: self.working.tokens.clone().filter(|tokens| tokens.key.is_none()),
-            with_certificates: true,
-        });
-        passwords.with_certificates = true;
-        // Only clients whose Secret has the plain format may have a password.
-        let clients = spec.clients.iter_mut();
-        for client in clients.filter(|client| client.secret.format == SecretFormat::Plain) {
-            // A password is generated only if the client's Secret has none.
-            client.password.get_or_insert(PasswordSource::Generated);
-            // A certificate that names its user logs in without a password. If the spec has dropped `clientCertAuth`, a
-            // client keeps such a certificate if it has one, but a new certificate names no user (`requires_password`).
-            client.keeps_named_certificate = !spec.tls.client_cert_auth && !client.requires_password;
-            client.requires_password |= client.keeps_named_certificate;
-        }
-        Cow::Owned(spec)
+/// The spec, with the certificates or passwords that it has dropped and that members still need.
+pub(crate) fn with_needed_credentials<'a>(updates: &Updates, spec: &'a ClusterSpec) -> Cow<'a, ClusterSpec> {
+    let differs = updates.has_mixed_access || updates.working.client_cert_auth != spec.tls.client_cert_auth;
+    // With a provided certificate, clients have passwords and no certificates of their own in either case.
+    let issuer = spec.tls.client.as_ref().map(|side| &side.issuer);
+    let can_issue = !matches!(issuer, None | Some(Issuer::Secret { .. }));
+    if !differs || !can_issue || spec.auth != Some(true) || mutant::planted(Bug::PublishSecretsOfSpec) {
+        return Cow::Borrowed(spec);
     }
+
+    // The user's own Secrets may have been deleted with the edit, so nothing here refers to them.
+    let mut spec = spec.clone();
+    let passwords = spec.passwords.get_or_insert_with(|| Passwords {
+        root: PasswordSource::Unchanged,
+        tokens: updates.working.tokens.clone().filter(|tokens| tokens.key.is_none()),
+        with_certificates: true,
+    });
+    passwords.with_certificates = true;
+    // Only clients whose Secret has the plain format may have a password.
+    let clients = spec.clients.iter_mut();
+    for client in clients.filter(|client| client.secret.format == SecretFormat::Plain) {
+        // A password is generated only if the client's Secret has none.
+        client.password.get_or_insert(PasswordSource::Generated);
+        // A certificate that names its user logs in without a password. If the spec has dropped `clientCertAuth`, a
+        // client keeps such a certificate if it has one, but a new certificate names no user (`requires_password`).
+        client.keeps_named_certificate = !spec.tls.client_cert_auth && !client.requires_password;
+        client.requires_password |= client.keeps_named_certificate;
+    }
+    Cow::Owned(spec)
 }

@@ -2,14 +2,12 @@
 //! then for its [`trial`].
 
 use super::urgency::Urgency;
-use super::{
-    BROKEN_AFTER, Change, Hold, Pending, Scope, Transition, Updates, Verdict, is_active, is_complete, trial, urgency,
-    voters,
-};
+use super::{BROKEN_AFTER, Change, Transition, is_active, is_complete, trial, urgency};
 use crate::Timestamp;
 use crate::facts::view::ClusterView;
 use crate::fleet::{RolloutPhase, Turn};
 use crate::vocabulary::spec::Window;
+use crate::vocabulary::update::{Hold, Pending, Scope, Updates, Verdict};
 
 /// How far the requested change has come. `is_closed` means that it has to wait for the window.
 pub(super) enum Progress {
@@ -115,9 +113,11 @@ fn continue_started(view: &ClusterView<'_>, updates: &mut Updates, change: &Chan
 /// a change for others, and `Later` while the window is closed or other work is unfinished.
 fn phase(view: &ClusterView<'_>, updates: &Updates, is_closed: bool) -> RolloutPhase {
     let is_broken = view.verification.difference.is_some()
-        || voters(view).any(|m| !m.healthy() && m.health_for(view.now) >= BROKEN_AFTER);
+        || view
+            .own_voters()
+            .any(|m| !m.healthy() && m.health_for(view.now) >= BROKEN_AFTER);
     let is_overdue = view.now.since(updates.started_at) >= view.spec.progress_deadline;
-    let is_stalled = is_overdue && voters(view).any(|m| !m.has(updates.started()) && m.healthy());
+    let is_stalled = is_overdue && view.own_voters().any(|m| !m.has(updates.started()) && m.healthy());
 
     if is_broken || is_stalled || !view.spec.update.rolling || view.spec.rejected.is_some() {
         RolloutPhase::Follower

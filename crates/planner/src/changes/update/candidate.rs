@@ -5,17 +5,15 @@
 //!   that would lack a node with the working settings too.
 //! - Settings that have failed reach no further member until [`super::fallback`] retries them.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use core::time::Duration;
 use mutant::Bug;
-use serde::{Deserialize, Serialize};
 
-use super::fallback::RETURN_TIME;
-use super::{listed_members, new_members, urgency, voters};
+use super::{listed_members, new_members, urgency};
+use crate::facts::choice::RETURN_TIME;
 use crate::facts::view::ClusterView;
-use crate::members::bootstrap;
 use crate::prelude::*;
-use crate::vocabulary::state::{Crash, Data, Member, NodeState, Process, Scheduling, Topology};
+use crate::vocabulary::state::{Crash, Data, Member, Process, Topology};
+use crate::vocabulary::update::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
 use crate::{MemberSettings, Timestamp, cause, safety};
 
 /// One crash may be chance.
@@ -32,74 +30,6 @@ const ELECTION_TIME: Duration = Duration::from_secs(10);
 /// An operator upgrade that has failed counts as finished once all voters have run with it for this long.
 const RECOVERED_TIME: Duration = Duration::from_secs(300);
 
-#[derive(Clone, Debug, PartialEq)]
-pub struct Candidate {
-    pub settings: MemberSettings,
-    /// The default image or the release that caused it; `None` for an edit.
-    pub origin: Option<String>,
-    pub scope: Scope,
-    /// The size of the largest database at the start.
-    pub db_bytes: u64,
-    /// The members that may have been started with it.
-    pub given_to: BTreeSet<String>,
-    /// The number of retries after a pause.
-    pub retries: u32,
-    /// The number of retries because the working settings have failed too.
-    pub swaps: u32,
-    pub attempt: Attempt,
-}
-
-/// Which starts use a candidate before it has proven itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Scope {
-    /// Only those of the rollout.
-    Restarts,
-    /// Also new members, because one has not started with the working settings.
-    NewMembers,
-    /// Every start and job, because the cluster wakes, or stays down with the working settings.
-    Everything,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Attempt {
-    pub since: Timestamp,
-    /// How often each member had to be started again after it got the settings.
-    pub lost_pods: BTreeMap<String, u32>,
-    pub crashes: BTreeSet<(String, Timestamp)>,
-    pub failure: Option<CandidateFailure>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CandidateFailure {
-    pub member: String,
-    pub why: String,
-    pub at: Timestamp,
-    pub evidence: Evidence,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Evidence {
-    /// The member has not served in time, which may have other causes.
-    Timeout,
-    Crash,
-    /// The member has crashed, and serves with the working settings again.
-    Confirmed,
-}
-
-/// A learner gets no clients.
-pub(crate) fn serves(member: &Member) -> bool {
-    member.healthy() && (member.in_service || member.report.as_ref().is_some_and(|report| report.learner))
-}
-
-/// Whether a member could not run with any settings.
-pub(crate) fn awaits_its_node(member: &Member) -> bool {
-    let is_drained = matches!(member.process, Process::Pending { .. })
-        && member.volume.is_bound_to_node()
-        && member.node.scheduling == Scheduling::Cordoned;
-    is_drained || member.node.state != NodeState::Ready
-}
-
 /// Whether a member is unhealthy after repeated exits or after `START_TIME`, so that other settings are worth a try.
 /// Its process may be running.
 pub(crate) fn has_missed_its_start(view: &ClusterView<'_>, member: &Member) -> bool {
@@ -110,7 +40,7 @@ pub(crate) fn has_missed_its_start(view: &ClusterView<'_>, member: &Member) -> b
         }
         Process::Absent | Process::Unknown { .. } => false,
     };
-    has_failed && !member.healthy() && !awaits_its_node(member)
+    has_failed && !member.healthy() && !member.awaits_its_node()
 }
 
 /// Whether a member keeps exiting, or has been pending for longer than any ordinary start takes. This is stricter than
@@ -182,8 +112,10 @@ impl CandidateFailure {
 
 impl Candidate {
     pub(super) fn new(view: &ClusterView<'_>, settings: MemberSettings, origin: Option<String>) -> Candidate {
-        let sizes = voters(view).filter_map(|member| Some(member.report.as_ref()?.db_bytes));
-        let having = voters(view).filter(|member| member.has(&settings));
+        let sizes = view
+            .own_voters()
+            .filter_map(|member| Some(member.report.as_ref()?.db_bytes));
+        let having = view.own_voters().filter(|member| member.has(&settings));
         Candidate {
             given_to: having.map(|member| member.name.clone()).collect(),
             settings,
@@ -194,15 +126,6 @@ impl Candidate {
             swaps: 0,
             attempt: Attempt::new(view.now),
         }
-    }
-
-    /// Whether the settings come from an edit of the spec, and not from the operator.
-    pub(super) fn is_user_edit(&self) -> bool {
-        self.origin.is_none()
-    }
-
-    pub fn has_failed(&self) -> bool {
-        self.attempt.failure.is_some()
     }
 
     /// Records the scope and the crashes that this observation shows, and returns how the candidate has failed.
@@ -261,8 +184,8 @@ impl Candidate {
         let operator = view.state.operator.as_ref();
         let is_placed_alike = operator.is_some_and(|operator| !operator.changes_placement);
         // The working settings have found no node for a new member either, while these have found one for an old one.
-        let was_restarted = |m: &Member| m.has(&self.settings) && m.volume.created <= self.attempt.since && serves(m);
-        let is_no_worse = self.scope >= Scope::NewMembers && voters(view).any(was_restarted);
+        let was_restarted = |m: &Member| m.has(&self.settings) && m.volume.created <= self.attempt.since && m.serves();
+        let is_no_worse = self.scope >= Scope::NewMembers && view.own_voters().any(was_restarted);
         view.is_learner(member) && member.awaits_node_since().is_some() && (is_placed_alike || is_no_worse)
     }
 
@@ -275,7 +198,7 @@ impl Candidate {
         start: Timestamp,
         patience: Duration,
     ) -> Option<CandidateFailure> {
-        if serves(member) || awaits_its_node(member) {
+        if member.serves() || member.awaits_its_node() {
             return None;
         }
 
@@ -303,7 +226,7 @@ impl Candidate {
                 let detail = if member.healthy() {
                     "its pod is not ready".into()
                 } else {
-                    bootstrap::detail(member)
+                    member.health_detail()
                 };
                 timeout(&format!("does not serve ({detail})"))
                     .filter(|_| waited(since) >= patience.max(OPEN_TIME_MIN).saturating_add(opening))
@@ -319,11 +242,11 @@ impl Candidate {
         let recovered_time = if self.is_user_edit() { min_ready } else { RECOVERED_TIME };
         let has_settled = |member: &Member| {
             member.has(&self.settings)
-                && serves(member)
+                && member.serves()
                 && safety::has_settled(view, member, min_ready)
                 && (!self.has_failed() || member.running_for(view.now) >= Some(recovered_time))
         };
-        view.quorate && voters(view).next().is_some() && voters(view).all(has_settled)
+        view.quorate && view.own_voters().next().is_some() && view.own_voters().all(has_settled)
     }
 
     /// Whether the `working` server is known to be able to open the members' data. etcd raises the version of the data
@@ -335,8 +258,8 @@ impl Candidate {
         self.settings.program.minor_version() <= working.program.minor_version()
             || self.has_failed()
             || urgency::is_asleep(view)
-            || voters(view).next().is_none()
-            || voters(view).any(holds_version_back)
+            || view.own_voters().next().is_none()
+            || view.own_voters().any(holds_version_back)
     }
 }
 
@@ -353,5 +276,5 @@ fn keeps_quorum_down(view: &ClusterView<'_>, member: &Member) -> bool {
 fn could_form_quorum(view: &ClusterView<'_>) -> bool {
     view.quorate
         || view.state.journal.recovery.is_some()
-        || voters(view).all(|member| member.running_for(view.now).is_some())
+        || view.own_voters().all(|member| member.running_for(view.now).is_some())
 }

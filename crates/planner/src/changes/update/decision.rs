@@ -1,40 +1,12 @@
-//! What the state of the updates means for the deciders, the status and other clusters. Nothing here changes that state.
-
-use core::time::Duration;
+//! Derives the [`Decision`] from the state of the updates. Nothing here changes that state.
 
 use super::admission::Progress;
-use super::{Candidate, Change, Hold, Probation, Updates, is_active, is_complete, is_managed, voters};
+use super::{Change, is_active, is_complete, is_managed};
 use crate::facts::view::ClusterView;
 use crate::fleet::{RolloutPhase, RolloutStatus};
 use crate::prelude::*;
 use crate::vocabulary::state::Member;
-use crate::{MemberSettings, Next, Reason};
-
-/// The default is for a cluster whose members get the spec as it is.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Decision {
-    pub updates: Option<Updates>,
-    /// The candidate restarts no member, because a later edit waits or the window is closed.
-    pub is_suspended: bool,
-    /// The edit that some voter lacks.
-    pub unapplied: Option<UnappliedEdit>,
-    /// The target lacks the pod template of the spec, by which nodes are observed.
-    pub has_other_placement: bool,
-    pub hold: Option<Hold>,
-    /// The cluster is as ready as its spec demands, although an update is pending.
-    pub is_deferred: bool,
-    /// The settings for the trial pod.
-    pub trial: Option<Box<MemberSettings>>,
-    /// What this cluster reports to the others, and how it requests a turn.
-    pub rollout_status: RolloutStatus,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct UnappliedEdit {
-    pub fields: String,
-    /// A member admits clients that the edit refuses.
-    pub admits_other_clients: bool,
-}
+use crate::vocabulary::update::{Candidate, Decision, Hold, UnappliedEdit, Updates};
 
 impl Decision {
     pub(super) fn new(view: &ClusterView<'_>, updates: Updates, change: &Change, progress: Progress) -> Decision {
@@ -64,39 +36,6 @@ impl Decision {
             has_other_placement: updates.target().pod.template != view.spec.pod.template,
             updates: Some(updates),
         }
-    }
-
-    /// The candidate, if the member runs with it.
-    pub fn candidate_of(&self, member: &Member) -> Option<&Candidate> {
-        let candidate = self.updates.as_ref()?.candidate.as_ref();
-        candidate.filter(|candidate| member.has(&candidate.settings))
-    }
-
-    /// Why the settings of the spec have failed.
-    pub fn failure(&self) -> Option<Reason> {
-        self.hold.clone().filter(Hold::is_failure).map(Reason::UpdateHeld)
-    }
-
-    /// Why the operator's update is halted, as far as this cluster knows.
-    pub fn halt(&self) -> Option<Hold> {
-        let probation = self.updates.as_ref().and_then(|updates| updates.probation.as_ref());
-        if let Some(why) = probation.and_then(Probation::failure)
-            && matches!(self.rollout_status.change, Some((_, RolloutPhase::Failed)))
-        {
-            return Some(Hold::Failed { why: why.to_owned() });
-        }
-        self.hold.clone().filter(|hold| matches!(hold, Hold::Halted { .. }))
-    }
-
-    /// Reports the hold when the cluster has nothing else to do.
-    pub fn wait(&self) -> Option<Next> {
-        let hold = self.hold.clone()?;
-        let needs_action = hold.is_failure() || matches!(hold, Hold::Unusable { .. });
-        let (reason, requeue_after) = (Reason::UpdateHeld(hold), Duration::from_secs(1));
-        if needs_action {
-            return Some(Next::Blocked { reason });
-        }
-        Some(Next::Wait { reason, requeue_after })
     }
 }
 
@@ -177,7 +116,7 @@ fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) ->
     };
 
     let lacks_it = |member: &Member| member.may_run() && !member.has(edit);
-    voters(view).any(lacks_it).then(|| UnappliedEdit {
+    view.own_voters().any(lacks_it).then(|| UnappliedEdit {
         fields,
         admits_other_clients: updates.may_admit_more_than(edit),
     })

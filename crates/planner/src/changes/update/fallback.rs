@@ -11,17 +11,15 @@ use core::time::Duration;
 
 use super::admission::closed_window;
 use super::candidate::{STARTS_MAX, is_unplaced};
-use super::{
-    Candidate, CandidateFailure, Evidence, Scope, Transition, awaits_its_node, listed_members, serves, urgency, voters,
-};
+use super::{Transition, listed_members, urgency};
+use crate::facts::choice::RETURN_TIME;
 use crate::facts::view::ClusterView;
 use crate::vocabulary::state::{Data, Member, Process};
+use crate::vocabulary::update::{Candidate, CandidateFailure, Evidence, Scope};
 use crate::{MemberSettings, Timestamp, backoff};
 
 const RETRY_READY_MIN: Duration = Duration::from_secs(100);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);
-/// A pod gets this long to start if the other settings are at least as likely to work.
-pub(super) const RETURN_TIME: Duration = Duration::from_secs(45);
 /// Without a quorum no member serves, so one does better once it has run for this long.
 const RUNNING_TIME: Duration = Duration::from_secs(10);
 
@@ -34,7 +32,7 @@ impl Candidate {
         working: &MemberSettings,
     ) -> Option<Transition<'static>> {
         let failure = self.attempt.failure.as_mut()?;
-        let has_recovered = |member: &Member| member.has(working) && serves(member);
+        let has_recovered = |member: &Member| member.has(working) && member.serves();
         if failure.evidence == Evidence::Crash && view.member(&failure.member).is_some_and(has_recovered) {
             failure.evidence = Evidence::Confirmed;
         }
@@ -46,7 +44,7 @@ impl Candidate {
         }
         let at = self.retry_at(view)?;
         let is_due = view.now >= at && closed_window(view, at).is_none();
-        (is_due && view.quorate && voters(view).all(serves)).then_some(Transition::Retry)
+        (is_due && view.quorate && view.own_voters().all(Member::serves)).then_some(Transition::Retry)
     }
 
     /// Whether a member fails with the working settings, for a reason that other settings could remove.
@@ -94,37 +92,26 @@ impl Candidate {
         member.has(working) && (needs_other_nodes || self.failure_since(view, member, failure.at, patience).is_some())
     }
 
-    /// Whether a member keeps the candidate although it is down, because it was down with the working settings too.
-    /// With a quorum, the turn is long enough to replace a member whose fault is its own.
-    pub(crate) fn keeps(&self, view: &ClusterView<'_>, member: &Member) -> bool {
-        let unit = if view.quorate {
-            view.spec.repair.after.saturating_mul(2)
-        } else {
-            RETURN_TIME
-        };
-        let turn = backoff::total(unit, self.swaps.saturating_sub(1).min(5));
-        !member.healthy() && member.health.since <= self.attempt.since && view.now.since(self.attempt.since) < turn
-    }
-
     /// Whether a member has had the candidate, and no longer has it.
-    pub(crate) fn was_taken_from(&self, member: &Member) -> bool {
+    pub(in crate::changes) fn was_taken_from(&self, member: &Member) -> bool {
         self.given_to.contains(&member.name) && !member.has(&self.settings)
     }
 
     /// Whether a voter has gone back, and has not done better yet.
-    pub(crate) fn awaits_outcome(&self, view: &ClusterView<'_>) -> bool {
+    pub(in crate::changes) fn awaits_outcome(&self, view: &ClusterView<'_>) -> bool {
         let does_better = |member: &Member| match member.process {
             Process::Running { since } if !view.quorate => view.now.since(since) >= RUNNING_TIME,
-            _ => serves(member),
+            _ => member.serves(),
         };
         let could_run =
-            |member: &Member| member.data == Data::Present && !member.volume.deleted && !awaits_its_node(member);
-        voters(view).any(|member| self.was_taken_from(member) && could_run(member) && !does_better(member))
+            |member: &Member| member.data == Data::Present && !member.volume.deleted && !member.awaits_its_node();
+        view.own_voters()
+            .any(|member| self.was_taken_from(member) && could_run(member) && !does_better(member))
     }
 
     /// How long a member must be healthy before the next one gets the candidate. A retry after crashes is slow, or it
     /// could finish and become final before they recur.
-    pub(crate) fn min_ready(&self, view: &ClusterView<'_>) -> Duration {
+    pub(in crate::changes) fn min_ready(&self, view: &ClusterView<'_>) -> Duration {
         let has_crashed_before = self.attempt.crashes.iter().any(|(_, at)| *at < self.attempt.since);
         let min_ready = view.spec.update.min_ready;
         if has_crashed_before {
@@ -138,7 +125,7 @@ impl Candidate {
     pub(super) fn retry_at(&self, view: &ClusterView<'_>) -> Option<Timestamp> {
         let failure = self.attempt.failure.as_ref()?;
         let is_tolerated =
-            view.voters().count() > 2 || voters(view).all(|member| !self.given_to.contains(&member.name));
+            view.voters().count() > 2 || view.own_voters().all(|member| !self.given_to.contains(&member.name));
         // The cluster works without the operator's change, which stays halted.
         let is_halted = !self.is_user_edit() && failure.evidence == Evidence::Confirmed;
 

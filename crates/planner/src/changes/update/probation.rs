@@ -10,35 +10,18 @@
 
 use core::time::Duration;
 
-use super::{CandidateFailure, Operator, Transition, Updates, is_complete, voters};
+use super::{Transition, is_complete};
 use crate::Timestamp;
 use crate::facts::view::ClusterView;
 use crate::fleet::RolloutPhase;
 use crate::prelude::*;
 use crate::vocabulary::state::{Crash, Member, Process};
+use crate::vocabulary::update::{CandidateFailure, Operator, Probation, Updates, Verdict};
 
 /// A crash is attributed to the change for this long.
 const ATTRIBUTION_TIME: Duration = Duration::from_secs(24 * 3600);
 /// A member that is killed this often is taken to hang, because its liveness probe kills it too.
 const KILLS_MAX: u32 = 3;
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct Probation {
-    /// The default image or the release that caused the change.
-    pub origin: String,
-    pub template: String,
-    /// The start of the change, or the last time at which it was found to work. Only later crashes count.
-    pub since: Timestamp,
-    pub verdict: Verdict,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Open,
-    /// The cluster has been healthy with the change for the soak time.
-    Proven,
-    Failed(String),
-}
 
 impl Probation {
     pub(super) fn new(origin: String, template: String, since: Timestamp) -> Probation {
@@ -47,13 +30,6 @@ impl Probation {
             template,
             since,
             verdict: Verdict::Open,
-        }
-    }
-
-    pub fn failure(&self) -> Option<&str> {
-        match &self.verdict {
-            Verdict::Failed(why) => Some(why),
-            Verdict::Open | Verdict::Proven => None,
         }
     }
 
@@ -108,7 +84,9 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
         return;
     }
 
-    let mut updated = voters(view).filter(|m| m.template.as_ref() == Some(&probation.template));
+    let mut updated = view
+        .own_voters()
+        .filter(|m| m.template.as_ref() == Some(&probation.template));
     let difference = view.verification.difference.as_ref();
     let differs = difference.filter(|found| found.since > probation.since);
     let crash = updated.find_map(|member| probation.crash_of(view, member));
@@ -134,7 +112,7 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     let times = if probation.failure().is_some() { 2 } else { 1 };
     let needed = operator.soak.saturating_mul(times);
     let has_soaked = |m: &Member| m.running_for(view.now) >= Some(needed) && m.health_for(view.now) >= needed;
-    if probation.verdict != Verdict::Proven && is_complete && differs.is_none() && voters(view).all(has_soaked) {
+    if probation.verdict != Verdict::Proven && is_complete && differs.is_none() && view.own_voters().all(has_soaked) {
         probation.verdict = Verdict::Proven;
         probation.since = view.now;
     }

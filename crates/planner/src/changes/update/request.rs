@@ -1,8 +1,9 @@
 //! Determines which settings are requested, and whether the user or the operator has changed them.
 
-use super::{Candidate, CandidateFailure, Evidence, Probation, Updates, own_members, urgency};
+use super::urgency;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
+use crate::vocabulary::update::{Candidate, CandidateFailure, Evidence, Probation, Updates};
 use crate::{MemberSettings, Program};
 
 /// The settings that the spec and the operator's defaults request.
@@ -106,7 +107,7 @@ pub(super) fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
     let mut requested = [MemberSettings::of(&view.spec.with_program(selected)), recorded].into_iter();
     let under_way = requested.find(|new| {
         new.template != updates.working.template
-            && (new.template == started.template || own_members(view).any(|member| member.has(new)))
+            && (new.template == started.template || view.own_members().any(|member| member.has(new)))
     });
     updates.candidate = under_way.map(|settings| {
         let probation = updates.probation_of(&settings);

@@ -18,11 +18,14 @@
 use core::time::Duration;
 use mutant::Bug;
 
-use super::{Attempt, Candidate, CandidateFailure, Change, Pending, Previous, Probation, Scope, Updates, Verdict};
+use super::Change;
 use crate::Timestamp;
 use crate::facts::view::ClusterView;
 use crate::fleet::RolloutPhase;
 use crate::prelude::*;
+use crate::vocabulary::update::{
+    Attempt, Candidate, CandidateFailure, Pending, Previous, Probation, Scope, Updates, Verdict,
+};
 
 /// For this long after all members have served with an operator upgrade, repeated crashes still undo it.
 const WATCH_TIME: Duration = Duration::from_secs(3600);
@@ -85,7 +88,7 @@ impl Updates {
                 let watched = previous
                     .filter(|previous| previous.origin.is_some() || mutant::planted(Bug::UndoFinishedEdit))
                     .filter(|previous| view.now < previous.usable_until)?;
-                let failure = watched.successor.note_crashes(view, working, super::voters(view));
+                let failure = watched.successor.note_crashes(view, working, view.own_voters());
                 failure.map(Transition::Undo)
             }
         }

@@ -5,19 +5,9 @@
 //! (`Rejected`). If it fails with a change of the operator, the verdict in `probation` halts that change in other
 //! clusters.
 
-use super::{Change, Hold, Transition, Updates};
+use super::{Change, Transition};
 use crate::facts::view::ClusterView;
-use crate::prelude::*;
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum Trial {
-    Passed,
-    Failed(String),
-    /// The nodes or a quota have no room for the pod, which shows nothing about the image.
-    NoRoom(String),
-    /// A policy rejects the pod, and would probably reject a member with this image.
-    Rejected(String),
-}
+use crate::vocabulary::update::{Hold, Trial, Updates};
 
 /// Returns the hold while the change has not passed a trial that it needs. A failed trial of the operator's image is
 /// remembered until one passes.

@@ -4,13 +4,14 @@
 
 use core::time::Duration;
 
-use super::candidate::{awaits_its_node, is_stuck_without_running, is_unplaced};
-use super::{BROKEN_AFTER, Updates, new_members, own_members, probation};
-use crate::data::maintenance;
+use super::candidate::{is_stuck_without_running, is_unplaced};
+use super::{BROKEN_AFTER, new_members, probation};
+use crate::facts::room;
 use crate::facts::view::ClusterView;
 use crate::fleet::Turn;
-use crate::report::{conditions, status};
+use crate::vocabulary::limits::percent;
 use crate::vocabulary::state::{Data, Member, Process};
+use crate::vocabulary::update::Updates;
 
 /// For this long after a crash, an edit is taken to be its remedy.
 const CRASH_TIME: Duration = Duration::from_secs(3600);
@@ -43,7 +44,7 @@ pub(super) fn of(view: &ClusterView<'_>, updates: &Updates, is_edit: bool) -> Ur
 
 /// Whether the cluster hibernates, or has not served since then.
 pub(super) fn is_asleep(view: &ClusterView<'_>) -> bool {
-    !view.quorate && !conditions::has_served(view)
+    !view.quorate && !view.has_served()
 }
 
 /// Whether the cluster is being recovered, or has been without quorum for longer than a restart takes.
@@ -68,7 +69,7 @@ pub(super) fn lacks_quorum_from_failed_starts(view: &ClusterView<'_>) -> bool {
             }
             Process::Unknown { .. } => false,
         };
-        has_failed && member.data == Data::Present && !member.volume.deleted && !awaits_its_node(member)
+        has_failed && member.data == Data::Present && !member.volume.deleted && !member.awaits_its_node()
     };
 
     // A change that has failed elsewhere must not reach a cluster whose pods are merely slow to start.
@@ -76,7 +77,7 @@ pub(super) fn lacks_quorum_from_failed_starts(view: &ClusterView<'_>) -> bool {
         Some(Turn::Halted(_)) => view.spec.repair.after.max(BROKEN_AFTER),
         Some(_) | None => BROKEN_AFTER,
     };
-    is_down_for(view, time) && own_members(view).any(does_not_run)
+    is_down_for(view, time) && view.own_members().any(does_not_run)
 }
 
 /// Whether an edit may be the remedy for a problem, such as a higher quota or memory limit.
@@ -93,12 +94,12 @@ fn is_in_trouble(view: &ClusterView<'_>) -> bool {
             Process::Running { .. } | Process::Unknown { .. } => member.access_denied.is_some(),
         };
         let report = member.report.as_ref();
-        let used = report.map(|report| status::percent(report.db_bytes, maintenance::quota(view.spec, report)));
+        let used = report.map(|report| percent(report.db_bytes, room::quota(view.spec, report)));
         let crash = member.last_crash.as_ref().filter(|crash| probation::is_evidence(crash));
 
         cannot_run
-            || used >= Some(conditions::QUOTA_NEARLY_USED_PERCENT)
+            || used >= Some(room::QUOTA_NEARLY_USED_PERCENT)
             || crash.is_some_and(|crash| view.now.since(crash.at) < CRASH_TIME)
     };
-    view.alarms().next().is_some() || is_down(view) || own_members(view).any(has_problem)
+    view.alarms().next().is_some() || is_down(view) || view.own_members().any(has_problem)
 }

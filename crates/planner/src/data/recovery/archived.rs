@@ -14,11 +14,11 @@
 use super::execution::take;
 use super::stores;
 use crate::backups::resolver::{Choice, Note, Resolution, Survivor};
-use crate::data::survey::{self, Answer};
+use crate::facts::inquiry::{self, Answer};
 use crate::facts::view::ClusterView;
+use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
-use crate::vocabulary::resources::short_hash;
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{ListedMember, Member};
 use crate::vocabulary::step::{RestoreData, Step};
@@ -29,7 +29,7 @@ use crate::{ClusterId, Next, Reason};
 pub(super) struct Addition {
     /// The plan's words about it.
     pub text: String,
-    /// See [`stores::concerns`].
+    /// See [`inquiry::concerns`].
     pub concerns: String,
     /// Why it needs approval.
     pub objection: Option<String>,
@@ -121,8 +121,8 @@ pub(super) fn addition(
 
     // `text` is shown in the plan, `concerns` become part of the recovery hash, and an `objection` requires approval.
     let mut addition = Addition {
-        text: stores::remarks(&resolution),
-        concerns: stores::concerns(&resolution),
+        text: inquiry::remarks(&resolution),
+        concerns: inquiry::concerns(&resolution),
         objection: stores::objection(view, journal, &resolution),
         newer: None,
         revision,
@@ -132,7 +132,7 @@ pub(super) fn addition(
         ..
     } = resolution
     {
-        let restore = stores::describe(view, &plan);
+        let restore = inquiry::describe(view, &plan);
         let finding = match tail {
             Some(tail) => format!(
                 "the last {} entries of its log were not committed, and a store has writes that replace them",
@@ -208,7 +208,7 @@ pub(super) fn compare(
     let revision = recovered_revision(view, recovered)?;
     let addition = match addition(view, journal, &recovered.name, revision, Some(decision)) {
         Ok(addition) => addition,
-        Err(pending) => return Some(survey::wait(pending)),
+        Err(pending) => return Some(inquiry::wait(pending)),
     };
 
     let plan = format!("continue with {}{}", recovered.name, addition.text);

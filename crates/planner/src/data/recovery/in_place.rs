@@ -11,13 +11,14 @@ use super::proposal::Proposal;
 use super::{GRACE_PROVEN, QuorumLoss, lost_for, proposal, stall, stores};
 use crate::backups::backup::{Phase, Policy, Request};
 use crate::backups::resolver::{self, Choice, Resolution, Subject};
-use crate::data::survey::{self, Answer, Inquiry, Purpose};
+use crate::facts::inquiry::{self, Answer, Inquiry};
 use crate::facts::view::ClusterView;
+use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoverySource};
-use crate::vocabulary::resources::short_hash;
 use crate::vocabulary::spec::{RecoveryPreference, RestoreRequest};
 use crate::vocabulary::step::RestoreData;
+use crate::vocabulary::survey::Purpose;
 use crate::{Next, Reason};
 
 enum Stage {
@@ -133,7 +134,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
     } else {
         None
     };
-    let mut plan = stores::describe(view, restore) + &stores::remarks(&resolution);
+    let mut plan = inquiry::describe(view, restore) + &inquiry::remarks(&resolution);
     if let Some(present) = &present {
         plan = format!("take backup {} of the current state, then {plan}", present.name);
     } else if needs_backup {
@@ -230,7 +231,7 @@ pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
 
     match stage(view, journal) {
         None | Some(Stage::Ready(_)) => next,
-        Some(Stage::Reading(pending)) => survey::wait(pending),
+        Some(Stage::Reading(pending)) => inquiry::wait(pending),
         Some(Stage::Refused(reason)) => Next::Blocked { reason },
         // Without approval, `decide` only publishes the plan, so nothing is lost with the copy of the journal.
         Some(Stage::Unapproved(proposal)) => proposal::decide(view, &mut journal.clone(), proposal),

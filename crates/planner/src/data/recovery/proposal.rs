@@ -1,12 +1,12 @@
 //! Proposes a recovery plan with its evidence and potential data loss.
 
 use super::{QuorumLoss, archived, changed_survivors, input_hash, lost_for, replacement, stuck};
-use crate::data::survey;
+use crate::facts::inquiry;
 use crate::facts::view::ClusterView;
+use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::vocabulary::reason::{Occasion, Reason, rounded};
-use crate::vocabulary::resources::short_hash;
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{ListedMember, Member};
 use crate::{MemberRef, Next, Step};
@@ -45,7 +45,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &Quor
             step: Step::InspectDamage { member },
             reason: loss.lost(view),
         },
-        Err(NoProposal::ReadingStores(stores)) => survey::wait(stores),
+        Err(NoProposal::ReadingStores(stores)) => inquiry::wait(stores),
         Err(NoProposal::Blocked(reason)) => Next::Blocked { reason: *reason },
     }
 }

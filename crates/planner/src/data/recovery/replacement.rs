@@ -10,7 +10,7 @@ use super::proposal::{MANUAL, NoProposal, Proposal, UNCONFIRMED, all_reasons, ha
 use super::{QuorumLoss, changed_survivors, stores};
 use crate::backups::backup::Fingerprint;
 use crate::backups::resolver::{Choice, Refusal, RefusalCause, Request, Resolution, RestorePlan, Survivor};
-use crate::data::survey::{self, Answer};
+use crate::facts::inquiry::{self, Answer};
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoverySource};
@@ -92,7 +92,7 @@ pub(super) fn propose(
         }
         (Some(salvaged), _) => {
             let remarks = match &best {
-                Ok(resolution) => stores::remarks(resolution),
+                Ok(resolution) => inquiry::remarks(resolution),
                 Err(refusal) => refusal
                     .iter()
                     .flat_map(|refusal| &refusal.unread)
@@ -163,7 +163,7 @@ pub(super) fn best_salvage<'a>(
             content.and_then(|content| journal.rejected.iter().find(|known| known.subject == content.checksum));
         match (
             content,
-            rejection.filter(|rejection| view.now.since(rejection.at) < survey::REJECTION_TIME),
+            rejection.filter(|rejection| view.now.since(rejection.at) < inquiry::REJECTION_TIME),
         ) {
             (Some(content), None) => found.push(Salvaged {
                 member,
@@ -249,12 +249,12 @@ fn from_backup(
     let hash = hash(
         view,
         loss,
-        &format!("state {} {named:?}{}", restore.state(), stores::concerns(resolution)),
+        &format!("state {} {named:?}{}", restore.state(), inquiry::concerns(resolution)),
     );
     let data = RestoreData::Backup(Box::new(restore.clone()));
     let from = RecoverySource::Replacement(stores::replacement(view, data, &hash)?);
 
-    let mut plan = stores::describe(view, restore) + &stores::remarks(resolution);
+    let mut plan = inquiry::describe(view, restore) + &inquiry::remarks(resolution);
     // The resolver has preferred this backup to any consistent salvage. An inconsistent one was not compared with it,
     // so that choice is left to the user.
     if let Some(Salvaged { member, salvage, .. }) = salvaged.filter(|found| !found.salvage.consistent) {

@@ -5,7 +5,7 @@
 use super::{QuorumLoss, archived, changed_survivors, execution, proposal, replacement, stores};
 use crate::backups::resolver::{Choice, RestorePlan};
 use crate::cause;
-use crate::data::survey::Answer;
+use crate::facts::inquiry::{self, Answer};
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource};
@@ -163,7 +163,7 @@ fn latest_state(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
     };
     Some(format!(
         "set spec.recovery.from to Backup to {}, which loses {}",
-        stores::describe(view, plan),
+        inquiry::describe(view, plan),
         stores::loss_bound(view, journal, plan, &resolution.caveats)
     ))
 }

@@ -8,13 +8,14 @@
 use super::{GRACE_PROVEN, QuorumLoss, in_place, lost_for, stall};
 use crate::backups::continuous::Target;
 use crate::backups::resolver::{Caveat, Choice, Request, Resolution, RestorePlan, Subject, Survivor};
-use crate::data::survey::{Answer, Inquiry, Purpose};
+use crate::facts::inquiry::{Answer, Inquiry};
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoverySource, Replacement, StoreCheck};
 use crate::vocabulary::reason::{Reason, rounded};
 use crate::vocabulary::spec::RecoveryPreference;
 use crate::vocabulary::step::RestoreData;
+use crate::vocabulary::survey::Purpose;
 
 /// What `spec.recovery` requests.
 pub(super) fn request(view: &ClusterView<'_>) -> Request {
@@ -116,29 +117,6 @@ pub(super) fn replacement(view: &ClusterView<'_>, data: RestoreData, hash: &str)
     })
 }
 
-/// What an approval accepts besides the data itself. It is empty if there is nothing to accept, and has no detail that
-/// changes while the cluster waits.
-pub(crate) fn concerns(resolution: &Resolution) -> String {
-    let caveats = resolution.caveats.iter().map(|caveat| match caveat {
-        Caveat::Unreachable { revision, .. } | Caveat::ParentMissing { revision, .. } => {
-            format!("\nwithout {revision}")
-        }
-        other => format!("\n{other}"),
-    });
-    let unread = resolution
-        .unread
-        .iter()
-        .map(|unread| format!("\nwithout {}", unread.store));
-    caveats.chain(unread).collect()
-}
-
-/// The sentences that a plan adds about the stores.
-pub(crate) fn remarks(resolution: &Resolution) -> String {
-    let caveats = resolution.caveats.iter().map(ToString::to_string);
-    let remarks = caveats.chain(resolution.unread.iter().map(ToString::to_string));
-    remarks.map(|remark| format!("; {remark}")).collect()
-}
-
 /// Why the state of the stores keeps a recovery from being automatic.
 pub(super) fn objection(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution) -> Option<String> {
     if !resolution.caveats.is_empty() {
@@ -161,21 +139,6 @@ pub(super) fn objection(view: &ClusterView<'_>, journal: &Journal, resolution: &
             rounded(left)
         )
     })
-}
-
-/// Describes a plan, as in `restore backup daily-202603010300 (12 keys) from the store of daily`.
-pub(crate) fn describe(view: &ClusterView<'_>, plan: &RestorePlan) -> String {
-    let route = &plan.route;
-    let mut text = format!("restore backup {}", route.snapshot.backup);
-    if route.snapshot.fingerprint.is_some() {
-        text += &format!(" ({} keys)", route.snapshot.keys);
-    }
-    text += &format!(" from {}", view.state.stores.name_of(&plan.store));
-    if route.timeline.is_some() {
-        text += &format!(", and replay the archive up to revision {}", route.revision);
-    }
-    text.extend(route.notes.iter().map(|note| format!("; {note}")));
-    text
 }
 
 /// The writes that a plan may lose.

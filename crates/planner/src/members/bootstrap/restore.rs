@@ -10,15 +10,15 @@ use crate::Next;
 use crate::backups::continuous::Target;
 use crate::backups::resolver::{BackupRef, Caveat, Choice, RefusalCause, Request, Resolution, RestorePlan, Subject};
 use crate::cause::abridge;
-use crate::data::recovery::stores;
-use crate::data::survey::{self, Answer, Inquiry, Outcome, Purpose};
+use crate::facts::inquiry::{self, Answer, Inquiry};
 use crate::facts::view::ClusterView;
+use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapRestore, Journal};
 use crate::vocabulary::reason::{Occasion, Reason, rounded};
-use crate::vocabulary::resources::short_hash;
 use crate::vocabulary::spec::{BackupSource, Bootstrap, RestoreSource};
 use crate::vocabulary::step::{CreateMode, RestoreData};
+use crate::vocabulary::survey::{Outcome, Purpose};
 
 /// The one object that `bootstrap.restore.source` names. Whether a path is a file is known once it was surveyed.
 fn source_key(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
@@ -98,7 +98,7 @@ pub(super) enum Unresolved {
 impl Unresolved {
     pub fn into_next(self) -> Next {
         match self {
-            Unresolved::ReadingStores(stores) => survey::wait(stores),
+            Unresolved::ReadingStores(stores) => inquiry::wait(stores),
             Unresolved::Blocked(reason) => Next::Blocked { reason: *reason },
         }
     }
@@ -238,14 +238,14 @@ fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, 
         "bootstrap {} {}{}",
         view.spec.uid,
         plan.state(),
-        stores::concerns(resolution)
+        inquiry::concerns(resolution)
     ));
     if view.spec.recovery.acknowledged.contains(&hash) {
         return None;
     }
     Some(Reason::RecoveryRequired {
         hash,
-        plan: stores::describe(view, plan) + &stores::remarks(resolution),
+        plan: inquiry::describe(view, plan) + &inquiry::remarks(resolution),
         loss_bound,
         approval_reason,
         occasion: Occasion::Bootstrap,

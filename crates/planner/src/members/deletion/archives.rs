@@ -72,7 +72,7 @@ pub(super) fn snapshots(view: &ClusterView<'_>, journal: &Journal) -> Vec<Reques
         }) if (RECORDER_TIME..ARCHIVE_TIME).contains(&view.now.since(at)) => {
             let lagging = lagging(view, last_write.revision).into_iter();
             let idle = lagging.filter(|policy| runs_of(view, policy).all(|run| run.scheduled < backups_since));
-            idle.map(|policy| backup::request_since(&policy.into(), view.state, backups_since))
+            idle.map(|policy| backup::request_since(&policy.into(), &view.state.backups, backups_since))
                 .collect()
         }
         _ => Vec::new(),

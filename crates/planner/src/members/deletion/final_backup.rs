@@ -85,7 +85,7 @@ pub(super) fn find<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a 
 pub(super) fn request(view: &ClusterView<'_>, journal: &Journal) -> Option<Request> {
     let since = since(view, journal).filter(|_| find(view, journal).is_none())?;
     let series = policy(view).or_else(|| one_off(view).filter(|_| !is_pausing(view, journal)))?;
-    backup::one_since(&series, view.state, since, view.now)
+    backup::one_since(&series, &view.state.backups, since, view.now)
 }
 
 fn is_pausing(view: &ClusterView<'_>, journal: &Journal) -> bool {

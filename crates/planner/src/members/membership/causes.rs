@@ -1,13 +1,19 @@
 //! Why a listed member must be replaced, from facts about that member.
+//!
+//! Invariant: members that were unhealthy together are not replaced because some recover a little later than others.
 
+use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::changes::{rollout, update};
-use crate::data::commits;
+use crate::facts::outdated::outdated_members;
+use crate::facts::room;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::reason::ReplacementCause;
 use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
+
+/// How long the remaining members get to recover after a quorum has.
+const GRACE: Duration = Duration::from_secs(30);
 
 /// Why a listed member must be replaced.
 pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<ReplacementCause> {
@@ -75,7 +81,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     }
     let unreachable = unreachable_for(view, member)?;
     // A quorum has only just recovered, so the other running members get time to recover too.
-    if matches!(member.process, Process::Running { .. }) && commits::have_just_resumed(view) {
+    if matches!(member.process, Process::Running { .. }) && have_commits_just_resumed(view) {
         return None;
     }
 
@@ -86,6 +92,26 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     }
     // A member that fails with candidate settings returns to the working ones instead, and keeps its data.
     (unreachable >= patience && !is_on_trial(view, member)).then_some(ReplacementCause::Unreachable(unreachable))
+}
+
+/// The next voter to get a larger volume or another storage class by replacement: unhealthy ones first, the leader
+/// last. Unlike stopping a member until its detached volume has grown, this never leaves the cluster without a spare
+/// voter for long.
+pub(crate) fn voter_with_outdated_volume<'a>(
+    view: &'a ClusterView<'_>,
+) -> Option<(&'a ListedMember, ReplacementCause)> {
+    let storage = &view.spec.storage;
+    let cause = |member: &Member| {
+        let is_too_small = !storage.expands_in_place && room::is_small(view, member);
+        let other_class = (!storage.accepts(&member.volume.classes)).then_some(ReplacementCause::OtherStorageClass);
+        other_class.or(is_too_small.then_some(ReplacementCause::VolumeTooSmall))
+    };
+    let (listed, member) = view
+        .voters()
+        .filter_map(|listed| Some((listed, view.member_for(listed)?)))
+        .filter(|(_, member)| cause(member).is_some())
+        .min_by_key(|(listed, member)| (member.healthy(), view.leader == Some(listed.id), &member.name))?;
+    Some((listed, cause(member)?))
 }
 
 /// How long the member has been down, not counting the time before its last start. `None` if it is healthy.
@@ -108,12 +134,26 @@ pub(super) fn unreachable_for(view: &ClusterView<'_>, member: &Member) -> Option
     })
 }
 
+/// Whether a quorum became healthy less than [`GRACE`] ago. False while a learner exists, so that its replacement
+/// continues.
+fn have_commits_just_resumed(view: &ClusterView<'_>) -> bool {
+    let voters = view.voter_members();
+    let mut healthy_for: Vec<Duration> = voters
+        .filter(|member| member.healthy())
+        .map(|member| member.health_for(view.now))
+        .collect();
+    healthy_for.sort_by_key(|time| Reverse(*time));
+    healthy_for.truncate(view.quorum());
+    let grace = GRACE.min(view.spec.repair.after);
+    view.learners().next().is_none() && healthy_for.last().is_some_and(|time| *time < grace)
+}
+
 /// A member that fails with the candidate returns to the working settings, and keeps its data.
 fn is_on_trial(view: &ClusterView<'_>, member: &Member) -> bool {
     view.update
         .candidate_of(member)
         .is_some_and(|candidate| !candidate.keeps(view, member))
-        && !update::awaits_its_node(member)
+        && !member.awaits_its_node()
         && !matches!(member.process, Process::Unknown { .. })
 }
 
@@ -164,6 +204,6 @@ fn excluded_volume(view: &ClusterView<'_>, member: &Member) -> Option<Replacemen
 /// A member without a pod gets one first, because only that shows what admission adds to it.
 fn needs_new_pod(view: &ClusterView<'_>, member: &Member) -> bool {
     let is_due_to_restart =
-        !view.update.is_suspended && rollout::outdated_members(view).any(|outdated| outdated.name == member.name);
+        !view.update.is_suspended && outdated_members(view).any(|outdated| outdated.name == member.name);
     is_due_to_restart || matches!(member.process, Process::Pending { .. })
 }

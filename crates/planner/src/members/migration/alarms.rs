@@ -3,9 +3,9 @@
 //!
 //! Invariant: while a cluster is being adopted, its history is never compacted to clear an alarm.
 
-use crate::data::maintenance::quota;
+use crate::facts::room::quota;
 use crate::facts::view::ClusterView;
-use crate::report::status::percent;
+use crate::vocabulary::limits::percent;
 use crate::vocabulary::state::{Alarm, AlarmKind};
 use crate::{Next, Reason, Step};
 

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a check passes only on what was observed. One that could not be made is reported as unchecked.
 
-use crate::changes::program;
+use crate::facts::versions;
 use crate::facts::view::ClusterView;
 use crate::members::denied;
 use crate::prelude::*;
@@ -139,7 +139,7 @@ fn versions(view: &ClusterView<'_>, old: &[&Member]) -> Option<String> {
     }
     let joining = view.spec.program();
     match minor(version) {
-        Some(old) if program::can_join(&joining, old) => None,
+        Some(old) if versions::can_join(&joining, old) => None,
         // Later versions of etcd accept the bundled server while the cluster version permits it.
         Some(old) if old > joining.minor_version() && joining.engine == Engine::Quorate => None,
         Some(old) if old > joining.minor_version() => Some(format!(

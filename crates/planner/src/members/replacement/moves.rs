@@ -14,13 +14,13 @@ use core::fmt;
 use core::time::Duration;
 use mutant::Bug;
 
-use super::{DRAIN_ATTEMPTS, MemberReplacement, Stage, joining};
-use crate::changes::rollout;
+use super::{DRAIN_ATTEMPTS, joining};
+use crate::facts::outdated::outdated_members;
 use crate::facts::view::ClusterView;
 use crate::members::placement::{Gain, Layout, usable_nodes};
-use crate::members::{bootstrap, migration};
 use crate::prelude::*;
 use crate::vocabulary::reason::ReplacementCause;
+use crate::vocabulary::replacement::{MemberReplacement, Stage};
 use crate::vocabulary::state::{Member, Node, Scheduling};
 use crate::vocabulary::step::Placement;
 use crate::{Timestamp, backoff, safety};
@@ -62,9 +62,7 @@ pub(crate) fn must_leave_node(view: &ClusterView<'_>, member: &Member) -> bool {
 }
 
 pub(crate) fn may_move_voters(view: &ClusterView<'_>) -> bool {
-    view.spec.repair.automatic
-        && view.voters().count() >= view.spec.replicas as usize
-        && migration::active(view).is_none()
+    view.spec.repair.automatic && view.voters().count() >= view.spec.replicas as usize && view.migration().is_none()
 }
 
 /// Returns the voter to move and the cause: one on a cordoned node, else the one whose move improves the spread most.
@@ -195,7 +193,7 @@ impl<'a> Move<'a> {
         if view.now < until {
             return Some(Delay::NodeJustReady { until });
         }
-        let is_updating = !view.update.is_suspended && rollout::outdated_members(view).next().is_some();
+        let is_updating = !view.update.is_suspended && outdated_members(view).next().is_some();
         let is_busy =
             is_updating || self.has_surplus_voter() || joining(view).is_some() || view.alarms().next().is_some();
         if is_busy || !self.old.healthy() || safety::reason_unsafe_to_disrupt(view, self.old, SETTLED_FOR).is_some() {
@@ -264,7 +262,7 @@ impl<'a> Move<'a> {
         self.record.is_overdue(view).then(
             || match (view.state.journal.failures.last(), self.record.new_member(view)) {
                 (Some(failure), _) => failure.error.clone(),
-                (None, Some(new)) => format!("{} has not started: {}", new.name, bootstrap::detail(new)),
+                (None, Some(new)) => format!("{} has not started: {}", new.name, new.health_detail()),
                 (None, None) => "no new member was created in time".into(),
             },
         )

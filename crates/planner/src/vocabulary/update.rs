@@ -1,11 +1,19 @@
 //! What the journal stores about a cluster's updates. A `template` is the hash of member settings.
 
+mod decision;
+mod hold;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::time::Duration;
 use mutant::Bug;
 use serde::{Deserialize, Serialize};
 
-use super::{Attempt, Candidate, Probation};
+use super::settings::MemberSettings;
+use crate::Timestamp;
+use crate::fleet::Turn;
 use crate::prelude::*;
-use crate::{MemberSettings, Timestamp};
+pub(crate) use decision::{Decision, UnappliedEdit};
+pub use hold::Hold;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Updates {
@@ -59,14 +67,14 @@ pub enum Pending {
 }
 
 impl Pending {
-    pub(super) fn since(&self) -> Option<Timestamp> {
+    pub(crate) fn since(&self) -> Option<Timestamp> {
         match self {
             Pending::Nothing => None,
             Pending::Waiting { since } | Pending::Admitted { since, .. } => Some(*since),
         }
     }
 
-    pub(super) fn admits(&self, settings: &str) -> bool {
+    pub(crate) fn admits(&self, settings: &str) -> bool {
         matches!(self, Pending::Admitted { template, .. } if template == settings)
     }
 }
@@ -87,7 +95,7 @@ impl Updates {
         self.settings_of(self.active_candidate())
     }
 
-    pub(super) fn settings_of<'a>(&'a self, candidate: Option<&'a Candidate>) -> &'a MemberSettings {
+    pub(crate) fn settings_of<'a>(&'a self, candidate: Option<&'a Candidate>) -> &'a MemberSettings {
         candidate.map_or(&self.working, |candidate| &candidate.settings)
     }
 
@@ -101,18 +109,18 @@ impl Updates {
         self.candidate.as_ref().filter(|candidate| candidate.has_failed())
     }
 
-    pub(super) fn probation_of(&self, settings: &MemberSettings) -> Option<&Probation> {
+    pub(crate) fn probation_of(&self, settings: &MemberSettings) -> Option<&Probation> {
         let probation = self.probation.as_ref();
         probation.filter(|probation| probation.template == settings.template)
     }
 
     /// Whether the settings that have started are an operator upgrade that has failed.
-    pub(super) fn has_failed_upgrade(&self) -> bool {
+    pub(crate) fn has_failed_upgrade(&self) -> bool {
         self.probation_of(self.started()).and_then(Probation::failure).is_some()
     }
 
     /// Whether these settings have worked before the last change. A revert keeps the current restart token.
-    pub(super) fn reverts_to(&self, settings: &MemberSettings) -> bool {
+    pub(crate) fn reverts_to(&self, settings: &MemberSettings) -> bool {
         let before = match (&self.candidate, &self.previous) {
             (Some(_), _) => &self.working,
             (None, Some(previous)) => &previous.settings,
@@ -123,7 +131,7 @@ impl Updates {
     }
 
     /// Stores settings with the same hash, which does not cover the version. Those read from a pod are not exact either.
-    pub(super) fn refresh_started(&mut self, settings: &MemberSettings) {
+    pub(crate) fn refresh_started(&mut self, settings: &MemberSettings) {
         match &mut self.candidate {
             Some(candidate) => candidate.settings.clone_from(settings),
             None => self.working.clone_from(settings),
@@ -144,4 +152,129 @@ impl Updates {
             *candidate.attempt.lost_pods.entry(member.to_owned()).or_default() += 1;
         }
     }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Candidate {
+    pub settings: MemberSettings,
+    /// The default image or the release that caused it; `None` for an edit.
+    pub origin: Option<String>,
+    pub scope: Scope,
+    /// The size of the largest database at the start.
+    pub db_bytes: u64,
+    /// The members that may have been started with it.
+    pub given_to: BTreeSet<String>,
+    /// The number of retries after a pause.
+    pub retries: u32,
+    /// The number of retries because the working settings have failed too.
+    pub swaps: u32,
+    pub attempt: Attempt,
+}
+
+impl Candidate {
+    /// Whether the settings come from an edit of the spec, and not from the operator.
+    pub(crate) fn is_user_edit(&self) -> bool {
+        self.origin.is_none()
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.attempt.failure.is_some()
+    }
+}
+
+/// Which starts use a candidate before it has proven itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Scope {
+    /// Only those of the rollout.
+    Restarts,
+    /// Also new members, because one has not started with the working settings.
+    NewMembers,
+    /// Every start and job, because the cluster wakes, or stays down with the working settings.
+    Everything,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Attempt {
+    pub since: Timestamp,
+    /// How often each member had to be started again after it got the settings.
+    pub lost_pods: BTreeMap<String, u32>,
+    pub crashes: BTreeSet<(String, Timestamp)>,
+    pub failure: Option<CandidateFailure>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CandidateFailure {
+    pub member: String,
+    pub why: String,
+    pub at: Timestamp,
+    pub evidence: Evidence,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Evidence {
+    /// The member has not served in time, which may have other causes.
+    Timeout,
+    Crash,
+    /// The member has crashed, and serves with the working settings again.
+    Confirmed,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct Probation {
+    /// The default image or the release that caused the change.
+    pub origin: String,
+    pub template: String,
+    /// The start of the change, or the last time at which it was found to work. Only later crashes count.
+    pub since: Timestamp,
+    pub verdict: Verdict,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Open,
+    /// The cluster has been healthy with the change for the soak time.
+    Proven,
+    Failed(String),
+}
+
+impl Probation {
+    pub fn failure(&self) -> Option<&str> {
+        match &self.verdict {
+            Verdict::Failed(why) => Some(why),
+            Verdict::Open | Verdict::Proven => None,
+        }
+    }
+}
+
+/// What the operator on Kubernetes knows beyond one cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Operator {
+    /// Identifies its version.
+    pub release: String,
+    /// The image of this cluster's members if the spec named none.
+    pub default_image: String,
+    pub is_image_default: bool,
+    /// How long a cluster must stay healthy with a change before more clusters get it.
+    pub soak: Duration,
+    pub turn: Turn,
+    /// It is the turn of this cluster to move a member for a better spread.
+    pub may_move: bool,
+    /// An edit needs a trial even without a new image, such as for a new RuntimeClass or sysctl, which a node has to
+    /// support.
+    pub needs_trial: bool,
+    /// The scheduler may find other nodes for the spec than for the working settings.
+    pub changes_placement: bool,
+    /// The hash of the settings that are being tried, once there is a result.
+    pub trial: Option<(String, Trial)>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Trial {
+    Passed,
+    Failed(String),
+    /// The nodes or a quota have no room for the pod, which shows nothing about the image.
+    NoRoom(String),
+    /// A policy rejects the pod, and would probably reject a member with this image.
+    Rejected(String),
 }

@@ -40,7 +40,7 @@ impl Hold {
         }
     }
 
-    pub(super) fn is_failure(&self) -> bool {
+    pub(crate) fn is_failure(&self) -> bool {
         matches!(self, Hold::Failed { .. } | Hold::Undone { .. })
     }
 

@@ -8,14 +8,14 @@
 
 use core::cmp::Reverse;
 
-use super::{Comparison, Difference, LastComparison, Verification};
+use super::ClusterView;
 use crate::MemberId;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::Origin;
+use crate::vocabulary::verification::{Comparison, Difference, LastComparison, Verification};
 
 /// The recorded verification, updated with this observation.
-pub(crate) fn updated(view: &ClusterView<'_>) -> Verification {
+pub(super) fn updated(view: &ClusterView<'_>) -> Verification {
     let journal = &view.state.journal;
     let mut known = journal.verification.clone();
     let Some(confirmed) = view.confirmed else {

@@ -2,13 +2,17 @@
 //!
 //! Invariant: they are the working settings, unless the rollout restarts the member, or those settings cannot work.
 
+use core::time::Duration;
 use mutant::Bug;
 
-use super::{Candidate, Scope, Updates, serves, voters};
-use crate::MemberSettings;
-use crate::facts::view::ClusterView;
+use super::view::ClusterView;
 use crate::vocabulary::reason::ReplacementCause;
 use crate::vocabulary::state::{Member, Scheduling};
+use crate::vocabulary::update::{Candidate, Scope, Updates};
+use crate::{MemberSettings, backoff};
+
+/// A pod gets this long to start if the other settings are at least as likely to work.
+pub(crate) const RETURN_TIME: Duration = Duration::from_secs(45);
 
 impl Updates {
     /// The settings for the next start of `member`.
@@ -40,7 +44,9 @@ impl Updates {
     fn is_default(&self, view: &ClusterView<'_>, candidate: &Candidate) -> bool {
         // etcd finishes a change of the minor version only if no member returns to the previous one.
         let changes_version = candidate.settings.program.minor_version() != self.working.program.minor_version()
-            && voters(view).any(|member| member.has(&candidate.settings) && serves(member));
+            && view
+                .own_voters()
+                .any(|member| member.has(&candidate.settings) && member.serves());
         // With `OnDelete`, deleting a pod is the way to apply an edit, but deleting the cluster is not.
         let applies_edit = !view.spec.update.rolling && view.spec.deleting.is_none();
         let is_default = candidate.scope == Scope::Everything || applies_edit || changes_version;
@@ -52,6 +58,20 @@ impl Updates {
     pub(crate) fn keeping_quota(&self, member: &str, settings: &MemberSettings) -> MemberSettings {
         let had = self.candidate.as_ref().filter(|one| one.given_to.contains(member));
         settings.with_quota_at_least(had.map_or(settings, |candidate| &candidate.settings))
+    }
+}
+
+impl Candidate {
+    /// Whether a member keeps the candidate although it is down, because it was down with the working settings too.
+    /// With a quorum, the turn is long enough to replace a member whose fault is its own.
+    pub(crate) fn keeps(&self, view: &ClusterView<'_>, member: &Member) -> bool {
+        let unit = if view.quorate {
+            view.spec.repair.after.saturating_mul(2)
+        } else {
+            RETURN_TIME
+        };
+        let turn = backoff::total(unit, self.swaps.saturating_sub(1).min(5));
+        !member.healthy() && member.health.since <= self.attempt.since && view.now.since(self.attempt.since) < turn
     }
 }
 
