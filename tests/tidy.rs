@@ -383,7 +383,7 @@ fn upward_imports<'a>(file: &Path, text: &'a str) -> Vec<&'a str> {
 /// A path through the root must name a module next. That excludes the root's own items, and also the re-exports, groups
 /// and globs that would hide a layer.
 fn imports_from_above<'a>(layers: &[&[&str]], root: &str, file: &Path, text: &'a str) -> Vec<&'a str> {
-    let own = file.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs");
+    let own = top_module(file);
     let level = layers.iter().position(|layer| layer.contains(&own));
     let level = level.unwrap_or_else(|| panic!("add {own} to the layers of {root}"));
     let lower = layers[..level].concat();
@@ -486,6 +486,156 @@ fn server_uses_only_lower_layers() {
     assert!(
         wrong.is_empty(),
         "each path must name one module of a lower layer (ARCHITECTURE.md):\n{}",
+        wrong.join("\n")
+    );
+}
+
+/// The modules of the planner, from the lowest layer up (ARCHITECTURE.md). A module may use only those of lower layers.
+const PLANNER_LAYERS: &[&[&str]] = &[
+    &["prelude"],
+    &["backoff", "cause", "ids", "time"],
+    &["backups", "fleet"],
+    &["vocabulary"],
+    &["facts"],
+    &["safety"],
+    &["members"],
+    &["changes"],
+    &["data"],
+    &["stages"],
+    &["report"],
+    &["plan"],
+    &["forecast"],
+];
+
+/// The production code of each file of the planner, with the file's path below `src`.
+fn planner_sources() -> Vec<(PathBuf, String)> {
+    let planner = root().join("crates/planner/src");
+    let mut found = Vec::new();
+    collect_sources(&planner, &mut found);
+    assert!(!found.is_empty(), "the planner has moved: update this test");
+
+    let mut sources = Vec::new();
+    for path in found {
+        let file = path.strip_prefix(&planner).unwrap();
+        if !["lib", "model"].contains(&top_module(file)) && !file.ends_with("tests.rs") {
+            let text = std::fs::read_to_string(&path).unwrap();
+            sources.push((file.to_owned(), production_lines(&text).join("\n")));
+        }
+    }
+    sources
+}
+
+fn top_module(file: &Path) -> &str {
+    file.iter().next().unwrap().to_str().unwrap().trim_end_matches(".rs")
+}
+
+fn identifiers(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && !"_*".contains(c))
+        .filter(|word| !word.is_empty())
+}
+
+/// The first segment of a path, or that of each path in a group such as `{a::{b, c}, d}`.
+fn first_segments(path: &str) -> Vec<&str> {
+    let mut starts = vec![path];
+    let mut depth = 0;
+    for (at, c) in path.char_indices() {
+        match c {
+            '{' => depth += 1,
+            '}' => depth -= 1,
+            ',' if depth == 1 && !path[at + 1..].trim_start().starts_with('}') => starts.push(&path[at..]),
+            _ => {}
+        }
+        if depth == 0 {
+            break;
+        }
+    }
+    starts.into_iter().filter_map(|path| identifiers(path).next()).collect()
+}
+
+/// The names by which a file of the planner uses a layer that is not below its own. A name that `lib` re-exports counts
+/// as the module that it comes from. A glob, or an item that `lib` defines, belongs to no layer and is always returned.
+fn planner_names_from_above<'a>(lib: &str, file: &Path, code: &'a str) -> Vec<&'a str> {
+    let own = top_module(file);
+    let level = PLANNER_LAYERS.iter().position(|layer| layer.contains(&own));
+    let level = level.unwrap_or_else(|| panic!("add {own} to the layers of the planner"));
+    let is_allowed = |module: &str| module == own || PLANNER_LAYERS[..level].concat().contains(&module);
+    let is_allowed_export = |name: &str| {
+        let mut exports = lib.split("use ").skip(1).filter_map(|rest| rest.split(';').next());
+        let export = exports.find(|export| identifiers(export).any(|word| word == name));
+        export
+            .and_then(|export| identifiers(export).next())
+            .is_some_and(is_allowed)
+    };
+
+    let roots = ["crate::".to_owned(), "super::".repeat(file.iter().count())];
+    let paths = roots.iter().flat_map(|root| code.split(root.as_str()).skip(1));
+    let names = paths.flat_map(first_segments);
+    names
+        .filter(|name| !is_allowed(name) && !is_allowed_export(name))
+        .collect()
+}
+
+#[test]
+fn planner_names_from_above_are_found() {
+    let lib = "pub use report::status::{self, Status};\npub use vocabulary::next::Next;\npub struct Root;";
+    for (file, code, expected) in [
+        ("members/a.rs", "use crate::{Next, facts::{a, b}, members::c,\n};", ""),
+        ("members/a.rs", "use crate::{facts::{a, b}, data::c};", "data"),
+        ("members/a.rs", "use crate::{Next, Status, status::a};", "Status status"),
+        ("members/a.rs", "crate::facts::a(super::super::changes::b())", "changes"),
+        ("members/a.rs", "use crate::Root; use crate::*;", "Root *"),
+        ("prelude.rs", "pub use super::Next;", "Next"),
+    ] {
+        let found = planner_names_from_above(lib, Path::new(file), code);
+        assert_eq!(found.join(" "), expected, "{code}");
+    }
+}
+
+#[test]
+fn planner_uses_only_lower_layers() {
+    let lib = std::fs::read_to_string(root().join("crates/planner/src/lib.rs")).unwrap();
+    let lib = production_lines(&lib).join("\n");
+    let mut wrong = Vec::new();
+    for (file, code) in planner_sources() {
+        for name in planner_names_from_above(&lib, &file, &code) {
+            wrong.push(format!("{}: {name}", file.display()));
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "move what both need to a lower layer (ARCHITECTURE.md):\n{}",
+        wrong.join("\n")
+    );
+}
+
+/// A method call needs no import, so a lower layer could call a decider's method on a shared type unnoticed.
+#[test]
+fn planner_deciders_export_no_methods_of_shared_types() {
+    let mut sources = planner_sources();
+    sources.retain(|(file, _)| ["members", "changes", "data", "stages", "report"].contains(&top_module(file)));
+    let defines = |module: &str, name: &str| {
+        let mut files = sources.iter().filter(|(file, _)| top_module(file) == module);
+        files.any(|(_, code)| {
+            let words = Vec::from_iter(identifiers(code));
+            words
+                .windows(2)
+                .any(|pair| pair == ["struct", name] || pair == ["enum", name])
+        })
+    };
+
+    let mut wrong = Vec::new();
+    for (file, code) in &sources {
+        for block in code.split("\nimpl").skip(1) {
+            let (header, body) = block.split("\n}").next().unwrap().split_once('{').unwrap();
+            let is_exported = body.contains("pub fn ") || body.contains("pub(crate) fn ");
+            if is_exported && !identifiers(header).any(|name| defines(top_module(file), name)) {
+                wrong.push(format!("{}: impl{header}", file.display()));
+            }
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "use a function, or limit the method to its layer:\n{}",
         wrong.join("\n")
     );
 }
