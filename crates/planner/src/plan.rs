@@ -201,8 +201,5 @@ fn back_off(next: Next, journal: &Journal, now: Timestamp) -> Next {
     let Some((failure, left)) = journal.failure_backoff(step, now) else {
         return next;
     };
-    Next::Wait {
-        reason: failure.reason(step, reason),
-        requeue_after: left,
-    }
+    Next::wait(failure.reason(step, reason), left)
 }

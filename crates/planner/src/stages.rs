@@ -206,7 +206,7 @@ impl Search<'_> {
 fn while_denied(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     let reason = denied::reason(view)?;
     let is_step = |next: &Next| matches!(next, Next::Take { .. });
-    let has_own_members = view.state.members.iter().any(|m| m.external_url.is_none());
+    let has_own_members = view.own_members().next().is_some();
     let step = match (has_own_members, view.state.journal.recovery.is_some()) {
         (false, _) => None,
         // It was decided while the cluster could be observed.

@@ -209,10 +209,7 @@ impl SelectedProgram {
                 (None, None) => Reason::Downgrade { to: *to },
             },
         };
-        Some(Next::Wait {
-            reason,
-            requeue_after: Duration::from_secs(1),
-        })
+        Some(Next::wait(reason, Duration::from_secs(1)))
     }
 
     fn downgrade(&self) -> Option<MinorVersion> {

@@ -74,8 +74,5 @@ pub(crate) fn obstacle(view: &ClusterView<'_>) -> Option<Reason> {
 }
 
 pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
-    Some(Next::Wait {
-        reason: obstacle(view)?,
-        requeue_after: Duration::from_secs(5),
-    })
+    Some(Next::wait(obstacle(view)?, Duration::from_secs(5)))
 }

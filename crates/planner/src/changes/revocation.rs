@@ -101,10 +101,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
 
 pub(crate) fn wait(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let detail = progress(view, journal, journal.revocation.as_ref()?)?;
-    Some(Next::Wait {
-        reason: Reason::Revoking { detail },
-        requeue_after: Duration::from_secs(1),
-    })
+    let reason = Reason::Revoking { detail };
+    Some(Next::wait(reason, Duration::from_secs(1)))
 }
 
 /// What has yet to happen; `None` if the revocation is over.

@@ -230,10 +230,7 @@ fn disrupt(view: &ClusterView<'_>, member: &Member, step: Step, reason: Reason) 
     let min_ready = candidate.map_or(view.spec.update.min_ready, |candidate| candidate.min_ready(view));
     let veto = safety::reason_unsafe_to_disrupt(view, member, min_ready);
     if let Some(reason) = veto.or_else(|| reason_unproven(view)) {
-        return Some(Next::Wait {
-            reason,
-            requeue_after: Duration::from_secs(1),
-        });
+        return Some(Next::wait(reason, Duration::from_secs(1)));
     }
     match view.listed_for(member) {
         Some(listed) if view.leader == Some(listed.id) && view.voters().count() > 1 => {
@@ -252,8 +249,5 @@ fn reason_unproven(view: &ClusterView<'_>) -> Option<Reason> {
 
 /// Waits for the last member of a rollout.
 pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
-    Some(Next::Wait {
-        reason: reason_unproven(view)?,
-        requeue_after: Duration::from_secs(1),
-    })
+    Some(Next::wait(reason_unproven(view)?, Duration::from_secs(1)))
 }

@@ -74,7 +74,7 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     if needs_action {
         return Some(Next::Blocked { reason });
     }
-    Some(Next::Wait { reason, requeue_after })
+    Some(Next::wait(reason, requeue_after))
 }
 
 fn is_managed(view: &ClusterView<'_>) -> bool {

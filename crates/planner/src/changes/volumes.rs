@@ -38,12 +38,10 @@ pub(crate) fn expand(view: &ClusterView<'_>) -> Option<Next> {
 pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     let expects_restart = view.update.unapplied.is_some() || !view.spec.update.rolling;
     let member = expandable(view).find(|member| !(member.volume.grows_at_start && expects_restart))?;
-    Some(Next::Wait {
-        reason: Reason::VolumeGrowing {
-            member: member.name.clone(),
-            size: member.volume.size_bytes,
-            grows_at_start: member.volume.grows_at_start,
-        },
-        requeue_after: Duration::from_secs(5),
-    })
+    let reason = Reason::VolumeGrowing {
+        member: member.name.clone(),
+        size: member.volume.size_bytes,
+        grows_at_start: member.volume.grows_at_start,
+    };
+    Some(Next::wait(reason, Duration::from_secs(5)))
 }

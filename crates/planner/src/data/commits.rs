@@ -30,9 +30,6 @@ pub(crate) fn failure(view: &ClusterView<'_>) -> Option<Reason> {
 pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     Some(match failure(view)? {
         reason @ Reason::DiskFull { .. } => Next::Blocked { reason },
-        reason => Next::Wait {
-            reason,
-            requeue_after: REQUEUE,
-        },
+        reason => Next::wait(reason, REQUEUE),
     })
 }

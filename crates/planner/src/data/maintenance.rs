@@ -171,12 +171,12 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         external: view.spec.is_external(),
         obstacle: quota::obstacle(view).map(Box::new),
     };
-    Some(Next::Wait {
+    Some(Next::wait(
         reason,
-        requeue_after: NOSPACE_THROTTLE
+        NOSPACE_THROTTLE
             .saturating_sub(view.now.since(compacted_at))
             .min(NOSPACE_PAUSE),
-    })
+    ))
 }
 
 /// Whether another defragmentation could have another result: keys were written, the file has grown, or a compaction
@@ -250,10 +250,7 @@ fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
     if since.is_some_and(|(_, since)| view.now.since(*since) >= limit) {
         take(revision, reason)
     } else {
-        Next::Wait {
-            reason: wait,
-            requeue_after: Duration::from_secs(5),
-        }
+        Next::wait(wait, Duration::from_secs(5))
     }
 }
 
@@ -345,10 +342,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         .map(|at| settle.saturating_sub(view.now.since(at)))
         .filter(|p| !p.is_zero())
     {
-        return Some(Next::Wait {
-            reason: Reason::Settle,
-            requeue_after: pause,
-        });
+        return Some(Next::wait(Reason::Settle, pause));
     }
 
     Some(defragment_member(view, member, reason, view.spec.update.min_ready))
@@ -382,10 +376,7 @@ pub(crate) fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) ->
     // Without a leader, an election is in progress.
     let from = view.leader?;
     if let Some(reason) = safety::reason_unsafe_to_lead(view, member) {
-        return Some(Next::Wait {
-            reason,
-            requeue_after: Duration::from_secs(5),
-        });
+        return Some(Next::wait(reason, Duration::from_secs(5)));
     }
     let step = Step::MoveLeader {
         from,
@@ -414,10 +405,7 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
     let is_urgent = reason == Reason::NoSpace && !blocks_while_defragmented(view, member);
     let risk = safety::reason_unsafe_to_disrupt(view, member, settled_for).filter(|_| !is_urgent);
     if let Some(veto) = unhealthy.or(risk) {
-        return Next::Wait {
-            reason: veto,
-            requeue_after: Duration::from_secs(5),
-        };
+        return Next::wait(veto, Duration::from_secs(5));
     }
 
     let blocking = blocks_while_defragmented(view, member) && view.spec.maintenance.defrag.move_leader;

@@ -127,10 +127,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         GRACE_PROVEN
     };
     if lost_for(view, journal) < grace {
-        return Some(Next::Wait {
-            reason: loss.lost(view),
-            requeue_after: REQUEUE,
-        });
+        return Some(Next::wait(loss.lost(view), REQUEUE));
     }
     Some(proposal::propose(view, journal, &loss))
 }
@@ -441,8 +438,5 @@ fn wait_for_members(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss
         _ if loss.missing(view).is_empty() => starting().unwrap_or_else(|| loss.lost(view)),
         _ => loss.lost(view),
     });
-    Next::Wait {
-        reason,
-        requeue_after: REQUEUE,
-    }
+    Next::wait(reason, REQUEUE)
 }

@@ -44,10 +44,8 @@ pub(crate) enum Answer {
 }
 
 pub(crate) fn wait(stores: Vec<String>) -> Next {
-    Next::Wait {
-        reason: Reason::ReadingStores { stores },
-        requeue_after: Duration::from_millis(300),
-    }
+    let reason = Reason::ReadingStores { stores };
+    Next::wait(reason, Duration::from_millis(300))
 }
 
 impl Inquiry {

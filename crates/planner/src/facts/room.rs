@@ -64,8 +64,7 @@ pub(crate) fn quota_obstacle(view: &ClusterView<'_>, member: &Member, quota: u64
 
 /// Describes the first volume on which a recovery of the current database may not fit.
 pub(crate) fn shortfall(view: &ClusterView<'_>) -> Option<String> {
-    let mut own = view.state.members.iter().filter(|member| member.external_url.is_none());
-    own.find_map(|member| {
+    view.own_members().find_map(|member| {
         let (report, size) = (member.report.as_ref()?, volume_bytes(view, member));
         // The last writes take a database slightly beyond its quota, and the manual's rule allows for that.
         let quota = quota(view.spec, report);

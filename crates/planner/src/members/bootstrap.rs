@@ -105,10 +105,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         member: m.name.clone(),
         detail: m.health_detail(),
     });
-    Some(Next::Wait {
-        reason,
-        requeue_after: Duration::from_secs(1),
-    })
+    Some(Next::wait(reason, Duration::from_secs(1)))
 }
 
 fn reason(view: &ClusterView<'_>) -> Reason {

@@ -92,10 +92,7 @@ fn wait_for_final_backup(view: &ClusterView<'_>, journal: &mut Journal) -> Optio
         Some(Fence::Complete { .. }) => start_member(view, journal, &StartMode::Fenced),
         _ => fence::open(view, journal, &reason),
     };
-    start.or(Some(Next::Wait {
-        reason,
-        requeue_after: Duration::from_secs(5),
-    }))
+    start.or(Some(Next::wait(reason, Duration::from_secs(5))))
 }
 
 fn wait_for_archives(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {

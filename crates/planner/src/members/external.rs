@@ -38,10 +38,7 @@ pub(crate) fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<N
     // An election or a short outage needs no action from the owner.
     let lost_for = journal.quorum_lost_since.map(|since| view.now.since(since));
     Some(if lost_for.is_some_and(|time| time < view.spec.repair.after) {
-        Next::Wait {
-            reason,
-            requeue_after: REQUEUE,
-        }
+        Next::wait(reason, REQUEUE)
     } else {
         Next::Blocked { reason }
     })
@@ -56,10 +53,7 @@ pub(crate) fn unhealthy(view: &ClusterView<'_>) -> Option<Next> {
         detail: member.health.message.clone(),
     };
     Some(if member.health_for(view.now) < view.spec.repair.after {
-        Next::Wait {
-            reason,
-            requeue_after: REQUEUE,
-        }
+        Next::wait(reason, REQUEUE)
     } else {
         Next::Blocked { reason }
     })

@@ -287,10 +287,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
             if let Some(idle) = stalled_for(view, journal, &name) {
                 return remove(&format!("no progress for {}", rounded(idle)));
             }
-            return Some(Next::Wait {
-                reason,
-                requeue_after: Duration::from_secs(1),
-            });
+            return Some(Next::wait(reason, Duration::from_secs(1)));
         }
         Some(_) => {
             let mut detail = member.health_detail();
@@ -298,10 +295,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
                 detail = format!("{detail}; {hint}");
             }
             let reason = Reason::Starting { member: name, detail };
-            return Some(Next::Wait {
-                reason,
-                requeue_after: Duration::from_secs(1),
-            });
+            return Some(Next::wait(reason, Duration::from_secs(1)));
         }
     }
 
@@ -425,7 +419,7 @@ pub(crate) fn wait_for(reason: Reason) -> Next {
         Reason::Comparing { .. } => Duration::from_millis(100),
         _ => REQUEUE,
     };
-    Next::Wait { reason, requeue_after }
+    Next::wait(reason, requeue_after)
 }
 
 fn replace(view: &ClusterView<'_>, to_replace: &ListedMember, cause: &ReplacementCause) -> Reason {
@@ -437,8 +431,7 @@ fn replace(view: &ClusterView<'_>, to_replace: &ListedMember, cause: &Replacemen
 
 /// Adds a new volume to the cluster, or retires the volume of a removed member.
 fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
-    let own = view.state.members.iter().filter(|m| m.external_url.is_none());
-    let mut unlisted = own.filter(|m| view.listed_for(m).is_none());
+    let mut unlisted = view.own_members().filter(|m| view.listed_for(m).is_none());
     let member = unlisted.next()?;
     let never_added = member.volume.origin == Origin::Joiner
         && member.id().is_none()
@@ -593,14 +586,12 @@ pub(crate) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
         }
         None => {
             let (member, healthy) = (view.name_of(from.id), view.healthy_voters());
-            Next::Wait {
-                reason: Reason::QuorumAtRisk {
-                    member,
-                    healthy,
-                    quorum: view.quorum(),
-                },
-                requeue_after: REQUEUE,
-            }
+            let reason = Reason::QuorumAtRisk {
+                member,
+                healthy,
+                quorum: view.quorum(),
+            };
+            Next::wait(reason, REQUEUE)
         }
     }
 }
@@ -654,17 +645,12 @@ fn wait_for_unhealthy(view: &ClusterView<'_>, member: &Member, name: String) -> 
             message: message.clone(),
         };
         let pause = processes::start_backoff(member, view).unwrap_or(REQUEUE);
-        return Next::Wait {
-            reason,
-            requeue_after: pause.clamp(Duration::from_millis(100), REQUEUE),
-        };
+        return Next::wait(reason, pause.clamp(Duration::from_millis(100), REQUEUE));
     }
     if member.external_url.is_some() {
         let detail = member.health.message.clone();
-        return Next::Wait {
-            reason: Reason::RepairElsewhere { member: name, detail },
-            requeue_after: REQUEUE,
-        };
+        let reason = Reason::RepairElsewhere { member: name, detail };
+        return Next::wait(reason, REQUEUE);
     }
 
     let since = unreachable_for(view, member).unwrap_or_default();
@@ -693,8 +679,8 @@ fn wait_for_unhealthy(view: &ClusterView<'_>, member: &Member, name: String) -> 
             }
         }
     };
-    Next::Wait {
+    Next::wait(
         reason,
-        requeue_after: after.saturating_sub(since).clamp(Duration::from_millis(100), REQUEUE),
-    }
+        after.saturating_sub(since).clamp(Duration::from_millis(100), REQUEUE),
+    )
 }

@@ -142,8 +142,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
 
     // A cluster that is being deleted has the goal `Leave`. None of the problems below may block its deletion.
-    let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
-    if goal == Goal::Leave && own().next().is_none() {
+    if goal == Goal::Leave && view.own_members().next().is_none() {
         if is_canceled_too_late(view) && view.spec.deleting.is_none() {
             let problem = "the operator's members have left, so Cancel would remove the members that clients use: \
                 annotate the cluster with quorate.dev/handover=Leave, or with Join to take it back";
@@ -165,7 +164,8 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     }
 
     // The checks guard only the start of an adoption, until the first of the operator's members has joined.
-    let has_joined = view.list.iter().any(|listed| !view.is_external(listed)) || own().any(|m| m.id().is_some());
+    let has_joined =
+        view.list.iter().any(|listed| !view.is_external(listed)) || view.own_members().any(|m| m.id().is_some());
     if !view.spec.adopts() || has_joined {
         return None;
     }
@@ -251,10 +251,7 @@ pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
 
     let lost_for = journal.quorum_lost_since.map(|since| view.now.since(since));
     if own.is_empty() || lost_for.is_none_or(|time| time < view.spec.repair.after) {
-        return Some(Next::Wait {
-            reason,
-            requeue_after: Duration::from_secs(1),
-        });
+        return Some(Next::wait(reason, Duration::from_secs(1)));
     }
     // Leave this case to the recovery decider.
     if goal == Goal::Replace && !external.iter().any(responds) {
@@ -436,7 +433,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &Journal) -> Option<Migrat
     }
     let goal = goal(view)?;
     let (own, external) = sides(view);
-    let has_members = view.state.members.iter().any(|m| m.external_url.is_none());
+    let has_members = view.own_members().next().is_some();
     let replicas = joined_voters(view);
     let mut learners = view.learner_members();
     let has_learner = learners.any(|learner| safety::reason_not_caught_up(view, learner).is_none());

@@ -26,8 +26,9 @@ pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> 
     let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
     // A process on an unreachable node cannot be confirmed stopped: it must not delay the others.
     let unreachable = |m: &Member| matches!(m.process, Process::Unknown { .. });
-    let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
-    let running = own().filter(|m| (m.may_run() && !unreachable(m)) || m.is_suspended);
+    let running = view
+        .own_members()
+        .filter(|m| (m.may_run() && !unreachable(m)) || m.is_suspended);
     let member = running.min_by_key(|m| (leads(m), m.report.as_ref().map(|report| report.revision)))?;
     Some(Next::Take {
         step: Step::StopMember {
@@ -39,10 +40,7 @@ pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> 
 
 /// Reports a cluster that has a quorum, but that no client can reach.
 pub(crate) fn wait_for_service(view: &ClusterView<'_>) -> Option<Next> {
-    Some(Next::Wait {
-        reason: reason_not_in_service(view)?,
-        requeue_after: Duration::from_secs(1),
-    })
+    Some(Next::wait(reason_not_in_service(view)?, Duration::from_secs(1)))
 }
 
 pub(crate) fn reason_not_in_service(view: &ClusterView<'_>) -> Option<Reason> {

@@ -100,8 +100,7 @@ fn is_active(view: &ClusterView<'_>) -> bool {
 
 /// The member that has been created and does not vote yet.
 fn joining<'a>(view: &ClusterView<'a>) -> Option<&'a Member> {
-    let mut own = view.state.members.iter().filter(|member| member.external_url.is_none());
-    own.find(|member| is_joining(view, member))
+    view.own_members().find(|member| is_joining(view, member))
 }
 
 fn is_joining(view: &ClusterView<'_>, member: &Member) -> bool {

@@ -22,11 +22,10 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         return Vec::new();
     }
 
-    let own_members = || state.members.iter().filter(|m| m.external_url.is_none());
     let mut all = vec![
         Ensure::Certificates {
             tls: Box::new(tls(spec, state)),
-            members: own_members().map(|m| m.name.clone()).collect(),
+            members: view.own_members().map(|m| m.name.clone()).collect(),
         },
         Ensure::UnboundVolumes,
         Ensure::PeerService,

@@ -279,10 +279,7 @@ fn resume_replacement(
     }
     // Members that could not be stopped still serve, and two clusters must never serve at once.
     if view.quorate && !is_gone(restored) {
-        return Next::Wait {
-            reason: reason(decision),
-            requeue_after: REQUEUE,
-        };
+        return Next::wait(reason(decision), REQUEUE);
     }
 
     start_alone(view, journal, decision, restored)
@@ -326,10 +323,7 @@ pub(super) fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDe
 /// that hang on their disk; the recovered cluster rejects them later.
 fn next_stop(view: &ClusterView<'_>, journal: &Journal, decision: &RecoveryDecision, except: &str) -> Option<Step> {
     let running = view
-        .state
-        .members
-        .iter()
-        .filter(|m| m.external_url.is_none())
+        .own_members()
         .filter(|m| m.name != except && m.may_run() && !matches!(m.process, Process::Unknown { .. }));
     let mut steps = running.map(|m| {
         let member = view.member_ref(m);
@@ -372,13 +366,7 @@ fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &Recover
             },
             reason,
         },
-        Some(pause) => Next::Wait {
-            reason,
-            requeue_after: pause.min(REQUEUE),
-        },
-        None => Next::Wait {
-            reason,
-            requeue_after: REQUEUE,
-        },
+        Some(pause) => Next::wait(reason, pause.min(REQUEUE)),
+        None => Next::wait(reason, REQUEUE),
     }
 }

@@ -242,10 +242,7 @@ pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
                 problem: run.and_then(|run| run.problem.clone()),
             };
             if run.is_none_or(|run| run.phase.open()) {
-                Next::Wait {
-                    reason,
-                    requeue_after: super::REQUEUE,
-                }
+                Next::wait(reason, super::REQUEUE)
             } else {
                 Next::Blocked { reason }
             }

@@ -52,14 +52,12 @@ pub(super) fn wait(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     }
 
     let names: Vec<&str> = awaited.iter().map(|policy| policy.name.as_str()).collect();
-    Some(Next::Wait {
-        reason: Reason::LastWrites {
-            policies: names.join(" and "),
-            revision: last_write.revision,
-            until,
-        },
-        requeue_after: Duration::from_secs(1),
-    })
+    let reason = Reason::LastWrites {
+        policies: names.join(" and "),
+        revision: last_write.revision,
+        until,
+    };
+    Some(Next::wait(reason, Duration::from_secs(1)))
 }
 
 /// The snapshots that take the place of recorders that have not caught up.

@@ -66,10 +66,7 @@ pub(super) fn advance(view: &ClusterView<'_>, journal: &mut Journal) -> Option<N
     let reason = Reason::Fencing { until };
     Some(match step {
         Some(step) => Next::Take { step, reason },
-        None => Next::Wait {
-            reason,
-            requeue_after: Duration::from_secs(1),
-        },
+        None => Next::wait(reason, Duration::from_secs(1)),
     })
 }
 

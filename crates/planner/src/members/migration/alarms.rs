@@ -23,9 +23,8 @@ fn disarm(alarm: Alarm, reason: Reason) -> Next {
 /// Disarms an alarm that one of the operator's members has left behind.
 pub(super) fn disarm_leftover(view: &ClusterView<'_>) -> Option<Next> {
     let was_own = |alarm: &Alarm| {
-        let mut own = view.state.members.iter().filter(|m| m.external_url.is_none());
         let id = Some(alarm.member);
-        own.any(|m| m.id() == id) || view.state.retired.iter().any(|volume| volume.member_id == id)
+        view.own_members().any(|m| m.id() == id) || view.state.retired.iter().any(|volume| volume.member_id == id)
     };
     let is_removed = |alarm: &Alarm| view.list.iter().all(|listed| listed.id != alarm.member);
     let alarm = view.alarms().find(|alarm| is_removed(alarm) && was_own(alarm))?;
@@ -45,8 +44,7 @@ pub(super) fn nospace(view: &ClusterView<'_>) -> Option<Next> {
         };
         return Some(Next::Blocked { reason });
     }
-    let own = view.state.members.iter().filter(|m| m.external_url.is_none());
-    let mut reports = own.filter_map(|m| m.report.as_ref());
+    let mut reports = view.own_members().filter_map(|m| m.report.as_ref());
     if reports.all(|report| percent(report.db_bytes, quota(view.spec, report)) < DISARM_BELOW_PERCENT) {
         return Some(disarm(alarm, Reason::NoSpace));
     }

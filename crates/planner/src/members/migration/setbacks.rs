@@ -37,13 +37,12 @@ pub(super) fn observe(view: &ClusterView<'_>, journal: &mut Journal, goal: Goal,
 
     // The operator records its own removals first, so a member that is missing without a record was removed by somebody
     // else.
-    let own = || view.state.members.iter().filter(|m| m.external_url.is_none());
     let is_listed = |id: MemberId| view.list.iter().any(|listed| listed.id == id);
     setbacks
         .removed
-        .retain(|id| is_listed(*id) || own().any(|m| m.id() == Some(*id)));
+        .retain(|id| is_listed(*id) || view.own_members().any(|m| m.id() == Some(*id)));
     let mut missing = Vec::new();
-    for (id, name) in own().filter_map(|m| Some((m.id()?, m.name.as_str()))) {
+    for (id, name) in view.own_members().filter_map(|m| Some((m.id()?, m.name.as_str()))) {
         if !is_listed(id) && !setbacks.removed.contains(&id) {
             setbacks.removed.push(id);
             missing.push(name);
