@@ -1,8 +1,8 @@
-//! Makes a [`Plan`] from the spec and one observation.
+//! Makes a [`Plan`] in four phases: find the spec that applies, build the view, decide, and report.
 
-use alloc::borrow::Cow;
 use alloc::sync::Arc;
 
+use crate::changes::program::SelectedProgram;
 use crate::changes::{program, quota, revocation, update};
 use crate::data::{recovery, restorable, survey, verification};
 use crate::facts::view::ClusterView;
@@ -12,6 +12,7 @@ use crate::report::status::{self, Status};
 use crate::vocabulary::requests::Requests;
 use crate::vocabulary::resources::Ensure;
 use crate::vocabulary::survey::SurveyJob;
+use crate::vocabulary::update::Decision;
 use crate::{
     BackgroundTask, ClusterSpec, ClusterState, Journal, MemberSettings, Next, Reason, Step, Timestamp, fleet, stages,
 };
@@ -41,89 +42,130 @@ pub struct Plan {
 pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
     let corrected_state = recovery::changed_survivors::correct(spec, state, now);
     let state = corrected_state.as_ref().unwrap_or(state);
-    // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
-    let requests = Requests::of(&state.journal);
-    let spec = &requests.remove_from(spec, state.journal.updates.as_ref());
 
-    // The deciders see an adjusted spec. It omits what would harm an adopted cluster and a quota that has to wait, keeps
-    // the credentials that members still need, and has the member settings that the current update aims for.
-    let view = ClusterView::new(spec, state, now);
-    let selection = program::select(&view);
-    let restrained = migration::restrained(spec, &state.journal);
-    let view = view.with_spec(&restrained);
-    let deferred_quota = quota::deferred(&view, &selection.program);
-    let restrained = quota::spec_without(&view, deferred_quota);
-    let mut view = view.with_spec(&restrained);
-    view.update = update::decide(&view, &selection.program);
-    if let Some(updates) = &mut view.update.updates {
-        updates.deferred_quota = deferred_quota;
-    }
-    let updates = view.update.updates.clone();
-    let (target, base_spec) = match &updates {
-        Some(updates) => (
-            updates.target().clone(),
-            update::with_needed_credentials(updates, &restrained),
-        ),
-        None => (
-            MemberSettings::of(&restrained.with_program(&selection.program)),
-            Cow::Borrowed(view.spec),
-        ),
-    };
+    let (target, update) = find_target(spec, state, now);
 
-    let spec = &target.apply_to(&base_spec);
-    let mut view = view.with_spec(spec);
+    let mut view = ClusterView::new(&target.spec, state, now);
+    view.update = update;
     view.replacements = replacement::advance(&view);
-    let mut journal = view.updated_journal();
-    journal.requests = requests;
-    survey::collect(&view, &mut journal);
-    restorable::note_recorded(&view, &mut journal);
-    selection.note(&view, &mut journal);
-    revocation::advance(&view, &mut journal);
-    revocation::note_ca_change(&view, &mut journal);
+    let mut journal = record_observation(&view, &target.program);
 
-    let next = stages::decide(&view, &selection, &mut journal);
-    // Add the requests that the deciders have just acted on.
-    journal.requests = Requests::of(&journal);
-    migration::note(&view, &mut journal, &next);
-    // Note the step before the back-off turns it into a wait, so that its retries count as the same step.
-    journal.note_next(&next, now);
-    // Delay a step that keeps failing, and report what a requested rollback waits for (`offer`). A rejected spec is
-    // reported only when nothing else is left to do.
-    let next = back_off(next, &journal, now);
-    // The offer replaces only the reported reason. A repair may wait for one of these tasks.
-    let background = background(&view, &selection, &journal, &next);
-    let next = match (recovery::in_place::offer(&view, &journal, next), &spec.rejected) {
-        (Next::Settled, Some(why)) => Next::Blocked {
-            reason: Reason::SpecRefused { why: why.clone() },
-        },
-        (next, _) => next,
+    let (next, background) = decide(&view, &target.program, &mut journal);
+    report(&view, &target, journal, next, background)
+}
+
+/// The part of the user's spec that applies now.
+struct Target {
+    program: SelectedProgram,
+    /// The spec without what must not take effect now. Other member settings are applied to it.
+    base: ClusterSpec,
+    /// The member settings that the current update aims for.
+    settings: MemberSettings,
+    /// `base` with `settings`. The deciders see only this spec.
+    spec: ClusterSpec,
+}
+
+/// Derives the target from the spec as the user has `written` it. This advances the update, which determines the
+/// member settings.
+fn find_target(written: &ClusterSpec, state: &ClusterState, now: Timestamp) -> (Target, Decision) {
+    // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
+    let requested = Requests::of(&state.journal).remove_from(written, state.journal.updates.as_ref());
+    let safe_for_adoption = migration::restrained(&requested, &state.journal);
+
+    // Another version or quota has to wait until it suits the members' data and volumes.
+    let view = ClusterView::new(&safe_for_adoption, state, now);
+    let program = program::select(&view);
+    let deferred_quota = quota::deferred(&view, &program.program);
+    let feasible = quota::spec_without(&view, deferred_quota);
+
+    let mut update = update::decide(&view.with_spec(&feasible), &program.program);
+    let (settings, base) = match &mut update.updates {
+        Some(updates) => {
+            updates.deferred_quota = deferred_quota;
+            (
+                updates.target().clone(),
+                update::with_needed_credentials(updates, &feasible).into_owned(),
+            )
+        }
+        None => (
+            MemberSettings::of(&feasible.with_program(&program.program)),
+            feasible.into_owned(),
+        ),
     };
+    let target = Target {
+        spec: settings.apply_to(&base),
+        program,
+        base,
+        settings,
+    };
+    (target, update)
+}
 
+/// Returns the journal with everything that this observation shows, before anything is decided.
+fn record_observation(view: &ClusterView<'_>, program: &SelectedProgram) -> Journal {
+    let mut journal = view.updated_journal();
+    journal.requests = Requests::of(&view.state.journal);
+    survey::collect(view, &mut journal);
+    restorable::note_recorded(view, &mut journal);
+    program.note(view, &mut journal);
+    revocation::advance(view, &mut journal);
+    revocation::note_ca_change(view, &mut journal);
+    journal
+}
+
+/// Chooses the next action and the tasks that run alongside it, and records the choice.
+fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal: &mut Journal) -> (Next, Vec<BackgroundTask>) {
+    let next = stages::decide(view, program, journal);
+    // Add the requests that the deciders have just acted on.
+    journal.requests = Requests::of(journal);
+    migration::note(view, journal, &next);
+    // Note the step before the back-off turns it into a wait, so that its retries count as the same step.
+    journal.note_next(&next, view.now);
+    let next = back_off(next, journal, view.now);
+
+    // The tasks are chosen before the reason is replaced below, because a repair may be waiting for one of them.
+    let background = background(view, program, journal, &next);
+    // Report what a requested rollback waits for. A rejected spec is reported only when nothing else is left to do.
+    match (
+        recovery::in_place::offer(view, journal, next),
+        view.spec.rejected.clone(),
+    ) {
+        (Next::Settled, Some(why)) => (Next::blocked(Reason::SpecRefused { why }), background),
+        (next, _) => (next, background),
+    }
+}
+
+/// Describes the decision to the runtime: the settings, resources and surveys that go with it, and the status.
+fn report(
+    view: &ClusterView<'_>,
+    target: &Target,
+    mut journal: Journal,
+    next: Next,
+    background: Vec<BackgroundTask>,
+) -> Plan {
     // Jobs and resources normally keep the last settings that worked, while a step may start a member with new ones.
-    let default = updates
-        .as_ref()
-        .map_or(&target, |updates| updates.default_settings(&view));
-    let settings = settings_of_step(&view, &next, &mut journal).unwrap_or_else(|| default.clone());
-    let mut ensure = resources::ensure(&view, &journal);
+    let updates = view.update.updates.as_ref();
+    let default = updates.map_or(&target.settings, |updates| updates.default_settings(view));
+    let settings = settings_of_step(view, &next, &mut journal).unwrap_or_else(|| default.clone());
+
+    let mut ensure = resources::ensure(view, &journal);
     // The local runtime and previews have no `operator`, and run no image trials.
-    ensure.extend(
-        state
-            .operator
-            .as_ref()
-            .map(|_| Ensure::ImageTrial(view.update.trial.clone())),
-    );
+    if view.state.operator.is_some() {
+        ensure.push(Ensure::ImageTrial(view.update.trial.clone()));
+    }
+
     Plan {
         ensure,
-        surveys: surveys(&view, &mut journal),
+        surveys: surveys(view, &mut journal),
         rollout_status: fleet::RolloutStatus {
-            moves: replacement::move_status(&view),
+            moves: replacement::move_status(view),
             ..view.update.rollout_status.clone()
         },
         background,
-        status: status::status(&view, &mut journal, &next),
+        status: status::status(view, &mut journal, &next),
         next,
         settings,
-        effective: Arc::new(default.apply_to(&base_spec)),
+        effective: Arc::new(default.apply_to(&target.base)),
         journal,
     }
 }
@@ -176,13 +218,13 @@ fn surveys(view: &ClusterView<'_>, journal: &mut Journal) -> Vec<SurveyJob> {
 
 fn background(
     view: &ClusterView<'_>,
-    selection: &program::SelectedProgram,
+    program: &SelectedProgram,
     journal: &Journal,
     next: &Next,
 ) -> Vec<BackgroundTask> {
     let backups = deletion::backups(view, journal)
         .into_iter()
-        .chain(selection.backup(view, journal))
+        .chain(program.backup(view, journal))
         .chain(recovery::in_place::backup(view, journal))
         .map(BackgroundTask::Backup);
     backups

@@ -22,6 +22,10 @@ pub enum Next {
 }
 
 impl Next {
+    pub(crate) fn blocked(reason: Reason) -> Next {
+        Next::Blocked { reason }
+    }
+
     pub(crate) fn wait(reason: Reason, requeue_after: Duration) -> Next {
         Next::Wait { reason, requeue_after }
     }
