@@ -29,7 +29,7 @@ fn journal(release: &Release, name: &str) -> Journal {
 fn update_keeps_both_settings() {
     for release in Release::all() {
         let updates = journal(&release, "update").updates.unwrap();
-        let candidate = updates.candidate.unwrap();
+        let candidate = updates.rollout.candidate().unwrap();
         let is_edited = |settings: &MemberSettings| settings.flags.contains(&("log-level".into(), "warn".into()));
         assert!(is_edited(&candidate.settings) && !is_edited(&updates.working));
         assert_eq!(candidate.given_to.len(), 2);

@@ -768,7 +768,7 @@ mod tests {
     use super::*;
     use planner::ClusterSpec;
     use planner::spec::Engine;
-    use planner::update::{Pending, Previous, Probation, Requested, Updates, Verdict};
+    use planner::update::{Pending, Previous, Probation, Requested, Rollout, Updates, Verdict};
     use planner::verification::{Difference, DifferentKeys, LastComparison};
 
     #[test]
@@ -855,12 +855,13 @@ mod tests {
             },
             updates: Some(Updates {
                 working: planner::MemberSettings::of(&planner::ClusterSpec::new("c", "u", 3)),
-                candidate: None,
+                rollout: Rollout::Finished,
                 has_mixed_access: true,
                 deferred_quota: Some(1 << 30),
                 previous: Some(Previous {
                     settings: Default::default(),
                     successor: Default::default(),
+                    failure: None,
                     origin: Some("i".into()),
                     usable_until: at,
                 }),

@@ -1,14 +1,16 @@
 //! The serialized form of [`Updates`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::resolver::{as_json, or_default};
 use super::{millis, moment};
-use planner::MemberSettings;
-use planner::update::{Attempt, Candidate, Pending, Previous, Probation, Requested, Scope, Updates, Verdict};
+use planner::update::{
+    Attempt, Candidate, CandidateFailure, Pending, Previous, Probation, Requested, Rollout, Scope, Updates, Verdict,
+};
+use planner::{MemberSettings, Timestamp};
 
 /// The state of a cluster's updates. Earlier releases read only the hashes, so those are written too.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -43,7 +45,7 @@ pub struct UpdatesRecord {
 pub struct SettingsRecord {
     working: MemberSettings,
     candidate: Option<CandidateRecord>,
-    previous: Option<Previous>,
+    previous: Option<PreviousRecord>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_mixed_access: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -65,12 +67,14 @@ struct CandidateRecord {
     given_to: BTreeSet<String>,
     retries: u32,
     swaps: u32,
-    attempt: Attempt,
+    attempt: AttemptRecord,
 }
 
-impl From<Candidate> for CandidateRecord {
-    fn from(candidate: Candidate) -> Self {
-        CandidateRecord {
+impl CandidateRecord {
+    /// Returns `None` if the rollout has finished.
+    fn of(rollout: &Rollout) -> Option<CandidateRecord> {
+        let candidate = rollout.candidate()?.clone();
+        Some(CandidateRecord {
             was_healthy: true,
             was_complete: false,
             settings: candidate.settings,
@@ -80,14 +84,15 @@ impl From<Candidate> for CandidateRecord {
             given_to: candidate.given_to,
             retries: candidate.retries,
             swaps: candidate.swaps,
-            attempt: candidate.attempt,
-        }
+            attempt: AttemptRecord::new(candidate.attempt, rollout.failure().cloned()),
+        })
     }
 }
 
-impl From<CandidateRecord> for Candidate {
+impl From<CandidateRecord> for Rollout {
     fn from(record: CandidateRecord) -> Self {
-        Candidate {
+        let (attempt, failure) = record.attempt.into_parts();
+        let candidate = Candidate {
             settings: record.settings,
             origin: record.origin,
             scope: record.scope,
@@ -95,7 +100,70 @@ impl From<CandidateRecord> for Candidate {
             given_to: record.given_to,
             retries: record.retries,
             swaps: record.swaps,
-            attempt: record.attempt,
+            attempt,
+        };
+        Rollout::unfinished(candidate, failure)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AttemptRecord {
+    since: Timestamp,
+    lost_pods: BTreeMap<String, u32>,
+    crashes: BTreeSet<(String, Timestamp)>,
+    failure: Option<CandidateFailure>,
+}
+
+impl AttemptRecord {
+    fn new(attempt: Attempt, failure: Option<CandidateFailure>) -> AttemptRecord {
+        AttemptRecord {
+            since: attempt.since,
+            lost_pods: attempt.lost_pods,
+            crashes: attempt.crashes,
+            failure,
+        }
+    }
+
+    fn into_parts(self) -> (Attempt, Option<CandidateFailure>) {
+        let attempt = Attempt {
+            since: self.since,
+            lost_pods: self.lost_pods,
+            crashes: self.crashes,
+        };
+        (attempt, self.failure)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PreviousRecord {
+    settings: MemberSettings,
+    successor: AttemptRecord,
+    origin: Option<String>,
+    usable_until: Timestamp,
+}
+
+impl From<Previous> for PreviousRecord {
+    fn from(previous: Previous) -> Self {
+        PreviousRecord {
+            settings: previous.settings,
+            successor: AttemptRecord::new(previous.successor, previous.failure),
+            origin: previous.origin,
+            usable_until: previous.usable_until,
+        }
+    }
+}
+
+impl From<PreviousRecord> for Previous {
+    fn from(record: PreviousRecord) -> Self {
+        let (successor, failure) = record.successor.into_parts();
+        Previous {
+            settings: record.settings,
+            successor,
+            failure,
+            origin: record.origin,
+            usable_until: record.usable_until,
         }
     }
 }
@@ -134,10 +202,10 @@ impl From<Updates> for UpdatesRecord {
             previous_image: before.and_then(|settings| settings.program.image.clone()),
             settings: Some(SettingsRecord {
                 working: updates.working,
-                candidate: updates.candidate.map(Into::into),
+                candidate: CandidateRecord::of(&updates.rollout),
                 has_mixed_access: updates.has_mixed_access,
                 deferred_quota: updates.deferred_quota,
-                previous: updates.previous,
+                previous: updates.previous.map(Into::into),
             }),
             requested: updates.requested.template,
             release: updates.requested.release,
@@ -169,10 +237,10 @@ impl From<UpdatesRecord> for Updates {
 
         Updates {
             working: settings.working,
-            candidate: settings.candidate.map(Into::into),
+            rollout: settings.candidate.map_or(Rollout::Finished, Into::into),
             has_mixed_access: settings.has_mixed_access,
             deferred_quota: settings.deferred_quota,
-            previous: settings.previous,
+            previous: settings.previous.map(Into::into),
             started_at: moment(record.started_at),
             requested: Requested {
                 template: record.requested,

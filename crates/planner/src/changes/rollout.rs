@@ -20,7 +20,7 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use super::{program, update};
-use crate::facts::outdated::{failure_of, is_outdated, may_keep_failed_settings, outdated_members};
+use crate::facts::outdated::{is_outdated, may_keep_failed_settings, outdated_members};
 use crate::facts::view::ClusterView;
 use crate::members::membership;
 use crate::prelude::*;
@@ -43,7 +43,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
         // needs the candidate again.
         let went_back_in_vain = candidate.is_some_and(|spec| spec.swaps > 0 && spec.was_taken_from(member));
         // With `OnDelete`, the operator restarts a member only to replace settings that have failed.
-        let is_allowed = view.spec.update.rolling || failure_of(view, member).is_some() || went_back_in_vain;
+        let is_allowed = view.spec.update.rolling || view.update.failure_of(member).is_some() || went_back_in_vain;
         let has_failed = went_back_in_vain || !has_working_settings(view, member);
         let is_urgent = !view.quorate || ((has_failed || member.is_new()) && view.is_voter(member));
 
@@ -75,7 +75,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
 }
 
 fn restart(view: &ClusterView<'_>, member: &Member) -> Step {
-    let falls_back = failure_of(view, member).is_some();
+    let falls_back = view.update.failure_of(member).is_some();
     Step::RestartMember {
         member: view.member_ref(member),
         template: resources::template(view.spec),
@@ -94,7 +94,7 @@ fn has_working_settings(view: &ClusterView<'_>, member: &Member) -> bool {
 }
 
 fn outdated(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> Reason {
-    if let Some(failure) = failure_of(view, member).and(view.update.failure()) {
+    if let Some(failure) = view.update.failure_of(member).and(view.update.failure()) {
         return failure;
     }
     Reason::Outdated {
@@ -105,7 +105,8 @@ fn outdated(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> Reaso
 
 /// Whether a restart with the target settings costs no availability, and may help.
 fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
-    let has_failed = failure_of(view, member).is_some_and(|failure| failure.member == member.name);
+    let failure = view.update.failure_of(member);
+    let has_failed = failure.is_some_and(|failure| failure.member == member.name);
     let is_idle = match member.process {
         // It may be part of the quorum although the operator does not reach it.
         Process::Running { .. } if member.healthy() => false,
@@ -126,11 +127,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
         Process::Absent | Process::Unknown { .. } => false,
     };
 
-    if let Some(failed) = view
-        .update
-        .candidate_of(member)
-        .filter(|candidate| candidate.has_failed())
-    {
+    if let (Some(failed), Some(_)) = (view.update.candidate_of(member), failure) {
         // A member that is only restarting may be about to restore the quorum.
         let had_its_chance = has_failed || view.quorate || update::has_missed_its_start(view, member);
         // Members go back one at a time, so the previous one must first do better with the working settings.
@@ -153,11 +150,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
 
 /// A member that has the candidate, and does not serve yet.
 pub(crate) fn unproven_member<'a>(view: &ClusterView<'a>) -> Option<&'a Member> {
-    let is_on_trial = |member: &Member| {
-        view.update
-            .candidate_of(member)
-            .is_some_and(|candidate| !candidate.has_failed())
-    };
+    let is_on_trial = |m: &Member| view.update.candidate_of(m).is_some() && view.update.failure_of(m).is_none();
     view.state
         .members
         .iter()

@@ -1,8 +1,14 @@
 //! Decides which settings the members should have. [`super::rollout`] then restarts them.
 //!
 //! A change is an edit of the spec, or an upgrade of the operator: a new default image, or flags that a new release
-//! renders differently. [`admission`] decides when it starts. It is then the [`Candidate`], until all voters serve with
-//! it and it becomes the working settings. [`transition`] has the states, and makes every move between them.
+//! renders differently. [`admission`] decides when it starts. It is then the *candidate*, until all voters serve with it
+//! and it becomes the *working settings*. [`judgement`] decides whether it has finished or failed, and [`transition`]
+//! makes every change of the state.
+//!
+//! Suppose that an edit works on the first of three members, and crashes the second. The rollout stops there, because a
+//! member is restarted only while the others are healthy. The second crash fails the candidate, so the target is the
+//! working settings again. The crashed member returns to them at once, with its data. Once it serves, the first member
+//! returns too, and the third one is never restarted. The cluster is `Stalled`, and [`fallback`] retries the edit later.
 //!
 //! Invariants:
 //! - Until a change has started, no member gets any part of it.
@@ -14,6 +20,7 @@ mod admission;
 mod candidate;
 mod decision;
 mod fallback;
+mod judgement;
 mod probation;
 mod request;
 mod transition;
@@ -47,10 +54,11 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
     let mut updates = request::stored(view, selected);
     // A revert drops the record of settings that a member may still have, so this is noted before and after it.
     updates.note_mixed_access(view);
-    if is_active(view)
-        && let Some(transition) = updates.judge(view)
-    {
-        updates.apply(view, transition);
+    if is_active(view) {
+        let crash = judgement::record_evidence(view, &mut updates);
+        if let Some(transition) = judgement::judge(view, &updates, crash) {
+            updates.apply(view, transition);
+        }
     }
 
     let change = request::requested_change(view, &mut updates, selected);
@@ -70,11 +78,10 @@ pub(crate) fn decide(view: &ClusterView<'_>, selected: &Program) -> Decision {
 pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     let hold = view.update.hold.clone()?;
     let needs_action = hold.is_failure() || matches!(hold, Hold::Unusable { .. });
-    let (reason, requeue_after) = (Reason::UpdateHeld(hold), Duration::from_secs(1));
     if needs_action {
-        return Some(Next::Blocked { reason });
+        return Some(Next::blocked(Reason::UpdateHeld(hold)));
     }
-    Some(Next::wait(reason, requeue_after))
+    Some(Next::wait(Reason::UpdateHeld(hold), Duration::from_secs(1)))
 }
 
 fn is_managed(view: &ClusterView<'_>) -> bool {
@@ -100,8 +107,5 @@ fn new_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member
 
 /// Whether all voters are healthy with the settings that have started.
 fn is_complete(view: &ClusterView<'_>, updates: &Updates) -> bool {
-    view.quorate
-        && view
-            .own_voters()
-            .all(|m| m.healthy() && m.template.as_ref() == Some(&updates.started().template))
+    view.quorate && view.own_voters().all(|m| m.healthy() && m.has(updates.started()))
 }

@@ -13,18 +13,20 @@ use crate::{MemberSettings, backoff};
 
 /// A pod gets this long to start if the other settings are at least as likely to work.
 pub(crate) const RETURN_TIME: Duration = Duration::from_secs(45);
+/// Of this many attempts to start a member whose pod is refused, the last one uses the other settings.
+const OTHER_SETTINGS_EVERY: u64 = 4;
 
 impl Updates {
     /// The settings for the next start of `member`.
     pub(crate) fn settings_for(&self, view: &ClusterView<'_>, member: &Member) -> &MemberSettings {
-        // Admission may refuse a pod with either settings, so every fourth attempt uses those that are not the default.
-        let refusal = view.state.journal.start_failure(&member.name);
-        let tries_other = refusal.is_some_and(|refusal| refusal.count % 4 == 3);
-
-        self.settings_of(self.active_candidate().filter(|candidate| {
-            let is_needed = needs_candidate(view, candidate, member);
-            is_needed.unwrap_or_else(|| self.is_default(view, candidate) != tries_other)
-        }))
+        self.settings_of(
+            self.active_candidate()
+                .filter(|candidate| match needs_candidate(view, candidate, member) {
+                    Some(is_needed) => is_needed,
+                    None if tries_other_settings(view, member) => !self.is_default(view, candidate),
+                    None => self.is_default(view, candidate),
+                }),
+        )
     }
 
     /// The settings that `member` runs with. Those of an edit that a later one has replaced are not stored, so the
@@ -56,7 +58,7 @@ impl Updates {
     /// The settings with the quota of the candidate, if that is higher and the member has had it. Its data may have
     /// outgrown the working quota, and a member that is down does not report its size.
     pub(crate) fn keeping_quota(&self, member: &str, settings: &MemberSettings) -> MemberSettings {
-        let had = self.candidate.as_ref().filter(|one| one.given_to.contains(member));
+        let had = self.rollout.candidate().filter(|one| one.given_to.contains(member));
         settings.with_quota_at_least(had.map_or(settings, |candidate| &candidate.settings))
     }
 }
@@ -89,6 +91,13 @@ fn needs_candidate(view: &ClusterView<'_>, candidate: &Candidate, member: &Membe
         return Some(false);
     }
     (has_candidate || member.is_new()).then_some(true)
+}
+
+/// Admission may refuse a pod because of either settings, so some attempts use those that are not the default.
+fn tries_other_settings(view: &ClusterView<'_>, member: &Member) -> bool {
+    let refusal = view.state.journal.start_failure(&member.name);
+    let attempt = refusal.map_or(1, |refusal| u64::from(refusal.count) + 1);
+    attempt.is_multiple_of(OTHER_SETTINGS_EVERY)
 }
 
 /// Whether the edit itself needs the current replacement, which then takes the place of a restart.

@@ -5,28 +5,23 @@ use super::view::ClusterView;
 use crate::Reason;
 use crate::vocabulary::resources;
 use crate::vocabulary::state::{Data, Member, Process};
-use crate::vocabulary::update::{CandidateFailure, Evidence};
+use crate::vocabulary::update::Evidence;
 
 pub(crate) fn is_outdated(view: &ClusterView<'_>, member: &Member) -> bool {
     let template = member.template.as_ref();
     template.is_some_and(|own| *own != resources::template(view.spec))
 }
 
-/// The failure of the member's settings.
-pub(crate) fn failure_of<'a>(view: &'a ClusterView<'_>, member: &Member) -> Option<&'a CandidateFailure> {
-    view.update.candidate_of(member)?.attempt.failure.as_ref()
-}
-
 /// Why a member is not restarted with the target quota. One that goes back keeps a higher quota anyway.
 pub(crate) fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
-    let is_protected = member.healthy() && failure_of(view, member).is_none();
+    let is_protected = member.healthy() && view.update.failure_of(member).is_none();
     room::quota_obstacle(view, member, view.spec.options.quota_bytes).filter(|_| is_protected)
 }
 
 /// Whether a member may keep settings that have failed elsewhere. Those that only keep a pod from starting do not harm
 /// one that serves. A member that has joined with them may have a volume that the working settings cannot reach.
 pub(crate) fn may_keep_failed_settings(view: &ClusterView<'_>, member: &Member) -> bool {
-    let (Some(candidate), Some(failure)) = (view.update.candidate_of(member), failure_of(view, member)) else {
+    let (Some(candidate), Some(failure)) = (view.update.candidate_of(member), view.update.failure_of(member)) else {
         return false;
     };
     let is_harmless = failure.evidence == Evidence::Timeout || member.volume.created > candidate.attempt.since;

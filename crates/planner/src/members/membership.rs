@@ -339,10 +339,7 @@ fn why_learner_is_useless(
     }
 
     // The rollout restarts only members with data, and the current settings may let a new learner start.
-    let has_failed = view
-        .update
-        .candidate_of(member)
-        .is_some_and(|candidate| candidate.has_failed() && !member.healthy());
+    let has_failed = view.update.failure_of(member).is_some() && !member.healthy();
     let cannot_start = has_failed || matches!(member.process, Process::Pending { .. } | Process::Exited { .. });
     let template = match &view.update.updates {
         Some(updates) => updates.settings_for(view, member).template.clone(),

@@ -7,7 +7,7 @@ use crate::changes::quota;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{Member, Process};
-use crate::vocabulary::update::Hold;
+use crate::vocabulary::update::{Hold, Rollout};
 use crate::vocabulary::values::{ConditionReason, ConditionType};
 use crate::{Reason, cause};
 
@@ -91,7 +91,7 @@ fn finished_edit(view: &ClusterView<'_>) -> Option<String> {
         .update
         .updates
         .as_ref()
-        .filter(|updates| updates.candidate.is_none())?;
+        .filter(|updates| updates.rollout == Rollout::Finished)?;
     let previous = updates.previous.as_ref().filter(|previous| previous.origin.is_none())?;
     let at = previous.successor.since;
     let is_edit = !updates.working.differs_only_in_restart_token(&previous.settings);

@@ -1,4 +1,6 @@
 //! What the journal stores about a cluster's updates. A `template` is the hash of member settings.
+//!
+//! Their state is two values: [`Pending`] is the change that waits, and [`Rollout`] is the one that has started.
 
 mod decision;
 mod hold;
@@ -19,13 +21,12 @@ pub use hold::Hold;
 pub struct Updates {
     /// The last settings with which all voters have served.
     pub working: MemberSettings,
-    /// The settings that are being rolled out, or that have failed.
-    pub candidate: Option<Candidate>,
+    pub pending: Pending,
+    pub rollout: Rollout,
     pub previous: Option<Previous>,
     /// When the last change has started.
     pub started_at: Timestamp,
     pub requested: Requested,
-    pub pending: Pending,
     pub probation: Option<Probation>,
     /// Some members may demand client certificates while others do not.
     pub has_mixed_access: bool,
@@ -34,12 +35,13 @@ pub struct Updates {
 }
 
 /// The settings that worked before the current ones.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, PartialEq)]
 pub struct Previous {
     pub settings: MemberSettings,
     /// The attempt that has replaced them. It still counts crashes.
     pub successor: Attempt,
+    /// The failure from which that attempt has recovered. It is only recorded.
+    pub failure: Option<CandidateFailure>,
     /// The [origin](Candidate::origin) of that change.
     pub origin: Option<String>,
     /// Until when members may return to them without a request.
@@ -60,7 +62,7 @@ pub struct Requested {
 pub enum Pending {
     #[default]
     Nothing,
-    /// It waits for the maintenance window or for its turn.
+    /// It waits for the maintenance window or for its turn. It may have started for [new members](Scope::NewMembers).
     Waiting { since: Timestamp },
     /// These settings have had their turn, and their image is being tried.
     Admitted { since: Timestamp, template: String },
@@ -79,6 +81,41 @@ impl Pending {
     }
 }
 
+/// The last change that has started.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum Rollout {
+    /// Its settings are the working settings.
+    #[default]
+    Finished,
+    /// Members get the candidate, one at a time.
+    InProgress(Candidate),
+    /// The candidate has failed, and members return to the working settings.
+    FallenBack(Candidate, CandidateFailure),
+}
+
+impl Rollout {
+    pub fn unfinished(candidate: Candidate, failure: Option<CandidateFailure>) -> Rollout {
+        match failure {
+            None => Rollout::InProgress(candidate),
+            Some(failure) => Rollout::FallenBack(candidate, failure),
+        }
+    }
+
+    pub fn candidate(&self) -> Option<&Candidate> {
+        match self {
+            Rollout::Finished => None,
+            Rollout::InProgress(candidate) | Rollout::FallenBack(candidate, _) => Some(candidate),
+        }
+    }
+
+    pub fn failure(&self) -> Option<&CandidateFailure> {
+        match self {
+            Rollout::Finished | Rollout::InProgress(_) => None,
+            Rollout::FallenBack(_, failure) => Some(failure),
+        }
+    }
+}
+
 impl Updates {
     /// False in the record of an earlier release, which has only a hash and a restart token.
     pub fn has_settings(&self) -> bool {
@@ -87,7 +124,7 @@ impl Updates {
 
     /// The settings of the last change that has started, even if they have failed.
     pub fn started(&self) -> &MemberSettings {
-        self.settings_of(self.candidate.as_ref())
+        self.settings_of(self.rollout.candidate())
     }
 
     /// The settings that all members should get.
@@ -99,14 +136,10 @@ impl Updates {
         candidate.map_or(&self.working, |candidate| &candidate.settings)
     }
 
+    /// The candidate, unless it has failed.
     pub(crate) fn active_candidate(&self) -> Option<&Candidate> {
-        self.candidate
-            .as_ref()
-            .filter(|candidate| !candidate.has_failed() || mutant::planted(Bug::KeepFailedCandidate))
-    }
-
-    pub(crate) fn failed_candidate(&self) -> Option<&Candidate> {
-        self.candidate.as_ref().filter(|candidate| candidate.has_failed())
+        let is_active = self.rollout.failure().is_none() || mutant::planted(Bug::KeepFailedCandidate);
+        self.rollout.candidate().filter(|_| is_active)
     }
 
     pub(crate) fn probation_of(&self, settings: &MemberSettings) -> Option<&Probation> {
@@ -121,7 +154,7 @@ impl Updates {
 
     /// Whether these settings have worked before the last change. A revert keeps the current restart token.
     pub(crate) fn reverts_to(&self, settings: &MemberSettings) -> bool {
-        let before = match (&self.candidate, &self.previous) {
+        let before = match (self.rollout.candidate(), &self.previous) {
             (Some(_), _) => &self.working,
             (None, Some(previous)) => &previous.settings,
             (None, None) => return false,
@@ -132,28 +165,34 @@ impl Updates {
 
     /// Stores settings with the same hash, which does not cover the version. Those read from a pod are not exact either.
     pub(crate) fn refresh_started(&mut self, settings: &MemberSettings) {
-        match &mut self.candidate {
-            Some(candidate) => candidate.settings.clone_from(settings),
-            None => self.working.clone_from(settings),
+        match &mut self.rollout {
+            Rollout::InProgress(candidate) | Rollout::FallenBack(candidate, _) => {
+                candidate.settings.clone_from(settings)
+            }
+            Rollout::Finished => self.working.clone_from(settings),
         }
     }
 
     /// Call it before a step that starts a member with `settings`.
     pub(crate) fn note_planned(&mut self, member: &str, settings: &MemberSettings) {
-        if let Some(candidate) = self.candidate.as_mut().filter(|one| one.settings == *settings) {
+        if let Rollout::InProgress(candidate) | Rollout::FallenBack(candidate, _) = &mut self.rollout
+            && candidate.settings == *settings
+        {
             candidate.given_to.insert(member.to_owned());
         }
     }
 
     /// Call it after a member was started outside of the rollout.
     pub(crate) fn note_started(&mut self, member: &str) {
-        let active = self.candidate.as_mut().filter(|candidate| !candidate.has_failed());
-        if let Some(candidate) = active.filter(|candidate| candidate.given_to.contains(member)) {
+        if let Rollout::InProgress(candidate) = &mut self.rollout
+            && candidate.given_to.contains(member)
+        {
             *candidate.attempt.lost_pods.entry(member.to_owned()).or_default() += 1;
         }
     }
 }
 
+/// New settings, until all voters have served with them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Candidate {
     pub settings: MemberSettings,
@@ -176,10 +215,6 @@ impl Candidate {
     pub(crate) fn is_user_edit(&self) -> bool {
         self.origin.is_none()
     }
-
-    pub fn has_failed(&self) -> bool {
-        self.attempt.failure.is_some()
-    }
 }
 
 /// Which starts use a candidate before it has proven itself.
@@ -193,14 +228,13 @@ pub enum Scope {
     Everything,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+/// The evidence against a candidate since its last start or retry.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Attempt {
     pub since: Timestamp,
     /// How often each member had to be started again after it got the settings.
     pub lost_pods: BTreeMap<String, u32>,
     pub crashes: BTreeSet<(String, Timestamp)>,
-    pub failure: Option<CandidateFailure>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use crate::Timestamp;
 use crate::facts::view::ClusterView;
 use crate::fleet::{RolloutPhase, Turn};
 use crate::vocabulary::spec::Window;
-use crate::vocabulary::update::{Hold, Pending, Scope, Updates, Verdict};
+use crate::vocabulary::update::{Hold, Pending, Rollout, Scope, Updates, Verdict};
 
 /// How far the requested change has come. `is_closed` means that it has to wait for the window.
 pub(super) enum Progress {
@@ -82,7 +82,7 @@ pub(super) fn advance(view: &ClusterView<'_>, updates: &mut Updates, change: &Ch
 fn starts_at_once(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> bool {
     let probation = updates.probation_of(updates.started());
     let is_unproven = probation.is_some_and(|probation| probation.verdict != Verdict::Proven);
-    let is_unfinished = is_unproven || updates.candidate.is_some() || !is_complete(view, updates);
+    let is_unfinished = is_unproven || updates.rollout != Rollout::Finished || !is_complete(view, updates);
 
     let (is_edit, is_revert) = (change.is_user_edit(), updates.reverts_to(&change.settings));
     (is_revert && (is_edit || is_unfinished)) || (is_edit && urgency::is_asleep(view))

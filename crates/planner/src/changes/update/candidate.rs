@@ -128,16 +128,15 @@ impl Candidate {
         }
     }
 
-    /// Records the scope and the crashes that this observation shows, and returns how the candidate has failed.
-    pub(super) fn judge(&mut self, view: &ClusterView<'_>, working: &MemberSettings) -> Option<CandidateFailure> {
-        self.scope = self.scope.max(self.needed_scope(view, working));
-        if mutant::planted(Bug::NeverGoBack) {
-            return None;
-        }
+    /// Returns how a member has failed to serve with the candidate in time.
+    pub(super) fn missed_deadline(&self, view: &ClusterView<'_>) -> Option<CandidateFailure> {
+        self.judged_members(view)
+            .find_map(|member| self.failure_of(view, member))
+    }
 
-        let members = Vec::from_iter(listed_members(view).filter(|member| !self.keeps(view, member)));
-        let crashed = self.attempt.note_crashes(view, &self.settings, members.iter().copied());
-        crashed.or_else(|| members.iter().find_map(|member| self.failure_of(view, member)))
+    /// A member that was down with the working settings too is no evidence against the candidate for a while.
+    pub(super) fn judged_members<'a>(&self, view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
+        listed_members(view).filter(|member| !self.keeps(view, member))
     }
 
     /// The starts for which the working settings do not work.
@@ -235,18 +234,18 @@ impl Candidate {
         }
     }
 
-    /// Whether all voters have served with it for `minReadySeconds`. They may have recovered from a failure before any
-    /// of them went back.
+    /// Whether all voters have served with it for `minReadySeconds`.
     pub(super) fn is_proven(&self, view: &ClusterView<'_>) -> bool {
         let min_ready = view.spec.update.min_ready;
-        let recovered_time = if self.is_user_edit() { min_ready } else { RECOVERED_TIME };
-        let has_settled = |member: &Member| {
-            member.has(&self.settings)
-                && member.serves()
-                && safety::has_settled(view, member, min_ready)
-                && (!self.has_failed() || member.running_for(view.now) >= Some(recovered_time))
-        };
+        let has_settled = |m: &Member| m.has(&self.settings) && m.serves() && safety::has_settled(view, m, min_ready);
         view.quorate && view.own_voters().next().is_some() && view.own_voters().all(has_settled)
+    }
+
+    /// Whether the voters have recovered from its failure before any of them went back.
+    pub(super) fn has_recovered(&self, view: &ClusterView<'_>) -> bool {
+        let min_ready = view.spec.update.min_ready;
+        let needed = if self.is_user_edit() { min_ready } else { RECOVERED_TIME };
+        self.is_proven(view) && view.own_voters().all(|m| m.running_for(view.now) >= Some(needed))
     }
 
     /// Whether the `working` server is known to be able to open the members' data. etcd raises the version of the data
@@ -256,7 +255,6 @@ impl Candidate {
             member.has(working) || !self.given_to.contains(&member.name) || member.awaits_node_since().is_some()
         };
         self.settings.program.minor_version() <= working.program.minor_version()
-            || self.has_failed()
             || urgency::is_asleep(view)
             || view.own_voters().next().is_none()
             || view.own_voters().any(holds_version_back)

@@ -6,7 +6,7 @@ use crate::facts::view::ClusterView;
 use crate::fleet::{RolloutPhase, RolloutStatus};
 use crate::prelude::*;
 use crate::vocabulary::state::Member;
-use crate::vocabulary::update::{Candidate, Decision, Hold, UnappliedEdit, Updates};
+use crate::vocabulary::update::{Candidate, Decision, Hold, Rollout, UnappliedEdit, Updates};
 
 impl Decision {
     pub(super) fn new(view: &ClusterView<'_>, updates: Updates, change: &Change, progress: Progress) -> Decision {
@@ -41,14 +41,14 @@ impl Decision {
 
 /// Reports a failed candidate while the spec requests its settings, and not after a correction.
 fn failed_candidate(view: &ClusterView<'_>, updates: &Updates) -> Option<Hold> {
-    let failed = updates.failed_candidate()?;
-    let why = failed.attempt.failure.as_ref()?.why.clone();
+    let (failed, failure) = (updates.rollout.candidate()?, updates.rollout.failure()?);
+    let why = failure.why.clone();
     let fields = failed.settings.differences(&updates.working);
     (failed.settings.template == updates.requested.template).then(|| match failed.origin {
         Some(_) => Hold::Failed { why },
         None => Hold::Undone {
             failure: format!("the change of {fields} is not in effect, because {why}"),
-            retry_at: failed.retry_at(view),
+            retry_at: failed.retry_at(view, failure),
         },
     })
 }
@@ -56,7 +56,7 @@ fn failed_candidate(view: &ClusterView<'_>, updates: &Updates) -> Option<Hold> {
 /// An operator upgrade can also fail after it has become the working settings.
 fn failed_upgrade(updates: &Updates) -> Option<Hold> {
     let why = updates.probation_of(&updates.working)?.failure()?.to_owned();
-    updates.candidate.is_none().then_some(Hold::Failed { why })
+    (updates.rollout == Rollout::Finished).then_some(Hold::Failed { why })
 }
 
 fn rollout_status(view: &ClusterView<'_>, updates: &Updates, change: &Change, progress: &Progress) -> RolloutStatus {
@@ -73,7 +73,7 @@ fn rollout_status(view: &ClusterView<'_>, updates: &Updates, change: &Change, pr
 
     // Only a few clusters may restart at once. A rollout that is overdue or has failed gives up its place.
     let is_recent = view.now.since(updates.started_at) < view.spec.progress_deadline;
-    let is_rolling = updates.failed_candidate().is_none() && view.spec.update.rolling && !is_complete(view, updates);
+    let is_rolling = updates.rollout.failure().is_none() && view.spec.update.rolling && !is_complete(view, updates);
     let trial = match progress {
         Progress::OnTrial { hold, .. } => Some(hold),
         _ => None,
@@ -107,7 +107,7 @@ fn rollout_status(view: &ClusterView<'_>, updates: &Updates, change: &Change, pr
 fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> Option<UnappliedEdit> {
     let waiting = (change.is_user_edit() && !change.has_started(updates)).then_some(&change.settings);
     let edit = waiting.unwrap_or(updates.started());
-    let is_edit = waiting.is_some() || updates.candidate.as_ref().is_some_and(Candidate::is_user_edit);
+    let is_edit = waiting.is_some() || updates.rollout.candidate().is_some_and(Candidate::is_user_edit);
     let fields = match edit.differences(&updates.working) {
         fields if is_edit && !fields.is_empty() => fields,
         // After a revert, nothing else is known about the settings that are being replaced.

@@ -27,22 +27,16 @@ impl Candidate {
     /// Returns to a failed candidate if the working settings do no better, or if a retry is due, the maintenance window
     /// is open and all voters serve.
     pub(super) fn judge_fallback(
-        &mut self,
+        &self,
         view: &ClusterView<'_>,
         working: &MemberSettings,
+        failure: &CandidateFailure,
     ) -> Option<Transition<'static>> {
-        let failure = self.attempt.failure.as_mut()?;
-        let has_recovered = |member: &Member| member.has(working) && member.serves();
-        if failure.evidence == Evidence::Crash && view.member(&failure.member).is_some_and(has_recovered) {
-            failure.evidence = Evidence::Confirmed;
-        }
-
-        let failure = self.attempt.failure.as_ref()?;
         if listed_members(view).any(|member| self.does_no_better(view, member, working, failure)) {
             let needed = view.quorate.then(|| self.needed_scope(view, working));
             return Some(Transition::Swap(needed.unwrap_or(Scope::Everything)));
         }
-        let at = self.retry_at(view)?;
+        let at = self.retry_at(view, failure)?;
         let is_due = view.now >= at && closed_window(view, at).is_none();
         (is_due && view.quorate && view.own_voters().all(Member::serves)).then_some(Transition::Retry)
     }
@@ -122,8 +116,7 @@ impl Candidate {
     }
 
     /// When the candidate is retried, because its failure may have had another cause.
-    pub(super) fn retry_at(&self, view: &ClusterView<'_>) -> Option<Timestamp> {
-        let failure = self.attempt.failure.as_ref()?;
+    pub(super) fn retry_at(&self, view: &ClusterView<'_>, failure: &CandidateFailure) -> Option<Timestamp> {
         let is_tolerated =
             view.voters().count() > 2 || view.own_voters().all(|member| !self.given_to.contains(&member.name));
         // The cluster works without the operator's change, which stays halted.

@@ -94,11 +94,11 @@ pub(super) fn observe(view: &ClusterView<'_>, updates: &mut Updates) {
     // The candidate and the probation share a failure, so that members return to the working settings and other
     // clusters halt. If that return has already done no better (`swaps > 0`), the same crash must not fail the
     // candidate again.
-    let candidate = updates.candidate.as_ref();
+    let candidate = updates.rollout.candidate();
     let candidate = candidate.filter(|candidate| candidate.settings.template == probation.template);
-    let fails_candidate = candidate.is_some_and(|candidate| candidate.swaps == 0 && !candidate.has_failed());
-    let failure = candidate
-        .and_then(|candidate| candidate.attempt.failure.as_ref())
+    let candidate_failure = candidate.and(updates.rollout.failure());
+    let fails_candidate = candidate.is_some_and(|candidate| candidate.swaps == 0) && candidate_failure.is_none();
+    let failure = candidate_failure
         .or(crash.as_ref())
         .map(|failure| failure.why.clone())
         .or(differs.map(|_| "its members have different data".to_owned()));

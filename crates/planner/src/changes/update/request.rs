@@ -3,10 +3,11 @@
 use super::urgency;
 use crate::facts::view::ClusterView;
 use crate::prelude::*;
-use crate::vocabulary::update::{Candidate, CandidateFailure, Evidence, Probation, Updates};
+use crate::vocabulary::update::{Candidate, CandidateFailure, Evidence, Probation, Rollout, Updates};
 use crate::{MemberSettings, Program};
 
 /// The settings that the spec and the operator's defaults request.
+#[derive(Debug)]
 pub(super) struct Change {
     pub settings: MemberSettings,
     /// The default image or the release that caused it, which identifies it across clusters; `None` for an edit.
@@ -28,7 +29,7 @@ impl Change {
 /// What the spec and the operator's defaults ask for next. An edit goes before a new default image.
 pub(super) fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, selected: &Program) -> Change {
     let settings = |program: &Program| MemberSettings::of(&view.spec.with_program(program));
-    let current = match &updates.candidate {
+    let current = match updates.rollout.candidate() {
         // The user has taken this image back.
         Some(edit) if edit.is_user_edit() && edit.settings.program.image != selected.image => &updates.working.program,
         _ => &updates.started().program,
@@ -46,9 +47,8 @@ pub(super) fn requested_change(view: &ClusterView<'_>, updates: &mut Updates, se
     let is_from_release = updates.requested.is_from_release;
     let is_new_edit = edited.template != updates.started().template && !is_from_release;
     // An operator upgrade would carry a failed edit to the members again.
-    let has_failed_edit = updates
-        .failed_candidate()
-        .is_some_and(|failed| failed.is_user_edit() && edited.template == failed.settings.template);
+    let has_failed_edit = matches!(&updates.rollout, Rollout::FallenBack(failed, _)
+        if failed.is_user_edit() && edited.template == failed.settings.template);
     // If the current image is gone, the edit cannot pass its trial with it.
     let needs_new_image = has_new_default && urgency::lacks_quorum_from_failed_starts(view);
     // A revert is not split into an edit and an image change, because the desired settings have worked as a whole.
@@ -109,16 +109,16 @@ pub(super) fn stored(view: &ClusterView<'_>, selected: &Program) -> Updates {
         new.template != updates.working.template
             && (new.template == started.template || view.own_members().any(|member| member.has(new)))
     });
-    updates.candidate = under_way.map(|settings| {
+    updates.rollout = under_way.map_or(Rollout::Finished, |settings| {
         let probation = updates.probation_of(&settings);
-        let mut candidate = Candidate::new(view, settings, probation.map(|probation| probation.origin.clone()));
-        candidate.attempt.failure = probation.and_then(Probation::failure).map(|why| CandidateFailure {
+        let candidate = Candidate::new(view, settings, probation.map(|probation| probation.origin.clone()));
+        let failure = probation.and_then(Probation::failure).map(|why| CandidateFailure {
             member: String::new(),
             why: why.to_owned(),
             at: view.now,
             evidence: Evidence::Confirmed,
         });
-        candidate
+        Rollout::unfinished(candidate, failure)
     });
 
     // Without a record, the started settings count as the last request, with which `note_request` compares the spec.

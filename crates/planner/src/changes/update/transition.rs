@@ -1,4 +1,4 @@
-//! The states of an update, and every move between them.
+//! Every transition between the states of an update. [`Updates::apply`] lists the legal ones.
 //!
 //! A change is [`Pending`] until it starts. An earlier change may still be rolling out meanwhile.
 //! ```text
@@ -6,12 +6,12 @@
 //! Nothing ----------> Waiting <-------> Admitted ---- Start ----> Nothing
 //!                          Withdraw, EndHalt
 //! ```
-//! The settings that have started are in one of three [`State`]s. `Start` and `Finish` are possible in both lower ones.
+//! It is then the [`Rollout`]. `Start` and `Finish` are possible in both lower states.
 //! ```text
-//!          +--------------- Working ---------------+
+//!          +--------------- Finished --------------+
 //!    Start |               ^ Finish                | Undo
 //!          v               |         Fail          v
-//!     RollingOut ----------+-----------------> FallenBack
+//!     InProgress ----------+-----------------> FallenBack
 //!          ^----------- Retry, Swap, Wake ---------+
 //! ```
 
@@ -24,20 +24,13 @@ use crate::facts::view::ClusterView;
 use crate::fleet::RolloutPhase;
 use crate::prelude::*;
 use crate::vocabulary::update::{
-    Attempt, Candidate, CandidateFailure, Pending, Previous, Probation, Scope, Updates, Verdict,
+    Attempt, Candidate, CandidateFailure, Pending, Previous, Probation, Rollout, Scope, Updates, Verdict,
 };
 
 /// For this long after all members have served with an operator upgrade, repeated crashes still undo it.
 const WATCH_TIME: Duration = Duration::from_secs(3600);
 
-enum State<'a> {
-    /// All voters have served with the last change.
-    Working(Option<&'a mut Previous>),
-    RollingOut(&'a mut Candidate),
-    /// The candidate has failed, and members start with the working settings.
-    FallenBack(&'a mut Candidate),
-}
-
+#[derive(Debug)]
 pub(super) enum Transition<'a> {
     /// A change begins to wait, unless one waits already.
     Request,
@@ -66,76 +59,37 @@ pub(super) enum Transition<'a> {
 }
 
 impl Updates {
-    /// Records the evidence of this observation, and returns the transition that it calls for.
-    pub(super) fn judge(&mut self, view: &ClusterView<'_>) -> Option<Transition<'static>> {
-        let working = &self.working;
-        let state = match &mut self.candidate {
-            None => State::Working(self.previous.as_mut()),
-            Some(candidate) if candidate.has_failed() => State::FallenBack(candidate),
-            Some(candidate) => State::RollingOut(candidate),
-        };
-
-        match state {
-            State::RollingOut(candidate) | State::FallenBack(candidate)
-                if candidate.is_proven(view) || !candidate.is_reversible(view, working) =>
-            {
-                Some(Transition::Finish)
-            }
-            State::RollingOut(candidate) => candidate.judge(view, working).map(Transition::Fail),
-            State::FallenBack(candidate) => candidate.judge_fallback(view, working),
-            State::Working(previous) => {
-                // Earlier releases have also recorded a deadline for edits.
-                let watched = previous
-                    .filter(|previous| previous.origin.is_some() || mutant::planted(Bug::UndoFinishedEdit))
-                    .filter(|previous| view.now < previous.usable_until)?;
-                let failure = watched.successor.note_crashes(view, working, view.own_voters());
-                failure.map(Transition::Undo)
-            }
-        }
-    }
-
+    /// Makes a transition. An illegal one is a bug: it fails the tests, and changes nothing in production.
     pub(super) fn apply(&mut self, view: &ClusterView<'_>, transition: Transition<'_>) {
-        let since = self.pending.since().unwrap_or(view.now);
-        match (transition, &mut self.candidate) {
-            (Transition::Request, _) if self.pending == Pending::Nothing => self.pending = Pending::Waiting { since },
-            (Transition::Admit(change, phase), _) => self.admit(view, change, phase, since),
-            (Transition::Withdraw, _) => self.withdraw(),
-            (Transition::Halt(change, why), _) => {
-                let tried = &change.settings.template;
-                if let Some(probation) = self.probation.as_mut().filter(|one| one.template == *tried) {
-                    probation.verdict = Verdict::Failed(why);
-                }
-            }
-            (Transition::EndHalt, _) => (self.probation, self.pending) = (None, Pending::Waiting { since }),
-            (Transition::Start(change, scope), _) => self.start(view, change, scope, since),
-            (Transition::EndWait, _) => self.pending = Pending::Nothing,
+        use Pending::{Admitted, Nothing, Waiting};
+        use Rollout::{FallenBack, Finished, InProgress};
 
-            (Transition::Finish, Some(_)) => self.finish(view),
-            (Transition::Fail(failure), Some(candidate)) => candidate.attempt.failure = Some(failure),
-            (Transition::Retry, Some(candidate)) => {
-                (candidate.retries, candidate.swaps, candidate.scope) = (candidate.retries + 1, 0, Scope::Restarts);
-                // The earlier crashes still count, so that one more fails the retry.
-                (candidate.attempt.since, candidate.attempt.failure) = (view.now, None);
-                candidate.attempt.lost_pods.clear();
+        let since = self.pending.since().unwrap_or(view.now);
+        match (transition, &self.pending, self.rollout.clone()) {
+            (Transition::Request, Nothing, _) => self.pending = Waiting { since },
+            (Transition::Admit(change, phase), Waiting { .. }, _) => self.admit(view, change, phase, since),
+            (Transition::Withdraw, ..) => self.withdraw(),
+            (Transition::Halt(change, why), Waiting { .. } | Admitted { .. }, _) => self.halt(change, why),
+            (Transition::EndHalt, Waiting { .. } | Admitted { .. }, _) => {
+                (self.probation, self.pending) = (None, Waiting { since });
             }
-            (Transition::Swap(scope), Some(candidate)) => {
-                (candidate.swaps, candidate.scope) = (candidate.swaps + 1, scope);
-                candidate.attempt = Attempt::new(view.now);
-                // What is retried for a new member reaches the others only in a window.
-                if scope == Scope::NewMembers {
-                    self.apply(view, Transition::Request);
-                }
+            (Transition::Start(change, scope), ..) => self.start(view, change, scope, since),
+            (Transition::EndWait, Waiting { .. }, _) => self.pending = Nothing,
+
+            (Transition::Finish, _, InProgress(candidate) | FallenBack(candidate, _)) => self.finish(view, candidate),
+            (Transition::Fail(failure), _, InProgress(candidate)) => self.rollout = FallenBack(candidate, failure),
+            (Transition::Retry, _, FallenBack(candidate, _)) => self.retry(view, candidate),
+            (Transition::Swap(scope), _, FallenBack(candidate, _)) => self.swap(view, candidate, scope),
+            (Transition::Wake, _, InProgress(edit) | FallenBack(edit, _)) if edit.is_user_edit() => {
+                self.wake(view, edit)
             }
-            (Transition::Wake, Some(edit)) if edit.is_user_edit() => {
-                edit.scope = Scope::Everything;
-                if view.spec.replicas == 0 {
-                    edit.retries += u32::from(edit.has_failed());
-                    (edit.attempt, edit.swaps) = (Attempt::new(edit.attempt.since), 0);
-                }
-            }
-            (Transition::Undo(failure), None) => self.undo(view, failure),
-            // The transition does not start at the current state.
-            _ => {}
+            (Transition::Undo(failure), _, Finished) if self.previous.is_some() => self.undo(view, failure),
+
+            // These are legal and change nothing: a change waits already, none waits, or no edit is unfinished.
+            (Transition::Request, Waiting { .. } | Admitted { .. }, _) | (Transition::EndWait, Nothing, _) => {}
+            (Transition::Wake, ..) => {}
+
+            illegal => debug_assert!(false, "illegal transition of an update: {illegal:?}"),
         }
     }
 
@@ -159,6 +113,14 @@ impl Updates {
             .take_if(|probation| probation.template != started && probation.verdict == Verdict::Open);
     }
 
+    /// Only a change of the operator has a probation, so the failed trial of an edit halts nothing.
+    fn halt(&mut self, change: &Change, why: String) {
+        let tried = &change.settings.template;
+        if let Some(probation) = self.probation.as_mut().filter(|one| one.template == *tried) {
+            probation.verdict = Verdict::Failed(why);
+        }
+    }
+
     fn start(&mut self, view: &ClusterView<'_>, change: &Change, scope: Scope, since: Timestamp) {
         let template = &change.settings.template;
         self.probation = self.probation.take().and_then(|probation| {
@@ -171,13 +133,18 @@ impl Updates {
 
         let mut candidate = Candidate::new(view, change.settings.clone(), change.origin.clone());
         candidate.scope = scope;
-        if let Some(earlier) = self.candidate.take() {
+        if let Some(earlier) = self.rollout.candidate() {
             candidate.db_bytes = candidate.db_bytes.max(earlier.db_bytes);
             if earlier.settings.program.minor_version() > self.working.program.minor_version() {
-                candidate.given_to.extend(earlier.given_to);
+                candidate.given_to.extend(earlier.given_to.clone());
             }
         }
-        self.candidate = (*template != self.working.template).then_some(candidate);
+        // A revert to the working settings has nothing to prove.
+        self.rollout = if *template == self.working.template {
+            Rollout::Finished
+        } else {
+            Rollout::InProgress(candidate)
+        };
 
         self.started_at = view.now;
         self.requested.template.clone_from(template);
@@ -188,8 +155,7 @@ impl Updates {
         };
     }
 
-    fn finish(&mut self, view: &ClusterView<'_>) {
-        let Some(candidate) = self.candidate.take() else { return };
+    fn finish(&mut self, view: &ClusterView<'_>, candidate: Candidate) {
         let old = core::mem::replace(&mut self.working, candidate.settings);
         // Users rely on an edit once it has finished, also if an operator upgrade has carried it to the members.
         let is_only_upgrade = candidate.origin.is_some() && !old.differs_by_edit(&self.working);
@@ -197,6 +163,7 @@ impl Updates {
         self.previous = Some(Previous {
             settings: old,
             successor: candidate.attempt,
+            failure: self.rollout.failure().cloned(),
             origin: candidate.origin,
             usable_until: if may_return {
                 view.now.plus(WATCH_TIME)
@@ -204,13 +171,58 @@ impl Updates {
                 Timestamp::default()
             },
         });
+        self.rollout = Rollout::Finished;
+    }
+
+    fn retry(&mut self, view: &ClusterView<'_>, mut candidate: Candidate) {
+        (candidate.retries, candidate.swaps, candidate.scope) = (candidate.retries + 1, 0, Scope::Restarts);
+        // The earlier crashes still count, so that one more fails the retry.
+        candidate.attempt.since = view.now;
+        candidate.attempt.lost_pods.clear();
+        self.rollout = Rollout::InProgress(candidate);
+    }
+
+    fn swap(&mut self, view: &ClusterView<'_>, mut candidate: Candidate, scope: Scope) {
+        (candidate.swaps, candidate.scope) = (candidate.swaps + 1, scope);
+        candidate.attempt = Attempt::new(view.now);
+        self.rollout = Rollout::InProgress(candidate);
+        // What is retried for a new member reaches the others only in a window.
+        if scope == Scope::NewMembers {
+            self.apply(view, Transition::Request);
+        }
+    }
+
+    fn wake(&mut self, view: &ClusterView<'_>, mut edit: Candidate) {
+        edit.scope = Scope::Everything;
+        let mut failure = self.rollout.failure().cloned();
+        // The evidence is dropped only during the hibernation, so that the edit can still fail while the members start.
+        if view.spec.replicas == 0 {
+            edit.retries += u32::from(failure.take().is_some());
+            (edit.attempt, edit.swaps) = (Attempt::new(edit.attempt.since), 0);
+        }
+        self.rollout = Rollout::unfinished(edit, failure);
     }
 
     fn undo(&mut self, view: &ClusterView<'_>, failure: CandidateFailure) {
         let Some(previous) = self.previous.take() else { return };
         let failed = core::mem::replace(&mut self.working, previous.settings);
-        let candidate = self.candidate.insert(Candidate::new(view, failed, previous.origin));
+        let mut candidate = Candidate::new(view, failed, previous.origin);
         candidate.attempt = previous.successor;
-        candidate.attempt.failure = Some(failure);
+        self.rollout = Rollout::FallenBack(candidate, failure);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClusterSpec, ClusterState};
+
+    #[test]
+    #[cfg_attr(debug_assertions, should_panic(expected = "illegal transition"))]
+    fn illegal_transition_fails_tests_and_keeps_the_state_otherwise() {
+        let (spec, state) = (ClusterSpec::new("c", "u", 3), ClusterState::default());
+        let mut updates = Updates::default();
+        updates.apply(&ClusterView::new(&spec, &state, Timestamp(0)), Transition::Retry);
+        assert_eq!(updates, Updates::default());
     }
 }

@@ -1,6 +1,6 @@
 //! What the state of the updates means for the deciders, the status and other clusters.
 
-use super::{Candidate, Hold, Probation, Updates};
+use super::{Candidate, CandidateFailure, Hold, Probation, Updates};
 use crate::fleet::{RolloutPhase, RolloutStatus};
 use crate::prelude::*;
 use crate::vocabulary::reason::Reason;
@@ -36,8 +36,13 @@ pub(crate) struct UnappliedEdit {
 impl Decision {
     /// The candidate, if the member runs with it.
     pub fn candidate_of(&self, member: &Member) -> Option<&Candidate> {
-        let candidate = self.updates.as_ref()?.candidate.as_ref();
+        let candidate = self.updates.as_ref()?.rollout.candidate();
         candidate.filter(|candidate| member.has(&candidate.settings))
+    }
+
+    /// The failure of the candidate, if the member runs with it.
+    pub fn failure_of(&self, member: &Member) -> Option<&CandidateFailure> {
+        self.candidate_of(member).and(self.updates.as_ref()?.rollout.failure())
     }
 
     /// Why the settings of the spec have failed.
