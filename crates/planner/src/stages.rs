@@ -216,22 +216,20 @@ fn while_denied(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
             .or_else(|| bootstrap::decide(view, journal).filter(is_step))
             .or_else(|| processes::start(view, journal)),
     };
-    step.or(Some(Next::Blocked { reason }))
+    step.or(Some(Next::blocked(reason)))
 }
 
 /// The order for an external cluster. No step needs a process or a volume, whatever the spec says.
 fn for_external(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     if view.spec.deleting.is_some() {
-        return Next::Take {
-            step: Step::Release {
-                delete_data: false,
-                retained: Vec::new(),
-            },
-            reason: Reason::Deleting,
+        let step = Step::Release {
+            delete_data: false,
+            retained: Vec::new(),
         };
+        return Next::take(step, Reason::Deleting);
     }
     None.or_else(|| processes::paused(view))
-        .or_else(|| denied::reason(view).map(|reason| Next::Blocked { reason }))
+        .or_else(|| denied::reason(view).map(Next::blocked))
         .or_else(|| external::unreachable(view, journal))
         .or_else(|| maintenance::while_members_differ(view, journal))
         .or_else(|| verification::wait_for_agreement(view))

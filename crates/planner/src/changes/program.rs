@@ -171,10 +171,9 @@ impl SelectedProgram {
         if let Some(to) = self.finished_downgrade(view, journal)
             && self.program.minor_version() > to
         {
-            return Some(Next::Take {
-                step: Step::CancelDowngrade { to },
-                reason: Reason::DowngradeUnwanted { to },
-            });
+            let step = Step::CancelDowngrade { to };
+            let reason = Reason::DowngradeUnwanted { to };
+            return Some(Next::take(step, reason));
         }
         let to = self.downgrade()?;
         let is_complete = view.learners().next().is_none() && unhealthy(view).is_none();
@@ -195,7 +194,7 @@ impl SelectedProgram {
         let reason = match pending {
             Pending::TooFar { from, to } => {
                 let reason = Reason::VersionTooFar { from: *from, to: *to };
-                return Some(Next::Blocked { reason });
+                return Some(Next::blocked(reason));
             }
             Pending::Unfinished => Reason::ChangeUnfinished {
                 program: self.program.to_string(),

@@ -96,7 +96,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     }
     let token = revocation.token.clone();
     let step = Step::RevokeCredentials { token };
-    Some(Next::Take { step, reason })
+    Some(Next::take(step, reason))
 }
 
 pub(crate) fn wait(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {

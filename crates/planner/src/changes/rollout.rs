@@ -70,7 +70,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
             _ => return None,
         };
         let reason = outdated(view, journal, member);
-        Some(Next::Take { step, reason }).filter(|next| next.is_due(view))
+        Some(Next::take(step, reason)).filter(|next| next.is_due(view))
     })
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     let reason = outdated(view, journal, member);
     let step = restart(view, member);
     if is_down(view, member) {
-        return Some(Next::Take { step, reason });
+        return Some(Next::take(step, reason));
     }
     disrupt(view, member, step, reason)
 }
@@ -229,7 +229,7 @@ fn disrupt(view: &ClusterView<'_>, member: &Member, step: Step, reason: Reason) 
         Some(listed) if view.leader == Some(listed.id) && view.voters().count() > 1 => {
             Some(membership::move_leader(view, listed, reason))
         }
-        _ => Some(Next::Take { step, reason }),
+        _ => Some(Next::take(step, reason)),
     }
 }
 

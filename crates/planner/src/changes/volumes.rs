@@ -22,15 +22,14 @@ fn expandable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member>
 pub(crate) fn expand(view: &ClusterView<'_>) -> Option<Next> {
     let bytes = view.spec.storage.size_bytes;
     let member = expandable(view).find(|member| member.volume.requested_bytes != bytes)?;
-    Some(Next::Take {
-        step: Step::ExpandVolume {
-            member: view.member_ref(member),
-            bytes,
-        },
-        reason: Reason::VolumeTooSmall {
-            member: member.name.clone(),
-        },
-    })
+    let step = Step::ExpandVolume {
+        member: view.member_ref(member),
+        bytes,
+    };
+    let reason = Reason::VolumeTooSmall {
+        member: member.name.clone(),
+    };
+    Some(Next::take(step, reason))
 }
 
 /// Waits for a volume that has not grown. One that grows with its next pod is left to the restart that an edit, its

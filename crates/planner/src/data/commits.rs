@@ -29,7 +29,7 @@ pub(crate) fn failure(view: &ClusterView<'_>) -> Option<Reason> {
 
 pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
     Some(match failure(view)? {
-        reason @ Reason::DiskFull { .. } => Next::Blocked { reason },
+        reason @ Reason::DiskFull { .. } => Next::blocked(reason),
         reason => Next::wait(reason, REQUEUE),
     })
 }

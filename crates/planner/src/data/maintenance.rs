@@ -71,12 +71,10 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
             member: stale.member,
             kind: stale.kind,
         };
-        return Some(Next::Take {
-            step,
-            reason: Reason::NotAMember {
-                member: stale.member.to_string(),
-            },
-        });
+        let reason = Reason::NotAMember {
+            member: stale.member.to_string(),
+        };
+        return Some(Next::take(step, reason));
     }
 
     let first = alarms.first()?;
@@ -96,7 +94,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
             kind: first.kind,
         }
     };
-    Some(Next::Blocked { reason })
+    Some(Next::blocked(reason))
 }
 
 /// Compacts all history, defragments one member after the other, then disarms the alarm.
@@ -107,7 +105,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
             member: view.name_of(alarm.member),
             kind: alarm.kind,
         };
-        return Some(Next::Blocked { reason });
+        return Some(Next::blocked(reason));
     }
 
     let reason = Reason::NoSpace;
@@ -366,7 +364,7 @@ pub(crate) fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) ->
     let found = view.member(name);
     let Some((member, listed)) = found.and_then(|m| view.listed_for(m).filter(|l| !l.learner).map(|l| (m, l))) else {
         let reason = Reason::NoSuchVoter { member: name.into() };
-        return Some(Next::Blocked { reason });
+        return Some(Next::blocked(reason));
     };
     if view.leader == Some(listed.id) {
         journal.leader_moved = Some(request.clone());
@@ -383,7 +381,7 @@ pub(crate) fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) ->
         to: view.member_ref(member),
     };
     let reason = Reason::Requested { member: name.into() };
-    Some(Next::Take { step, reason })
+    Some(Next::take(step, reason))
 }
 
 /// The next member for which `due` holds; the leader comes last.
@@ -417,18 +415,16 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
     }
 
     let token = view.spec.defrag_token.clone();
-    Next::Take {
-        step: Step::Defragment {
-            member: view.member_ref(member),
-            token,
-            content: member.report.as_ref().map(|report| DatabaseContent {
-                file_bytes: report.db_bytes,
-                revision: report.revision,
-                in_use_bytes: report.db_in_use_bytes,
-            }),
-        },
-        reason,
-    }
+    let step = Step::Defragment {
+        member: view.member_ref(member),
+        token,
+        content: member.report.as_ref().map(|report| DatabaseContent {
+            file_bytes: report.db_bytes,
+            revision: report.revision,
+            in_use_bytes: report.db_in_use_bytes,
+        }),
+    };
+    Next::take(step, reason)
 }
 
 /// This project's server defragments online; upstream etcd stops serving during the copy.

@@ -77,7 +77,7 @@ fn withdraw(journal: &mut Journal, decision: &RecoveryDecision, why: &str) -> Ne
 /// Recovers the cluster, or reports what blocks the recovery. `None` while there is quorum and no recovery in progress.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     if let Some(reason) = split_brain(view) {
-        return Some(Next::Blocked { reason });
+        return Some(Next::blocked(reason));
     }
 
     // Act only on a decision that was read back from the stored journal, so that a restarted operator continues it.
@@ -150,13 +150,11 @@ fn stuck(view: &ClusterView<'_>, cause: Reason) -> Next {
         || "no verified backup is known".to_owned(),
         |run| format!("backup {} of revision {}", run.name, run.stored.revision),
     ));
-    Next::Blocked {
-        reason: Reason::QuorumStuck {
-            cause: Box::new(cause),
-            cluster: view.spec.name.clone(),
-            members,
-        },
-    }
+    Next::blocked(Reason::QuorumStuck {
+        cause: Box::new(cause),
+        cluster: view.spec.name.clone(),
+        members,
+    })
 }
 
 fn lost_for(view: &ClusterView<'_>, journal: &Journal) -> Duration {
@@ -399,11 +397,9 @@ fn split_brain(view: &ClusterView<'_>) -> Option<Reason> {
 /// recovery was just dropped.
 fn wait_for_members(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Next {
     if let Some(full) = view.state.members.iter().find(|m| m.disk_full) {
-        return Next::Blocked {
-            reason: Reason::DiskFull {
-                member: full.name.clone(),
-            },
-        };
+        return Next::blocked(Reason::DiskFull {
+            member: full.name.clone(),
+        });
     }
 
     let looping = view.state.members.iter().find_map(|m| match &m.process {

@@ -78,7 +78,7 @@ fn started_gibibytes(view: &ClusterView<'_>) -> u32 {
 /// Reports members with different data.
 pub(crate) fn wait_for_agreement(view: &ClusterView<'_>) -> Option<Next> {
     let reason = difference(view).filter(|_| view.quorate)?;
-    Some(Next::Blocked { reason })
+    Some(Next::blocked(reason))
 }
 
 /// With a quorum, a member that has stopped because of damage is replaced, and the cluster's data is not in doubt.

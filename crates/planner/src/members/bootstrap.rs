@@ -74,13 +74,11 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
             initial_cluster: urls,
             token: decision.token.clone(),
         };
-        return Some(Next::Take {
-            step: Step::StartMember {
-                member: view.member_ref(member),
-                start,
-            },
-            reason,
-        });
+        let step = Step::StartMember {
+            member: view.member_ref(member),
+            start,
+        };
+        return Some(Next::take(step, reason));
     }
 
     // A stopped member that already has data is restarted by `processes::start`.
@@ -95,9 +93,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         // Too few members have usable data for a quorum. If their volumes have a cluster id, the cluster has existed,
         // and a recovery takes over.
         let exists = view.cluster_id().is_some();
-        return (!exists).then(|| Next::Blocked {
-            reason: stuck(view, &decision),
-        });
+        return (!exists).then(|| Next::blocked(stuck(view, &decision)));
     }
 
     let slow = initial().find(|m| !m.healthy());
@@ -121,9 +117,7 @@ fn reason(view: &ClusterView<'_>) -> Reason {
 fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     // A retired volume shows that the cluster has existed, and a cluster is bootstrapped only once.
     if !view.state.retired.is_empty() {
-        return Next::Blocked {
-            reason: Reason::AllMembersLost { unusable: Vec::new() },
-        };
+        return Next::blocked(Reason::AllMembersLost { unusable: Vec::new() });
     }
 
     // Nothing is started beside an earlier cluster with this name that a backup tool has restored.
@@ -131,13 +125,11 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     let ignores_restored_volumes =
         view.spec.bootstrap == Bootstrap::New && earlier.restored && !earlier.volumes.names.is_empty();
     if ignores_restored_volumes || !earlier.running.is_empty() {
-        return Next::Blocked {
-            reason: Reason::PredecessorRestored {
-                cluster: view.spec.name.clone(),
-                running: earlier.running.clone(),
-                volumes: earlier.volumes.clone(),
-            },
-        };
+        return Next::blocked(Reason::PredecessorRestored {
+            cluster: view.spec.name.clone(),
+            running: earlier.running.clone(),
+            volumes: earlier.volumes.clone(),
+        });
     }
 
     let count = match view.spec.bootstrap {
@@ -146,15 +138,11 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         Bootstrap::Restore(_) => 1,
         // Its members join a cluster that exists.
         Bootstrap::Adopt => {
-            return Next::Blocked {
-                reason: Reason::ClusterUnreachable,
-            };
+            return Next::blocked(Reason::ClusterUnreachable);
         }
     };
     let Some(members) = view.state.fresh_names.get(..count) else {
-        return Next::Blocked {
-            reason: Reason::NoFreshName,
-        };
+        return Next::blocked(Reason::NoFreshName);
     };
 
     let members = members.to_vec();

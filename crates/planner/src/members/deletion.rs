@@ -53,7 +53,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     };
     processes::stop_next(view, reason.clone()).or_else(|| {
         let step = release(view, journal);
-        Some(Next::Take { step, reason })
+        Some(Next::take(step, reason))
     })
 }
 
@@ -74,7 +74,7 @@ fn wait_for_destination(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     journal.fence.take_if(|fence| !matches!(fence, Fence::Lifted { .. }));
     let reason = Reason::FinalBackup { no_destination: true };
     let opening = fence::open(view, journal, &reason).filter(|_| view.spec.replicas > 0);
-    opening.unwrap_or(Next::Blocked { reason })
+    opening.unwrap_or(Next::blocked(reason))
 }
 
 fn wait_for_final_backup(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {

@@ -24,7 +24,7 @@ pub(crate) fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<N
     }
     if found.len() > 1 {
         let reason = Reason::SplitBrain { found, expected: None };
-        return Some(Next::Blocked { reason });
+        return Some(Next::blocked(reason));
     }
 
     if view.quorate {
@@ -40,7 +40,7 @@ pub(crate) fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<N
     Some(if lost_for.is_some_and(|time| time < view.spec.repair.after) {
         Next::wait(reason, REQUEUE)
     } else {
-        Next::Blocked { reason }
+        Next::blocked(reason)
     })
 }
 
@@ -55,6 +55,6 @@ pub(crate) fn unhealthy(view: &ClusterView<'_>) -> Option<Next> {
     Some(if member.health_for(view.now) < view.spec.repair.after {
         Next::wait(reason, REQUEUE)
     } else {
-        Next::Blocked { reason }
+        Next::blocked(reason)
     })
 }

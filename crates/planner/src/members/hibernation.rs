@@ -19,16 +19,14 @@ pub(crate) fn decide(view: &ClusterView<'_>) -> Option<Next> {
     let members: Vec<String> = last_users.map(|member| member.name.clone()).collect();
     if !members.is_empty() && voters - members.len() < view.quorum() {
         let reason = Reason::VolumeDeleted { members };
-        return Some(Next::Blocked { reason });
+        return Some(Next::blocked(reason));
     }
 
     let losses = losses(view);
     let stopped = if losses.is_empty() {
         Next::Settled
     } else {
-        Next::Blocked {
-            reason: Reason::HibernatedDataLost { losses, voters },
-        }
+        Next::blocked(Reason::HibernatedDataLost { losses, voters })
     };
     Some(processes::stop_next(view, Reason::Hibernating).unwrap_or(stopped))
 }

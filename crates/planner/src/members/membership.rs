@@ -112,7 +112,7 @@ fn depose_damaged_leader(view: &ClusterView<'_>) -> Option<Next> {
     match move_leader(view, leader, reason.clone()) {
         step @ Next::Take { .. } => Some(step),
         _ if view.learners().any(|learner| !is_damaged(learner)) => None,
-        _ => Some(Next::Blocked { reason }),
+        _ => Some(Next::blocked(reason)),
     }
 }
 
@@ -129,13 +129,11 @@ fn disarm_wrong_alarm(view: &ClusterView<'_>) -> Option<Next> {
     let alarm = view
         .alarms()
         .find(|alarm| alarm.kind == AlarmKind::Corrupt && correct.contains(&alarm.member))?;
-    Some(Next::Take {
-        step: Step::DisarmAlarm {
-            member: alarm.member,
-            kind: alarm.kind,
-        },
-        reason: comparison::difference(view)?,
-    })
+    let step = Step::DisarmAlarm {
+        member: alarm.member,
+        kind: alarm.kind,
+    };
+    Some(Next::take(step, comparison::difference(view)?))
 }
 
 /// A new member of upstream etcd takes the member list from the first peer that answers, and exits if it is not in it.
@@ -226,12 +224,10 @@ fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next
             placement,
         },
     };
-    Some(Next::Take {
-        step,
-        reason: Reason::NotRunning {
-            member: member.name.clone(),
-        },
-    })
+    let reason = Reason::NotRunning {
+        member: member.name.clone(),
+    };
+    Some(Next::take(step, reason))
 }
 
 /// The names and peer URLs of all members. A new member refuses to join unless they match the member list.
@@ -258,7 +254,7 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
             name: name.clone(),
             learner: true,
         };
-        Some(Next::Take { step, reason })
+        Some(Next::take(step, reason))
     };
 
     let Some(member) = view.member_for(listed) else {
@@ -307,12 +303,11 @@ fn learner(view: &ClusterView<'_>, journal: &Journal, voter_set: &VoterSet<'_>) 
     {
         return remove_voter(view, to_replace, replace(view, to_replace, cause));
     }
-    Some(Next::Take {
-        step: Step::Promote {
-            member: view.member_ref(member),
-        },
-        reason: Reason::LearnerReady { member: name },
-    })
+    let step = Step::Promote {
+        member: view.member_ref(member),
+    };
+    let reason = Reason::LearnerReady { member: name };
+    Some(Next::take(step, reason))
 }
 
 /// Returns why a learner must be removed, however far it has caught up.
@@ -439,20 +434,15 @@ fn unlisted(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
             member: view.member_ref(member),
             peer_url: member.peer_url.clone(),
         };
-        return Some(Next::Take {
-            step,
-            reason: voter_set.addition_reason(view),
-        });
+        return Some(Next::take(step, voter_set.addition_reason(view)));
     }
     let step = Step::RetireMember {
         member: view.member_ref(member),
     };
-    Some(Next::Take {
-        step,
-        reason: Reason::NotAMember {
-            member: member.name.clone(),
-        },
-    })
+    let reason = Reason::NotAMember {
+        member: member.name.clone(),
+    };
+    Some(Next::take(step, reason))
 }
 
 /// All listed members have volumes and there is no learner: start the next change.
@@ -492,9 +482,7 @@ fn start_next_change(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option
                 },
                 reason,
             },
-            None => Next::Blocked {
-                reason: Reason::NoFreshName,
-            },
+            None => Next::blocked(Reason::NoFreshName),
         });
     }
     None
@@ -532,14 +520,12 @@ fn remove_voter(view: &ClusterView<'_>, gone: &ListedMember, reason: Reason) -> 
     if view.leader == Some(gone.id) {
         return Some(move_leader(view, gone, reason));
     }
-    Some(Next::Take {
-        step: Step::RemoveMember {
-            id: gone.id,
-            name,
-            learner: false,
-        },
-        reason,
-    })
+    let step = Step::RemoveMember {
+        id: gone.id,
+        name,
+        learner: false,
+    };
+    Some(Next::take(step, reason))
 }
 
 /// Transfers leadership from `from` to the best other voter; waits if there is none.
@@ -573,13 +559,11 @@ pub(crate) fn move_leader(view: &ClusterView<'_>, from: &ListedMember, goal: Rea
                 member: view.name_of(from.id),
                 goal: Box::new(goal),
             };
-            Next::Take {
-                step: Step::MoveLeader {
-                    from: from.id,
-                    to: view.member_ref(to),
-                },
-                reason,
-            }
+            let step = Step::MoveLeader {
+                from: from.id,
+                to: view.member_ref(to),
+            };
+            Next::take(step, reason)
         }
         None => {
             let (member, healthy) = (view.name_of(from.id), view.healthy_voters());
@@ -605,9 +589,7 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
             && !listed.learner
             && !view.spec.repair.automatic
         {
-            return Some(Next::Blocked {
-                reason: Reason::RepairIsManual { member: name, cause },
-            });
+            return Some(Next::blocked(Reason::RepairIsManual { member: name, cause }));
         }
 
         if let Some(member) = view.member_for(listed).filter(|m| !m.healthy()) {
@@ -620,17 +602,13 @@ pub(crate) fn wait(view: &ClusterView<'_>) -> Option<Next> {
 /// Reports what an unhealthy member waits for, or what the user has to do for it.
 fn wait_for_unhealthy(view: &ClusterView<'_>, member: &Member, name: String) -> Next {
     if let Data::Foreign { found } = &member.data {
-        return Next::Blocked {
-            reason: Reason::ForeignData {
-                member: name,
-                found: found.clone(),
-            },
-        };
+        return Next::blocked(Reason::ForeignData {
+            member: name,
+            found: found.clone(),
+        });
     }
     if member.disk_full {
-        return Next::Blocked {
-            reason: Reason::DiskFull { member: name },
-        };
+        return Next::blocked(Reason::DiskFull { member: name });
     }
 
     if let Process::Exited { restarts, message, .. } = &member.process

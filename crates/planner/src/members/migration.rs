@@ -117,7 +117,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     let goal = goal(view)?;
     let blocked = |problems| {
         let reason = Reason::MigrationBlocked { problems };
-        Some(Next::Blocked { reason })
+        Some(Next::blocked(reason))
     };
 
     if view.spec.adopts() {
@@ -199,7 +199,7 @@ pub(crate) fn maintain(view: &ClusterView<'_>, journal: &Journal) -> Option<Next
     alarms::nospace(view).or_else(|| {
         let problems = vec![hold(view, journal)?];
         let reason = Reason::MigrationBlocked { problems };
-        Some(Next::Blocked { reason })
+        Some(Next::blocked(reason))
     })
 }
 
@@ -227,7 +227,7 @@ pub(crate) fn point_service(view: &ClusterView<'_>, journal: &Journal) -> Option
         name: service.name.clone(),
         to_new_members,
     };
-    Some(Next::Take { step, reason })
+    Some(Next::take(step, reason))
 }
 
 /// Waits for a quorum. The members of the other side may run although they do not respond, so a recovery from the
@@ -271,7 +271,7 @@ pub(crate) fn wait_for_quorum(view: &ClusterView<'_>) -> Option<Next> {
     let reason = Reason::MigrationBlocked {
         problems: vec![problem],
     };
-    Some(Next::Blocked { reason })
+    Some(Next::blocked(reason))
 }
 
 /// The likely cause if a new member runs, but hears nothing of the old ones.

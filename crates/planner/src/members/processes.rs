@@ -17,7 +17,7 @@ use crate::{Next, backoff};
 
 /// A paused cluster is left alone, unless it is being deleted.
 pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
-    (view.spec.paused && view.spec.deleting.is_none()).then_some(Next::Blocked { reason: Reason::Paused })
+    (view.spec.paused && view.spec.deleting.is_none()).then_some(Next::blocked(Reason::Paused))
 }
 
 /// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member
@@ -30,12 +30,10 @@ pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> 
         .own_members()
         .filter(|m| (m.may_run() && !unreachable(m)) || m.is_suspended);
     let member = running.min_by_key(|m| (leads(m), m.report.as_ref().map(|report| report.revision)))?;
-    Some(Next::Take {
-        step: Step::StopMember {
-            member: view.member_ref(member),
-        },
-        reason,
-    })
+    let step = Step::StopMember {
+        member: view.member_ref(member),
+    };
+    Some(Next::take(step, reason))
 }
 
 /// Reports a cluster that has a quorum, but that no client can reach.
@@ -90,12 +88,10 @@ pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMo
             member: member.name.clone(),
             cause: ReplacementCause::DataLost,
         };
-        return Some(Next::Take {
-            step: Step::StopMember {
-                member: view.member_ref(member),
-            },
-            reason,
-        });
+        let step = Step::StopMember {
+            member: view.member_ref(member),
+        };
+        return Some(Next::take(step, reason));
     }
 
     // A member that cannot start, for example because its port is in use, does not delay the others.
@@ -104,13 +100,11 @@ pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMo
 }
 
 fn start_step(view: &ClusterView<'_>, member: &Member, mode: &StartMode) -> Next {
-    Next::Take {
-        step: Step::StartMember {
-            member: view.member_ref(member),
-            start: mode.clone(),
-        },
-        reason: down_reason(member),
-    }
+    let step = Step::StartMember {
+        member: view.member_ref(member),
+        start: mode.clone(),
+    };
+    Next::take(step, down_reason(member))
 }
 
 /// Whether no voter has data, and only a running pod can show that a volume was merely missing for a while. The local

@@ -232,7 +232,5 @@ pub(crate) fn report_failed_drain(view: &ClusterView<'_>) -> Option<Next> {
         (&record.cause, &record.stage),
         (ReplacementCause::NodeCordoned(_), Stage::Failed(_))
     );
-    has_failed.then(|| Next::Blocked {
-        reason: Reason::MoveFailed(outlook(view)),
-    })
+    has_failed.then(|| Next::blocked(Reason::MoveFailed(outlook(view))))
 }

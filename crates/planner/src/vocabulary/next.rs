@@ -22,6 +22,10 @@ pub enum Next {
 }
 
 impl Next {
+    pub(crate) fn take(step: Step, reason: Reason) -> Next {
+        Next::Take { step, reason }
+    }
+
     pub(crate) fn blocked(reason: Reason) -> Next {
         Next::Blocked { reason }
     }

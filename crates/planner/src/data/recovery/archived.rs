@@ -219,16 +219,14 @@ pub(super) fn compare(
     if let Some(approval_reason) = addition.objection
         && !is_accepted
     {
-        return Some(Next::Blocked {
-            reason: Reason::RecoveryRequired {
-                hash,
-                plan,
-                loss_bound,
-                approval_reason,
-                occasion: crate::vocabulary::reason::Occasion::QuorumLoss,
-                backup: addition.newer.as_ref().and_then(RestoreData::backup),
-            },
-        });
+        return Some(Next::blocked(Reason::RecoveryRequired {
+            hash,
+            plan,
+            loss_bound,
+            approval_reason,
+            occasion: crate::vocabulary::reason::Occasion::QuorumLoss,
+            backup: addition.newer.as_ref().and_then(RestoreData::backup),
+        }));
     }
 
     let Some(newer) = addition.newer else {
@@ -241,7 +239,7 @@ pub(super) fn compare(
 
     let new = match stores::replacement(view, newer, &decision.hash) {
         Ok(new) => new,
-        Err(reason) => return Some(Next::Blocked { reason }),
+        Err(reason) => return Some(Next::blocked(reason)),
     };
     let what = format!("a store has more than {}: {plan}", recovered.name);
     let decision = RecoveryDecision {

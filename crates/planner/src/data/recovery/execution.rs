@@ -65,7 +65,7 @@ fn reason(decision: &RecoveryDecision) -> Reason {
 
 pub(super) fn take(step: Step, decision: &RecoveryDecision) -> Next {
     let reason = reason(decision);
-    Next::Take { step, reason }
+    Next::take(step, reason)
 }
 
 /// Returns the next step of a recovery from one of the survivors named in `candidates`: stop all members, read the

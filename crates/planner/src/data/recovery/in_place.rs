@@ -232,7 +232,7 @@ pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
     match stage(view, journal) {
         None | Some(Stage::Ready(_)) => next,
         Some(Stage::Reading(pending)) => inquiry::wait(pending),
-        Some(Stage::Refused(reason)) => Next::Blocked { reason },
+        Some(Stage::Refused(reason)) => Next::blocked(reason),
         // Without approval, `decide` only publishes the plan, so nothing is lost with the copy of the journal.
         Some(Stage::Unapproved(proposal)) => proposal::decide(view, &mut journal.clone(), proposal),
         Some(Stage::BackingUp(request)) => {
@@ -244,7 +244,7 @@ pub fn offer(view: &ClusterView<'_>, journal: &Journal, next: Next) -> Next {
             if run.is_none_or(|run| run.phase.open()) {
                 Next::wait(reason, super::REQUEUE)
             } else {
-                Next::Blocked { reason }
+                Next::blocked(reason)
             }
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &Quor
             reason: loss.lost(view),
         },
         Err(NoProposal::ReadingStores(stores)) => inquiry::wait(stores),
-        Err(NoProposal::Blocked(reason)) => Next::Blocked { reason: *reason },
+        Err(NoProposal::Blocked(reason)) => Next::blocked(*reason),
     }
 }
 
@@ -69,26 +69,23 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &mut Journal, proposal: Pr
 
     // A precaution is something that the user must do first, so it makes even an automatic plan need approval.
     match all_reasons([precaution(view).as_deref(), approval_reason.as_deref()]) {
-        Some(approval_reason) if !acknowledged => Next::Blocked {
-            reason: Reason::RecoveryRequired {
-                hash,
-                plan,
-                loss_bound,
-                approval_reason,
-                occasion,
-                backup: decision.from.backup(),
-            },
-        },
+        Some(approval_reason) if !acknowledged => Next::blocked(Reason::RecoveryRequired {
+            hash,
+            plan,
+            loss_bound,
+            approval_reason,
+            occasion,
+            backup: decision.from.backup(),
+        }),
         Some(_) | None => {
             changed_survivors::set_aside(view, journal);
             journal.recovery = Some(decision);
             // Record the member list now, because the recovery stops the members that report it.
             journal.members = view.known_members();
             let what = format!("the start of recovery {hash}: {plan}. Potential data loss: {loss_bound}");
-            Next::Take {
-                step: Step::Record { what },
-                reason: Reason::Recovering { hash, plan, loss_bound },
-            }
+            let step = Step::Record { what };
+            let reason = Reason::Recovering { hash, plan, loss_bound };
+            Next::take(step, reason)
         }
     }
 }

@@ -99,7 +99,7 @@ impl Unresolved {
     pub fn into_next(self) -> Next {
         match self {
             Unresolved::ReadingStores(stores) => inquiry::wait(stores),
-            Unresolved::Blocked(reason) => Next::Blocked { reason: *reason },
+            Unresolved::Blocked(reason) => Next::blocked(*reason),
         }
     }
 }

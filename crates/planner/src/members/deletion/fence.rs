@@ -65,7 +65,7 @@ pub(super) fn advance(view: &ClusterView<'_>, journal: &mut Journal) -> Option<N
     };
     let reason = Reason::Fencing { until };
     Some(match step {
-        Some(step) => Next::Take { step, reason },
+        Some(step) => Next::take(step, reason),
         None => Next::wait(reason, Duration::from_secs(1)),
     })
 }
@@ -155,10 +155,7 @@ pub(super) fn open(view: &ClusterView<'_>, journal: &Journal, reason: &Reason) -
     };
     let fenced = view.state.members.iter().filter(can_open);
     let next = fenced.min_by_key(|member| (member.healthy(), member.id() == view.leader));
-    let stop = next.map(|member| Next::Take {
-        step: stop(view, member),
-        reason: reason.clone(),
-    });
+    let stop = next.map(|member| Next::take(stop(view, member), reason.clone()));
     stop.or(start)
 }
 

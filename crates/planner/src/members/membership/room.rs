@@ -52,7 +52,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal, voter_set: &Vote
             member: view.member_ref(member),
         };
         let reason = reason(member);
-        return Some(Next::Take { step, reason });
+        return Some(Next::take(step, reason));
     }
     let (listed, member) = voter_set.to_replace.iter().find_map(|(listed, cause)| {
         let member = view.member_for(listed)?;

@@ -17,7 +17,7 @@ fn disarm(alarm: Alarm, reason: Reason) -> Next {
         member: alarm.member,
         kind: alarm.kind,
     };
-    Next::Take { step, reason }
+    Next::take(step, reason)
 }
 
 /// Disarms an alarm that one of the operator's members has left behind.
@@ -42,7 +42,7 @@ pub(super) fn nospace(view: &ClusterView<'_>) -> Option<Next> {
             member: name,
             detail: "alarm NOSPACE".into(),
         };
-        return Some(Next::Blocked { reason });
+        return Some(Next::blocked(reason));
     }
     let mut reports = view.own_members().filter_map(|m| m.report.as_ref());
     if reports.all(|report| percent(report.db_bytes, quota(view.spec, report)) < DISARM_BELOW_PERCENT) {
@@ -55,5 +55,5 @@ pub(super) fn nospace(view: &ClusterView<'_>) -> Option<Next> {
     let reason = Reason::MigrationBlocked {
         problems: vec![problem],
     };
-    Some(Next::Blocked { reason })
+    Some(Next::blocked(reason))
 }
