@@ -479,8 +479,7 @@ impl Expected<'_> {
             };
         }
 
-        let reports = self.state.members.iter().filter_map(|m| m.report.as_ref());
-        let newest = reports.max_by_key(|report| report.index).cloned();
+        let newest = self.state.reports().max_by_key(|report| report.index).cloned();
         self.update_storage_versions();
 
         for member in &mut self.state.members {
@@ -543,7 +542,7 @@ impl Expected<'_> {
     }
 
     fn update_storage_versions(&mut self) {
-        let reports = || self.state.members.iter().filter_map(|m| m.report.as_ref());
+        let reports = || self.state.reports();
         let oldest = reports()
             .filter_map(|report| MinorVersion::parse(&report.version))
             .min();

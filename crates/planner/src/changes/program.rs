@@ -12,7 +12,7 @@
 use core::time::Duration;
 
 use crate::backups::backup::{self, Policy, Request};
-use crate::facts::versions::{can_join, data_version, next, reports, running_downgrade};
+use crate::facts::versions::{can_join, data_version, next, running_downgrade};
 use crate::facts::view::ClusterView;
 use crate::members::migration;
 use crate::prelude::*;
@@ -85,7 +85,7 @@ fn intermediate<'a>(view: &'a ClusterView<'_>, data: MinorVersion) -> Option<&'a
     }
     // etcd converts the data a few seconds after the last member was upgraded.
     let is_converted = |report: &MemberReport| MinorVersion::parse(&report.storage_version) >= Some(data);
-    let is_unfinished = data >= REPORTS_STORAGE && !(view.quorate && reports(view).all(is_converted));
+    let is_unfinished = data >= REPORTS_STORAGE && !(view.quorate && view.state.reports().all(is_converted));
     let current = stage(data).filter(|stage| is_unfinished && view.state.journal.program.as_ref() == Some(stage));
     current.or_else(|| stage(next(data)?))
 }
@@ -99,7 +99,11 @@ fn obstacle(view: &ClusterView<'_>, current: &Program, desired: &Program, data: 
     if to == data || Some(to) == next(data) {
         return None;
     }
-    let servers = || reports(view).filter_map(|report| MinorVersion::parse(&report.version));
+    let servers = || {
+        view.state
+            .reports()
+            .filter_map(|report| MinorVersion::parse(&report.version))
+    };
     let is_mixed = servers().min() != servers().max();
     let raises = data < from && from < to;
     let lowers = to < data && (is_mixed || running_downgrade(view) == Some(data));
@@ -128,7 +132,7 @@ impl SelectedProgram {
         }
         let template = resources::template(view.spec);
         let is_current = |member: &Member| member.template.as_ref().is_none_or(|used| *used == template);
-        if journal.previous_program.is_some() && view.quorate && view.state.members.iter().all(is_current) {
+        if journal.previous_program.is_some() && view.quorate && view.members().all(is_current) {
             journal.previous_program = None;
         }
         if let Some(to) = self.downgrade() {
@@ -154,7 +158,7 @@ impl SelectedProgram {
         let to = self.finished_downgrade(view, journal)?;
         let joining = view.list.iter().find(|listed| listed.name.is_empty())?;
         let is_earlier = |report: &MemberReport| MinorVersion::parse(&report.version) == Some(to);
-        reports(view).any(is_earlier).then(|| Next::Take {
+        view.state.reports().any(is_earlier).then(|| Next::Take {
             step: Step::CancelDowngrade { to },
             reason: Reason::JoinsDuringDowngrade {
                 member: view.name_of(joining.id),

@@ -27,8 +27,9 @@ pub(crate) fn deferred(view: &ClusterView<'_>, program: &Program) -> Option<u64>
         return None;
     }
 
-    let mut members = view.state.members.iter();
-    let is_obstructed = members.any(|member| quota_obstacle(view, member, quota).is_some());
+    let is_obstructed = view
+        .members()
+        .any(|member| quota_obstacle(view, member, quota).is_some());
     if updates.deferred_quota == Some(quota) {
         // The size of a database varies, so a lower quota returns only between two rollouts. A higher one joins the
         // rollout at once, because writes may be waiting for it, and a volume does not shrink again.
@@ -64,7 +65,7 @@ pub(crate) fn spec_without<'a>(view: &ClusterView<'a>, deferred: Option<u64>) ->
 
 /// Why a member cannot have the quota of the spec.
 pub(crate) fn obstacle(view: &ClusterView<'_>) -> Option<Reason> {
-    let mut members = view.state.members.iter();
+    let mut members = view.members();
     match view.update.updates.as_ref().and_then(|updates| updates.deferred_quota) {
         Some(quota) => members.find_map(|member| quota_obstacle(view, member, quota)),
         None => members

@@ -42,8 +42,9 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
     };
 
     // A pod without a node has loaded no credentials yet.
-    let members = view.state.members.iter();
-    let running = members.filter(|member| member.may_run() && member.awaits_node_since().is_none());
+    let running = view
+        .members()
+        .filter(|member| member.may_run() && member.awaits_node_since().is_none());
     let running: BTreeSet<String> = running.map(|member| member.name.clone()).collect();
     revocation.restarts.retain(|name| running.contains(name));
 

@@ -60,7 +60,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
             && is_down(view, member)
     };
 
-    view.state.members.iter().filter(is_stuck).find_map(|member| {
+    view.members().filter(is_stuck).find_map(|member| {
         let step = match member.data {
             Data::Present => restart(view, member),
             // The bootstrap starts the member again, or it joins the cluster that has formed without it.
@@ -151,9 +151,7 @@ fn is_down(view: &ClusterView<'_>, member: &Member) -> bool {
 /// A member that has the candidate, and does not serve yet.
 pub(crate) fn unproven_member<'a>(view: &ClusterView<'a>) -> Option<&'a Member> {
     let is_on_trial = |m: &Member| view.update.candidate_of(m).is_some() && view.update.failure_of(m).is_none();
-    view.state
-        .members
-        .iter()
+    view.members()
         .find(|member| is_on_trial(member) && view.is_voter(member) && !member.serves())
 }
 

@@ -12,7 +12,7 @@ use crate::{Next, Reason, Step};
 /// The members whose volumes have yet to grow in place.
 fn expandable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
     let storage = &view.spec.storage;
-    view.state.members.iter().filter(move |member| {
+    view.members().filter(move |member| {
         let stays = !member.volume.deleted && storage.accepts(&member.volume.classes);
         storage.expands_in_place && is_small(view, member) && stays && member.data == Data::Present
     })

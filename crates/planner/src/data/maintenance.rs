@@ -116,7 +116,7 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         },
         reason: Reason::NoSpace,
     };
-    let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
+    let revision = view.state.reports().map(|a| a.revision).max().unwrap_or(0);
     let is_recent = |(compacted, at): &(i64, Timestamp)| {
         // During NOSPACE, a higher revision means that keys were deleted, so another compaction can gain space.
         let throttle = if revision > *compacted {
@@ -127,7 +127,8 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         view.now.since(*at) < throttle
     };
     let compacted_at = journal.compacted.filter(is_recent).map(|(_, at)| at);
-    let (fullest, used) = reports(view)
+    let (fullest, used) = view
+        .members_with_reports()
         .map(|(m, a)| (m, percent(a.db_bytes, quota(view.spec, a))))
         .max_by_key(|(m, used)| (*used, m.name.clone()))?;
 
@@ -205,11 +206,12 @@ fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         return None;
     }
     // Free space needs no compaction.
-    let (member, percent) = reports(view)
+    let (member, percent) = view
+        .members_with_reports()
         .map(|(m, a)| (m, percent(a.db_in_use_bytes, quota(view.spec, a))))
         .max_by_key(|(m, used)| (*used, m.name.clone()))
         .filter(|(_, used)| *used >= NEARLY_FULL_PERCENT)?;
-    let revision = reports(view).map(|(_, a)| a.revision).max().unwrap_or(0);
+    let revision = view.state.reports().map(|a| a.revision).max().unwrap_or(0);
     let member = member.name.clone();
     Some(compact(view, revision, Reason::NearlyFull { member, percent }))
 }
@@ -261,8 +263,10 @@ fn compact_regularly(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if !view.spec.is_external() {
         return None;
     }
-    let latest = reports(view)
-        .map(|(_, a)| a.revision)
+    let latest = view
+        .state
+        .reports()
+        .map(|a| a.revision)
         .max()
         .filter(|latest| *latest > 0)?;
     let Some((revision, since)) = journal.compact_next else {
@@ -387,7 +391,7 @@ pub(crate) fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) ->
 /// The next member for which `due` holds; the leader comes last.
 fn next_member<'a>(view: &ClusterView<'a>, due: impl Fn(&Member, &MemberReport) -> bool) -> Option<&'a Member> {
     let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
-    reports(view)
+    view.members_with_reports()
         .filter(|(m, a)| due(m, a))
         .map(|(m, _)| m)
         .min_by_key(|m| (leads(m), m.name.clone()))
@@ -430,11 +434,4 @@ fn defragment_member(view: &ClusterView<'_>, member: &Member, reason: Reason, se
 /// This project's server defragments online; upstream etcd stops serving during the copy.
 fn blocks_while_defragmented(view: &ClusterView<'_>, member: &Member) -> bool {
     view.spec.engine == Engine::Etcd || member.external_url.is_some()
-}
-
-fn reports<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = (&'a Member, &'a MemberReport)> {
-    view.state
-        .members
-        .iter()
-        .filter_map(|m| m.report.as_ref().map(|a| (m, a)))
 }

@@ -379,10 +379,7 @@ fn split_brain(view: &ClusterView<'_>) -> Option<Reason> {
         view.quorate && !a.linearizable && m.volume.member_id == Some(a.member_id) && view.listed_for(m).is_none()
     };
     let found: Vec<_> = view
-        .state
-        .members
-        .iter()
-        .filter_map(|m| Some((m, m.report.as_ref()?)))
+        .members_with_reports()
         .filter(|(m, a)| !leftover(m, a))
         .map(|(m, a)| (m.name.clone(), a.cluster_id))
         .collect();
@@ -396,13 +393,13 @@ fn split_brain(view: &ClusterView<'_>) -> Option<Reason> {
 /// Reports why there is no quorum yet: enough members are starting or electing a leader, no member list is known, or a
 /// recovery was just dropped.
 fn wait_for_members(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>) -> Next {
-    if let Some(full) = view.state.members.iter().find(|m| m.disk_full) {
+    if let Some(full) = view.members().find(|m| m.disk_full) {
         return Next::blocked(Reason::DiskFull {
             member: full.name.clone(),
         });
     }
 
-    let looping = view.state.members.iter().find_map(|m| match &m.process {
+    let looping = view.members().find_map(|m| match &m.process {
         Process::Exited { restarts, message, .. } if *restarts > 1 => Some(Reason::CrashLoop {
             member: m.name.clone(),
             restarts: *restarts,
@@ -420,7 +417,7 @@ fn wait_for_members(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss
         (Process::Running { since }, Some(lost_since)) => *since < lost_since && !m.is_opening(view.now),
         _ => false,
     };
-    let slow = || view.state.members.iter().find(|m| !m.healthy() && !was_running(m));
+    let slow = || view.members().find(|m| !m.healthy() && !was_running(m));
     let starting = || {
         slow().map(|m| Reason::Starting {
             member: m.name.clone(),

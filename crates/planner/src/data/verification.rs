@@ -70,8 +70,12 @@ pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
 /// A comparison reads all data, and upstream etcd delays its commits meanwhile. Pauses grow with the size to limit that
 /// share of time.
 fn started_gibibytes(view: &ClusterView<'_>) -> u32 {
-    let reports = view.state.members.iter().filter_map(|m| m.report.as_ref());
-    let bytes = reports.map(|report| report.db_in_use_bytes).max().unwrap_or(0);
+    let bytes = view
+        .state
+        .reports()
+        .map(|report| report.db_in_use_bytes)
+        .max()
+        .unwrap_or(0);
     u32::try_from(bytes.div_ceil(1 << 30)).unwrap_or(u32::MAX).max(1)
 }
 
@@ -83,11 +87,7 @@ pub(crate) fn wait_for_agreement(view: &ClusterView<'_>) -> Option<Next> {
 
 /// With a quorum, a member that has stopped because of damage is replaced, and the cluster's data is not in doubt.
 fn damage_without_quorum(view: &ClusterView<'_>) -> Option<Reason> {
-    let damaged = view
-        .state
-        .members
-        .iter()
-        .find(|m| matches!(m.data, Data::Corrupt { .. }))?;
+    let damaged = view.members().find(|m| matches!(m.data, Data::Corrupt { .. }))?;
     (!view.quorate).then(|| Reason::DataDamaged {
         difference: format!("{} has stopped because its data is damaged", damaged.name),
         remedy: "the cluster has no quorum, so see the condition RecoveryRequired".to_owned(),

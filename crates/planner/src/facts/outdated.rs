@@ -31,7 +31,7 @@ pub(crate) fn may_keep_failed_settings(view: &ClusterView<'_>, member: &Member) 
 
 /// Members that are to be restarted with the current settings.
 pub(crate) fn outdated_members<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
-    view.state.members.iter().filter(move |m| {
+    view.members().filter(move |m| {
         view.spec.update.rolling
             && is_outdated(view, m)
             && !may_keep_failed_settings(view, m)

@@ -2,7 +2,6 @@
 
 use super::view::ClusterView;
 use crate::vocabulary::spec::{Engine, MinorVersion, Program};
-use crate::vocabulary::state::MemberReport;
 
 /// Whether members with this program are added to a cluster of that version.
 pub(crate) fn can_join(program: &Program, cluster: MinorVersion) -> bool {
@@ -15,14 +14,11 @@ pub(crate) fn next(version: MinorVersion) -> Option<MinorVersion> {
     Some(MinorVersion { minor, ..version })
 }
 
-pub(crate) fn reports<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a MemberReport> {
-    let members = view.state.members.iter();
-    members.filter_map(|member| member.report.as_ref())
-}
-
 /// The downgrade that etcd is carrying out.
 pub(crate) fn running_downgrade(view: &ClusterView<'_>) -> Option<MinorVersion> {
-    reports(view).find_map(|report| MinorVersion::parse(report.downgrade.as_deref()?))
+    view.state
+        .reports()
+        .find_map(|report| MinorVersion::parse(report.downgrade.as_deref()?))
 }
 
 /// The version that the data of all members is compatible with. It is that of the oldest server, because etcd raises it
@@ -32,10 +28,16 @@ pub(crate) fn data_version(view: &ClusterView<'_>) -> Option<MinorVersion> {
     if !view.quorate {
         return known;
     }
-    let servers = reports(view).filter_map(|report| MinorVersion::parse(&report.version));
+    let servers = view
+        .state
+        .reports()
+        .filter_map(|report| MinorVersion::parse(&report.version));
     let oldest = servers.min()?;
     let all_respond = (view.list.iter()).all(|listed| view.member_for(listed).is_some_and(|m| m.report.is_some()));
-    let stored = reports(view).filter_map(|report| MinorVersion::parse(&report.storage_version));
+    let stored = view
+        .state
+        .reports()
+        .filter_map(|report| MinorVersion::parse(&report.storage_version));
     match (all_respond, running_downgrade(view)) {
         (true, None) => Some(oldest),
         // A member that does not respond may not have converted its data.

@@ -47,7 +47,8 @@ impl<'a> ClusterView<'a> {
         let latched = state.journal.cluster_id;
         // The owner of an external cluster may restore it from a backup, which gives it a new id.
         let may_change = state.journal.recovery.is_some() || spec.is_external();
-        let confirmed = reports(state)
+        let confirmed = state
+            .reports()
             .filter(|a| a.linearizable && (may_change || latched.is_none_or(|id| id == a.cluster_id)))
             .max_by_key(|a| (a.term, a.index));
         let (list, leader) = match confirmed {
@@ -158,9 +159,18 @@ impl<'a> ClusterView<'a> {
         self.voters().filter_map(|listed| self.member_for(listed))
     }
 
+    pub fn members(&self) -> impl Iterator<Item = &'a Member> + use<'a> {
+        self.state.members.iter()
+    }
+
+    pub fn members_with_reports(&self) -> impl Iterator<Item = (&'a Member, &'a MemberReport)> + use<'a> {
+        self.members()
+            .filter_map(|member| Some((member, member.report.as_ref()?)))
+    }
+
     /// The members that the operator runs.
     pub fn own_members(&self) -> impl Iterator<Item = &'a Member> + use<'a> {
-        self.state.members.iter().filter(|member| member.external_url.is_none())
+        self.members().filter(|member| member.external_url.is_none())
     }
 
     pub fn own_voters(&self) -> impl Iterator<Item = &'a Member> {
@@ -242,13 +252,7 @@ impl<'a> ClusterView<'a> {
         let listed = self.list.iter().find(|l| l.id == id);
         let here = listed.and_then(|l| self.member_for(l)).map(|m| m.name.clone());
         here.or_else(|| listed.map(|l| l.name.clone()).filter(|n| !n.is_empty()))
-            .or_else(|| {
-                self.state
-                    .members
-                    .iter()
-                    .find(|m| m.id() == Some(id))
-                    .map(|m| m.name.clone())
-            })
+            .or_else(|| Some(self.members().find(|m| m.id() == Some(id))?.name.clone()))
             .unwrap_or_else(|| id.to_string())
     }
 
@@ -263,7 +267,9 @@ impl<'a> ClusterView<'a> {
 
     /// All alarms, without duplicates.
     pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
-        let mut all: Vec<Alarm> = reports(self.state)
+        let mut all: Vec<Alarm> = self
+            .state
+            .reports()
             .filter(|a| a.linearizable)
             .flat_map(|a| a.alarms.iter().copied())
             .collect();
@@ -274,7 +280,7 @@ impl<'a> ClusterView<'a> {
 
     /// Entries that the member is behind the leader's commit index.
     pub fn lag(&self, member: &Member) -> Option<u64> {
-        let head = reports(self.state).map(|a| a.index).max()?;
+        let head = self.state.reports().map(|a| a.index).max()?;
         member.report.as_ref().map(|a| head.saturating_sub(a.applied))
     }
 
@@ -287,7 +293,7 @@ impl<'a> ClusterView<'a> {
         // A local cluster can run again on the data and the journal that its deletion has retained.
         journal.fence.take_if(|_| self.spec.deleting.is_none());
 
-        let revision = reports(self.state).map(|a| a.revision).max().unwrap_or(0);
+        let revision = self.state.reports().map(|a| a.revision).max().unwrap_or(0);
         journal.revision_high_water = journal.revision_high_water.max(revision);
         // Without quorum, a member does not know what others acknowledge.
         if self.quorate && revision > 0 {
@@ -329,7 +335,10 @@ impl<'a> ClusterView<'a> {
         // previous `last_leader` is therefore kept, unless the voters have changed.
         let voters_before = before.iter().filter(|known| !known.learner).map(|known| known.id);
         let has_same_voters = voters_before.eq(self.voters().map(|listed| listed.id));
-        let report = reports(self.state).find(|report| Some(report.member_id) == self.leader);
+        let report = self
+            .state
+            .reports()
+            .find(|report| Some(report.member_id) == self.leader);
         if let Some(leader) = self.leader
             && (report.is_some() || !has_same_voters)
         {
@@ -397,33 +406,20 @@ impl<'a> ClusterView<'a> {
             observed.or_else(|| known?.external_url.clone()).unwrap_or_default()
         });
 
-        match (report, known) {
-            (Some(a), _) => KnownMember {
-                id: listed.id,
-                name,
-                learner: listed.learner,
-                external_url,
-                term: a.term,
-                index: a.index,
-                revision: a.revision,
-                seen: Some(a.at),
-            },
-            (None, Some(known)) => KnownMember {
-                name,
-                learner: listed.learner,
-                external_url,
-                ..known.clone()
-            },
-            (None, None) => KnownMember {
-                id: listed.id,
-                name,
-                learner: listed.learner,
-                external_url,
-                term: 0,
-                index: 0,
-                revision: 0,
-                seen: None,
-            },
+        let (term, index, revision, seen) = match (report, known) {
+            (Some(report), _) => (report.term, report.index, report.revision, Some(report.at)),
+            (None, Some(known)) => (known.term, known.index, known.revision, known.seen),
+            (None, None) => (0, 0, 0, None),
+        };
+        KnownMember {
+            id: listed.id,
+            name,
+            learner: listed.learner,
+            external_url,
+            term,
+            index,
+            revision,
+            seen,
         }
     }
 
@@ -483,15 +479,11 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-fn reports(state: &ClusterState) -> impl Iterator<Item = &MemberReport> {
-    state.members.iter().filter_map(|m| m.report.as_ref())
-}
-
 /// The last confirmed member list, or a later one that a member reports: applied changes are committed, so a reported
 /// list can be old but never wrong. If no list was ever confirmed, it is rebuilt from the volumes.
 fn last_known_members(state: &ClusterState) -> Vec<ListedMember> {
     let confirmed_index = state.journal.members.iter().map(|k| k.index).max();
-    let latest = reports(state).max_by_key(|a| (a.applied, a.term));
+    let latest = state.reports().max_by_key(|a| (a.applied, a.term));
     if let Some(report) =
         latest.filter(|a| confirmed_index.is_none_or(|index| a.applied > index) && !a.members.is_empty())
     {
@@ -499,13 +491,7 @@ fn last_known_members(state: &ClusterState) -> Vec<ListedMember> {
     }
 
     if confirmed_index.is_some() {
-        let url = |name: &str| {
-            state
-                .members
-                .iter()
-                .find(|m| m.name == name)
-                .map(|m| m.peer_url.clone())
-        };
+        let url = |name: &str| Some(state.members.iter().find(|m| m.name == name)?.peer_url.clone());
         let entry = |k: &KnownMember| ListedMember {
             id: k.id,
             name: k.name.clone(),

@@ -46,12 +46,12 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
 
     // Membership has changed since the bootstrap: the cluster exists, only the recorded id was lost with the journal.
     let later = |m: &Member| !decision.members.contains(&m.name);
-    if view.state.members.iter().any(later) || !view.state.retired.is_empty() {
+    if view.members().any(later) || !view.state.retired.is_empty() {
         return None;
     }
 
     let reason = reason(view);
-    let any_started = view.state.members.iter().any(|m| m.volume.started);
+    let any_started = view.members().any(|m| m.volume.started);
     if let Some(name) = decision.members.iter().find(|name| view.member(name).is_none()) {
         // A volume that disappears after the start belongs to a lost member, which is replaced once the others respond.
         if !any_started {
@@ -59,7 +59,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         }
     }
 
-    let initial = || view.state.members.iter().filter(|m| decision.members.contains(&m.name));
+    let initial = || view.members().filter(|m| decision.members.contains(&m.name));
     let urls: Vec<(String, String)> = initial().map(|m| (m.name.clone(), m.peer_url.clone())).collect();
     let startable = |m: &&Member| {
         m.data == Data::Fresh
@@ -180,7 +180,7 @@ fn create(view: &ClusterView<'_>, journal: &mut Journal, decision: &BootstrapDec
 }
 
 fn stuck(view: &ClusterView<'_>, decision: &BootstrapDecision) -> Reason {
-    let foreign = view.state.members.iter().find_map(|m| match &m.data {
+    let foreign = view.members().find_map(|m| match &m.data {
         Data::Foreign { found } => Some(Reason::ForeignData {
             member: m.name.clone(),
             found: found.clone(),

@@ -139,8 +139,9 @@ fn release(view: &ClusterView<'_>, journal: &Journal) -> Step {
             is_final: false,
         },
     };
-    let members = view.state.members.iter();
-    let retained = members.filter(|member| !delete_data && member.external_url.is_none() && !member.volume.deleted);
+    let retained = view
+        .members()
+        .filter(|member| !delete_data && member.external_url.is_none() && !member.volume.deleted);
     Step::Release {
         delete_data,
         retained: retained.map(|member| (member.name.clone(), last_write)).collect(),

@@ -12,14 +12,9 @@ const REQUEUE: Duration = Duration::from_secs(5);
 /// Reports what only the owner can repair: members of different clusters, even with a quorum, or a lost quorum.
 pub(crate) fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let mut found: Vec<(String, crate::ClusterId)> = Vec::new();
-    for (name, report) in view
-        .state
-        .members
-        .iter()
-        .filter_map(|m| Some((&m.name, m.report.as_ref()?)))
-    {
+    for (member, report) in view.members_with_reports() {
         if found.iter().all(|(_, known)| *known != report.cluster_id) {
-            found.push((name.clone(), report.cluster_id));
+            found.push((member.name.clone(), report.cluster_id));
         }
     }
     if found.len() > 1 {
@@ -31,7 +26,7 @@ pub(crate) fn unreachable(view: &ClusterView<'_>, journal: &Journal) -> Option<N
         return None;
     }
 
-    let members = view.state.members.iter().filter(|m| !m.healthy());
+    let members = view.members().filter(|m| !m.healthy());
     let mut details: Vec<String> = members.map(|m| format!("{}: {}", m.name, m.health.message)).collect();
     details.extend(view.state.problems.iter().cloned());
     let reason = Reason::ExternalUnreachable { details };

@@ -83,7 +83,7 @@ pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMo
         _ => false,
     };
     let must_stop = |m: &&Member| m.data == Data::Lost && is_in_the_way(m) && m.report.is_none() && !m.healthy();
-    if let Some(member) = view.state.members.iter().find(must_stop) {
+    if let Some(member) = view.members().find(must_stop) {
         let reason = Reason::Replace {
             member: member.name.clone(),
             cause: ReplacementCause::DataLost,
@@ -134,7 +134,7 @@ pub(crate) fn check_lost_data(view: &ClusterView<'_>, journal: &Journal) -> Opti
 
 /// Stopped members that should run.
 fn startable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {
-    view.state.members.iter().filter(|m| {
+    view.members().filter(|m| {
         m.data == Data::Present
             && !m.volume.deleted
             && may_be_listed(view, m)

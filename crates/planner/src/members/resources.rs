@@ -57,8 +57,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
     let is_adopting = spec.adopts() && spec.has_external_members(journal);
 
     // Users are written through a quorum. They come first, so that new credentials work at once.
-    let mut reports = state.members.iter().filter_map(|m| m.report.as_ref());
-    let confirmed = reports.find(|report| report.linearizable);
+    let confirmed = state.reports().find(|report| report.linearizable);
     if !is_adopting && let (Some(enabled), Some(report)) = (spec.auth, confirmed) {
         all.push(Ensure::Access {
             enabled,

@@ -96,6 +96,6 @@ fn is_dispensable(view: &ClusterView<'_>, volume: &RetiredVolume) -> bool {
     // Only a scrub reads past the system's cache, and a single voter has the last copy.
     let scrubbed = view.confirmed.and_then(|report| report.scrubbed);
     let awaits_scrub = voters == 1 && scrubbed.is_some_and(|at| at <= volume.at);
-    let is_being_deleted = view.state.members.iter().any(|member| member.volume.deleted);
+    let is_being_deleted = view.members().any(|member| member.volume.deleted);
     is_healthy && !is_being_deleted && !awaits_scrub
 }

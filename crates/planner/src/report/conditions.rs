@@ -254,15 +254,11 @@ fn is_ready(view: &ClusterView<'_>) -> bool {
     let serving = view.quorate
         && commits::failure(view).is_none()
         && view.verification.difference.is_none()
-        && view.state.members.iter().any(|m| m.in_service);
-    let is_losing_volume = view
-        .state
-        .members
-        .iter()
-        .any(|member| member.volume.is_marked_for_deletion())
+        && view.members().any(|m| m.in_service);
+    let is_losing_volume = view.members().any(|member| member.volume.is_marked_for_deletion())
         && !mutant::planted(Bug::ReportReadyWithDeletedVolumes);
     match desired {
-        0 => view.state.members.iter().all(|m| !m.may_run()) && hibernation::losses(view).is_empty(),
+        0 => view.members().all(|m| !m.may_run()) && hibernation::losses(view).is_empty(),
         _ => serving && !is_losing_volume && view.healthy_voters() == desired && view.voters().count() == desired,
     }
 }
@@ -293,7 +289,7 @@ fn healthy_count(view: &ClusterView<'_>) -> String {
 
 fn available(view: &ClusterView<'_>, planned: Option<&Reason>) -> Draft {
     let kind = ConditionType::Available;
-    let in_service = view.state.members.iter().any(|m| m.in_service);
+    let in_service = view.members().any(|m| m.in_service);
     let on = (view.quorate && in_service) || mutant::planted(Bug::ReportAvailableWithoutQuorum);
     if let Some(reason) = commits::failure(view) {
         Draft::because(kind, false, &reason)
@@ -431,7 +427,7 @@ fn data_verified(view: &ClusterView<'_>) -> Draft {
 }
 
 fn volume_gone(view: &ClusterView<'_>) -> Draft {
-    let deleted = view.state.members.iter().filter(|m| m.volume.is_marked_for_deletion());
+    let deleted = view.members().filter(|m| m.volume.is_marked_for_deletion());
     let names: Vec<String> = deleted.map(|m| m.name.clone()).collect();
     let reason = if names.is_empty() {
         ConditionReason::VolumesPresent
@@ -464,7 +460,7 @@ fn storage_ready(view: &ClusterView<'_>, quota_percent: u32) -> Draft {
 }
 
 fn disk_full(view: &ClusterView<'_>) -> Draft {
-    let full: Vec<&str> = (view.state.members.iter())
+    let full: Vec<&str> = (view.members())
         .filter(|m| m.disk_full)
         .map(|m| m.name.as_str())
         .collect();
@@ -621,7 +617,7 @@ fn restore_recorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> 
 
 /// Returns the condition if the members run on nodes, and could survive the loss of one.
 fn spread(view: &ClusterView<'_>) -> Option<Draft> {
-    let has_nodes = view.state.members.iter().any(|m| !m.node.name.is_empty());
+    let has_nodes = view.members().any(|m| !m.node.name.is_empty());
     if view.spec.replicas < 3 || !has_nodes || !view.quorate {
         return None;
     }

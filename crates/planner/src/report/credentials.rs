@@ -18,11 +18,7 @@ const RELOAD_WARNING: Duration = DAY.saturating_mul(60);
 
 pub(crate) fn certificates_valid(view: &ClusterView<'_>) -> Draft {
     let kind = ConditionType::CertificatesValid;
-    let all = view
-        .state
-        .members
-        .iter()
-        .filter_map(|member| member.certificate.as_ref());
+    let all = view.members().filter_map(|member| member.certificate.as_ref());
     let first = all.min_by_key(|certificate| certificate.not_after);
     let Some(first) = first.filter(|first| first.not_after <= view.now.plus(expiry_warning(view))) else {
         return Draft::new(kind, true, ConditionReason::Valid, "");

@@ -72,7 +72,7 @@ pub(super) fn crashes(view: &ClusterView<'_>) -> Option<Draft> {
         _ => None,
     };
 
-    let mut parts: Vec<String> = view.state.members.iter().filter_map(describe).collect();
+    let mut parts: Vec<String> = view.members().filter_map(describe).collect();
     if parts.is_empty() {
         return None;
     }

@@ -19,7 +19,7 @@ pub(crate) fn is_overdue(view: &ClusterView<'_>, journal: &mut Journal, next: &N
     if !is_working {
         // Pods that are created again and again alternate with a blocked plan.
         let is_starting = |member: &Member| matches!(member.process, Process::Pending { .. });
-        if matches!(next, Next::Blocked { .. }) && view.state.members.iter().any(is_starting) {
+        if matches!(next, Next::Blocked { .. }) && view.members().any(is_starting) {
             journal.progress = known;
         }
         return false;

@@ -154,7 +154,7 @@ pub(crate) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next)
         .filter_map(|l| view.member_for(l))
         .filter(|m| m.healthy())
         .count();
-    let reports = || state.members.iter().filter_map(|m| m.report.as_ref());
+    let reports = || state.reports();
     let fullest = reports().max_by_key(|a| a.db_bytes);
     let percent = fullest.map_or(0, |a| percent(a.db_bytes, quota(spec, a)));
 
@@ -268,7 +268,7 @@ fn recovery(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> Option<Re
 }
 
 fn members(view: &ClusterView<'_>) -> Vec<MemberStatus> {
-    let observed = view.state.members.iter().map(|member| observed_member(view, member));
+    let observed = view.members().map(|member| observed_member(view, member));
     let without_volume = view.list.iter().filter(|listed| view.member_for(listed).is_none());
     observed
         .chain(without_volume.map(|listed| member_without_volume(view, listed)))

@@ -551,6 +551,11 @@ pub struct RetiredVolume {
 }
 
 impl ClusterState {
+    /// The reports of the members that have responded.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &MemberReport> {
+        self.members.iter().filter_map(|member| member.report.as_ref())
+    }
+
     /// Adds a certificate on which access to every member depends.
     pub fn note_client_certificate(&mut self, certificate: &Certificate) {
         for known in self.members.iter_mut().filter_map(|member| member.certificate.as_mut()) {
@@ -578,8 +583,7 @@ impl ClusterState {
     }
 
     pub(crate) fn largest_database(&self) -> u64 {
-        let reports = self.members.iter().filter_map(|member| member.report.as_ref());
-        reports.map(|report| report.db_bytes).max().unwrap_or(0)
+        self.reports().map(|report| report.db_bytes).max().unwrap_or(0)
     }
 }
 

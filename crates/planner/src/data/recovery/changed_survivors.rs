@@ -83,7 +83,7 @@ pub(crate) fn correct(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) 
 /// keys.
 pub(super) fn describe_abandoned(view: &ClusterView<'_>) -> Option<String> {
     let journal = &view.state.journal;
-    let survivor = view.state.members.iter().find(|member| {
+    let survivor = view.members().find(|member| {
         let was_member = journal.members.iter().any(|known| known.name == member.name);
         is_abandoned(journal, member) && !member.volume.deleted && was_member
     })?;

@@ -92,13 +92,13 @@ fn resume_with_survivor(
     let available = loss.alive.iter().filter(|(_, m)| is_available(m)).count();
 
     // An edit of the recovery settings withdraws the decision, unless a survivor is modified and depends on it.
-    let has_modified_survivor = view.state.members.iter().any(is_modified);
+    let has_modified_survivor = view.members().any(is_modified);
     if decision.input_hash != input_hash(view, &decision.hash) && !has_modified_survivor {
         return Some(withdraw(journal, decision, SPEC_CHANGED));
     }
     // The published loss may have relied on the data that is damaged.
     let is_damaged = |m: &Member| candidates.contains(&m.name) && matches!(m.data, Data::Corrupt { .. });
-    if !has_modified_survivor && view.state.members.iter().any(is_damaged) {
+    if !has_modified_survivor && view.members().any(is_damaged) {
         return Some(withdraw(journal, decision, "the data of a survivor is damaged"));
     }
     // The recovery is unnecessary because enough members have returned, or impossible for now. Another survivor does
@@ -313,9 +313,7 @@ fn dropped_tail(view: &ClusterView<'_>, survivor: &Member, decision: &RecoveryDe
 
 /// The member that this recovery has completed on.
 pub(super) fn recovered_member<'a>(view: &ClusterView<'a>, decision: &RecoveryDecision) -> Option<&'a Member> {
-    view.state
-        .members
-        .iter()
+    view.members()
         .find(|m| m.volume.recovered.as_ref() == Some(&decision.hash))
 }
 
@@ -351,7 +349,7 @@ fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &Recover
     }
     // A kept pod holds a place in a quota and in the anti-affinity rules. The member has the data now, and needs one.
     let lacks_room = member.awaits_node_since().is_some() || journal.shortage() == Some(Shortage::PodQuota);
-    let mut others = view.state.members.iter().filter(|other| other.name != member.name);
+    let mut others = view.members().filter(|other| other.name != member.name);
     if let Some(kept) = others.find(|other| lacks_room && other.is_suspended) {
         let member = view.member_ref(kept);
         return take(Step::StopMember { member }, decision);

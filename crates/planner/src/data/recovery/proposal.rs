@@ -97,7 +97,7 @@ fn precaution(view: &ClusterView<'_>) -> Option<String> {
     }
 
     let holds_deleted_volume = |member: &&Member| member.volume.deleted && member.report.is_some();
-    let member = view.state.members.iter().find(holds_deleted_volume)?;
+    let member = view.members().find(holds_deleted_volume)?;
     Some(format!(
         "the volume of {0} is being deleted, and its data is lost when the recovery stops it: run etcdctl snapshot \
          save against {0} first",

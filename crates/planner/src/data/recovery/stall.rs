@@ -29,7 +29,7 @@ fn crash_loop(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
         let decision = journal.recovery.as_ref();
         decision.is_none_or(|decision| member.volume.recovering.as_ref() == Some(&decision.hash))
     };
-    view.state.members.iter().filter(has_new_data).find_map(|member| {
+    view.members().filter(has_new_data).find_map(|member| {
         let Crash { count, message, .. } = member.last_exit()?;
         (count >= FAILURES_MAX).then(|| format!("{} keeps exiting ({})", member.name, cause::short(&message)))
     })

@@ -80,8 +80,9 @@ fn has_changed(view: &ClusterView<'_>, journal: &Journal, last_write: LastWrite)
 /// Members restart one after the other, so each that returns starts the time anew. So does one that is opening its
 /// data: a large database may take longer than the whole fence, and would take as long again if it were lifted.
 fn last_progress(view: &ClusterView<'_>, since: Timestamp) -> Timestamp {
-    let members = view.state.members.iter();
-    let fenced = members.filter(|member| member.is_fenced && member.last_exit().is_none());
+    let fenced = view
+        .members()
+        .filter(|member| member.is_fenced && member.last_exit().is_none());
     fenced.fold(since, |since, member| match member.process {
         Process::Running { since: started } if member.healthy() => since.max(started),
         _ => member.last_start_progress(since),
@@ -153,7 +154,7 @@ pub(super) fn open(view: &ClusterView<'_>, journal: &Journal, reason: &Reason) -
         let is_safe = !has_open_voter || safety::reason_unsafe_to_stop_member(view, member).is_none();
         member.is_fenced && member.may_run() && can_restart(member) && can_stop(view, journal, member) && is_safe
     };
-    let fenced = view.state.members.iter().filter(can_open);
+    let fenced = view.members().filter(can_open);
     let next = fenced.min_by_key(|member| (member.healthy(), member.id() == view.leader));
     let stop = next.map(|member| Next::take(stop(view, member), reason.clone()));
     stop.or(start)
@@ -180,8 +181,7 @@ fn can_form_quorum(view: &ClusterView<'_>, journal: &Journal) -> bool {
 
 /// The members that may accept clients.
 fn open_members<'a>(view: &ClusterView<'a>) -> impl Iterator<Item = &'a Member> {
-    let members = view.state.members.iter();
-    members.filter(|member| !member.is_fenced && member.may_run())
+    view.members().filter(|member| !member.is_fenced && member.may_run())
 }
 
 fn stoppable_member<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a Member> {

@@ -46,7 +46,7 @@ pub(super) fn decide(view: &ClusterView<'_>, journal: &Journal, voter_set: &Vote
         member: member.name.clone(),
     };
     let was_removed = |member: &&Member| member.id().is_some() && view.listed_for(member).is_none();
-    let mut removed = view.state.members.iter().filter(was_removed);
+    let mut removed = view.members().filter(was_removed);
     if let Some(member) = removed.find(|member| is_in_the_way(member)) {
         let step = Step::RetireMember {
             member: view.member_ref(member),

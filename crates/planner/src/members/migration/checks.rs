@@ -42,7 +42,7 @@ pub(super) fn problems(view: &ClusterView<'_>) -> Vec<String> {
 
 /// Returns the outcome of every check that applies to this spec.
 pub(super) fn all(view: &ClusterView<'_>) -> Vec<Check> {
-    let old: Vec<&Member> = view.state.members.iter().filter(|m| m.external_url.is_some()).collect();
+    let old: Vec<&Member> = view.members().filter(|m| m.external_url.is_some()).collect();
     let check = |name, is_observed: bool, problem: Option<String>| Check {
         name,
         outcome: match problem {
@@ -154,8 +154,7 @@ fn versions(view: &ClusterView<'_>, old: &[&Member]) -> Option<String> {
 
 /// Why the database does not fit the new members. They receive the whole file, including its free space.
 pub(super) fn size(view: &ClusterView<'_>) -> Option<String> {
-    let reports = view.state.members.iter().filter_map(|m| m.report.as_ref());
-    let size = reports.map(|report| report.db_bytes).max()?;
+    let size = view.state.reports().map(|report| report.db_bytes).max()?;
     let (quota, volume) = (view.spec.options.quota_bytes, view.spec.storage.size_bytes);
     if size > quota / 100 * QUOTA_PERCENT_MAX {
         return Some(format!(

@@ -104,7 +104,7 @@ pub(super) fn note(view: &ClusterView<'_>, journal: &mut Journal, next: &Next) {
             setbacks.is_replacing |= *reason == Reason::Adopting;
             // A learner that is removed because it is not needed has not failed.
             let has_failed = matches!(reason, Reason::LearnerUseless { .. })
-                && view.state.members.iter().any(|m| {
+                && view.members().any(|m| {
                     let is_behind = !m.healthy() || safety::reason_unsafe_to_promote(view, m).is_some();
                     m.id() == Some(*id) && is_behind
                 });
