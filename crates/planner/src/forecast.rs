@@ -8,7 +8,6 @@ pub mod estimate;
 use core::time::Duration;
 
 use crate::backups::backup::{Fingerprint, Phase, Request, Run};
-use crate::facts::view::ClusterView;
 use crate::members::bootstrap;
 use crate::members::migration::MigrationStatus;
 use crate::prelude::*;
@@ -21,7 +20,7 @@ use crate::vocabulary::state::{
 use crate::vocabulary::step::{CreateMode, MemberRef, StartMode, Step};
 use crate::vocabulary::survey::{Outcome, Progress, SurveyJob};
 use crate::vocabulary::verification::Comparison;
-use crate::{BackgroundTask, ClusterId, MemberId, Next, Reason, Timestamp, plan};
+use crate::{BackgroundTask, ClusterId, ClusterView, MemberId, Next, Reason, Timestamp, plan};
 
 /// A process that has been running for less than this is expected to become healthy.
 const STARTUP: Duration = Duration::from_secs(60);

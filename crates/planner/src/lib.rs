@@ -51,6 +51,7 @@ pub use vocabulary::{access, credentials, journal, limits, reason, replacement, 
 pub use vocabulary::{settings, spec, state, step, survey, update, verification};
 
 pub use data::maintenance::DISARM_BELOW_PERCENT;
+use facts::view::ClusterView;
 pub use ids::{ClusterId, LineageLabel, MemberId};
 pub use plan::{Plan, plan};
 pub use time::Timestamp;

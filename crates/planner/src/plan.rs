@@ -5,7 +5,6 @@ use alloc::sync::Arc;
 use crate::changes::program::SelectedProgram;
 use crate::changes::{program, quota, revocation, update};
 use crate::data::{recovery, restorable, survey, verification};
-use crate::facts::view::ClusterView;
 use crate::members::{bootstrap, deletion, migration, replacement, resources, retention};
 use crate::prelude::*;
 use crate::report::status::{self, Status};
@@ -14,7 +13,8 @@ use crate::vocabulary::resources::Ensure;
 use crate::vocabulary::survey::SurveyJob;
 use crate::vocabulary::update::Decision;
 use crate::{
-    BackgroundTask, ClusterSpec, ClusterState, Journal, MemberSettings, Next, Reason, Step, Timestamp, fleet, stages,
+    BackgroundTask, ClusterSpec, ClusterState, ClusterView, Journal, MemberSettings, Next, Reason, Step, Timestamp,
+    fleet, stages,
 };
 
 #[derive(Clone, Debug, PartialEq)]

@@ -5,10 +5,9 @@
 use core::time::Duration;
 use mutant::Bug;
 
-use crate::Reason;
 use crate::facts::comparison;
-use crate::facts::view::ClusterView;
 use crate::vocabulary::state::{AlarmKind, ListedMember, Member, Process};
+use crate::{ClusterView, Reason};
 
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
 /// stricter for long logs.

@@ -11,13 +11,12 @@ use mutant::Bug;
 use crate::changes::program::SelectedProgram;
 use crate::changes::{quota, revocation, rollout, update, volumes};
 use crate::data::{commits, maintenance, recovery, verification};
-use crate::facts::view::ClusterView;
 use crate::members::{
     bootstrap, deletion, denied, external, hibernation, membership, migration, processes, replacement,
 };
 use crate::prelude::*;
 use crate::vocabulary::state::Member;
-use crate::{Journal, Next, Reason, Step};
+use crate::{ClusterView, Journal, Next, Reason, Step};
 
 /// The steps of later deciders that must not be taken while one waits. Each level includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

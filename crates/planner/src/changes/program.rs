@@ -13,14 +13,13 @@ use core::time::Duration;
 
 use crate::backups::backup::{self, Policy, Request};
 use crate::facts::versions::{can_join, data_version, next, running_downgrade};
-use crate::facts::view::ClusterView;
 use crate::members::migration;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Downgrade, Journal};
 use crate::vocabulary::resources;
 use crate::vocabulary::spec::{ClusterSpec, Engine, MinorVersion, Mode, Program};
 use crate::vocabulary::state::{Member, MemberReport};
-use crate::{Next, Reason, Step};
+use crate::{ClusterView, Next, Reason, Step};
 
 /// The oldest version that etcd can be downgraded to.
 const OLDEST_TARGET: MinorVersion = MinorVersion { major: 3, minor: 5 };
@@ -85,7 +84,7 @@ fn intermediate<'a>(view: &'a ClusterView<'_>, data: MinorVersion) -> Option<&'a
     }
     // etcd converts the data a few seconds after the last member was upgraded.
     let is_converted = |report: &MemberReport| MinorVersion::parse(&report.storage_version) >= Some(data);
-    let is_unfinished = data >= REPORTS_STORAGE && !(view.quorate && view.state.reports().all(is_converted));
+    let is_unfinished = data >= REPORTS_STORAGE && !(view.quorate && view.reports().all(is_converted));
     let current = stage(data).filter(|stage| is_unfinished && view.state.journal.program.as_ref() == Some(stage));
     current.or_else(|| stage(next(data)?))
 }
@@ -99,11 +98,7 @@ fn obstacle(view: &ClusterView<'_>, current: &Program, desired: &Program, data: 
     if to == data || Some(to) == next(data) {
         return None;
     }
-    let servers = || {
-        view.state
-            .reports()
-            .filter_map(|report| MinorVersion::parse(&report.version))
-    };
+    let servers = || view.reports().filter_map(|report| MinorVersion::parse(&report.version));
     let is_mixed = servers().min() != servers().max();
     let raises = data < from && from < to;
     let lowers = to < data && (is_mixed || running_downgrade(view) == Some(data));
@@ -158,7 +153,7 @@ impl SelectedProgram {
         let to = self.finished_downgrade(view, journal)?;
         let joining = view.list.iter().find(|listed| listed.name.is_empty())?;
         let is_earlier = |report: &MemberReport| MinorVersion::parse(&report.version) == Some(to);
-        view.state.reports().any(is_earlier).then(|| Next::Take {
+        view.reports().any(is_earlier).then(|| Next::Take {
             step: Step::CancelDowngrade { to },
             reason: Reason::JoinsDuringDowngrade {
                 member: view.name_of(joining.id),

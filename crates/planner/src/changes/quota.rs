@@ -11,9 +11,8 @@ use core::time::Duration;
 
 use crate::facts::outdated::{is_outdated, reason_to_keep_quota};
 use crate::facts::room::quota_obstacle;
-use crate::facts::view::ClusterView;
 use crate::vocabulary::resources;
-use crate::{ClusterSpec, Next, Program, Reason};
+use crate::{ClusterSpec, ClusterView, Next, Program, Reason};
 
 /// A quota is deferred after this long without progress.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -12,12 +12,11 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use super::rollout;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::credentials::RevokedCas;
 use crate::vocabulary::revocation::{Revocation, Stage};
 use crate::vocabulary::spec::Engine;
-use crate::{Journal, Next, Reason, Step};
+use crate::{ClusterView, Journal, Next, Reason, Step};
 
 /// Moves the revocation in the journal to the stage that this observation justifies.
 pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {

@@ -21,14 +21,13 @@ use core::time::Duration;
 
 use super::{program, update};
 use crate::facts::outdated::{is_outdated, may_keep_failed_settings, outdated_members};
-use crate::facts::view::ClusterView;
 use crate::members::membership;
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause};
 use crate::vocabulary::resources;
 use crate::vocabulary::state::{Data, Member, Process, Scheduling};
 use crate::vocabulary::update::Updates;
-use crate::{Journal, Next, Step, safety};
+use crate::{ClusterView, Journal, Next, Step, safety};
 
 /// A running member is down only if it has not been healthy for this long.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
@@ -64,9 +63,7 @@ pub(crate) fn restart_stuck_member(view: &ClusterView<'_>) -> Option<Next> {
         let step = match member.data {
             Data::Present => restart(view, member),
             // The bootstrap starts the member again, or it joins the cluster that has formed without it.
-            Data::Fresh | Data::Unknown if member.may_run() => Step::StopMember {
-                member: view.member_ref(member),
-            },
+            Data::Fresh | Data::Unknown if member.may_run() => view.step_to_stop(member),
             _ => return None,
         };
         let reason = outdated(view, journal, member);
@@ -161,8 +158,13 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
         return None;
     }
     let rank = |m: &&Member| {
-        let leads = view.leader.is_some() && m.id() == view.leader;
-        (!is_down(view, m), m.serves(), leads, view.is_voter(m), m.name.clone())
+        (
+            !is_down(view, m),
+            m.serves(),
+            view.leads(m),
+            view.is_voter(m),
+            m.name.clone(),
+        )
     };
     // The target settings cannot reach the volume of such a member, so it serves until it is replaced.
     let is_excluded = |member: &&Member| {

@@ -29,11 +29,10 @@ mod urgency;
 
 use core::time::Duration;
 
-use crate::facts::view::ClusterView;
 use crate::members::migration;
 use crate::vocabulary::state::{Data, Member};
 use crate::vocabulary::update::{Decision, Hold, Updates};
-use crate::{Next, Program, Reason};
+use crate::{ClusterView, Next, Program, Reason};
 pub(crate) use access::with_needed_credentials;
 pub(crate) use candidate::has_missed_its_start;
 use request::Change;

@@ -5,9 +5,8 @@
 use core::time::Duration;
 
 use crate::facts::room::is_small;
-use crate::facts::view::ClusterView;
 use crate::vocabulary::state::{Data, Member};
-use crate::{Next, Reason, Step};
+use crate::{ClusterView, Next, Reason, Step};
 
 /// The members whose volumes have yet to grow in place.
 fn expandable<'a>(view: &'a ClusterView<'_>) -> impl Iterator<Item = &'a Member> {

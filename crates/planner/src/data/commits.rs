@@ -4,8 +4,7 @@
 
 use core::time::Duration;
 
-use crate::facts::view::ClusterView;
-use crate::{Next, Reason};
+use crate::{ClusterView, Next, Reason};
 
 const REQUEUE: Duration = Duration::from_secs(2);
 

@@ -14,14 +14,13 @@ use super::verification;
 use crate::changes::quota;
 use crate::facts::comparison;
 use crate::facts::room::quota;
-use crate::facts::view::ClusterView;
 use crate::members::membership;
 use crate::prelude::*;
 use crate::vocabulary::journal::{DatabaseContent, Defragmentation, Journal};
 use crate::vocabulary::limits::percent;
 use crate::vocabulary::spec::{AutoCompaction, Engine};
 use crate::vocabulary::state::{AlarmKind, Member, MemberReport};
-use crate::{Next, Reason, Step, Timestamp, safety};
+use crate::{ClusterView, Next, Reason, Step, Timestamp, safety};
 
 /// NOSPACE is disarmed if every member uses less than this share of its quota.
 pub const DISARM_BELOW_PERCENT: u32 = 90;
@@ -67,14 +66,10 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
         if let Some(reason) = comparison::reason_to_compare(view, None) {
             return Some(membership::wait_for(reason));
         }
-        let step = Step::DisarmAlarm {
-            member: stale.member,
-            kind: stale.kind,
-        };
         let reason = Reason::NotAMember {
             member: stale.member.to_string(),
         };
-        return Some(Next::take(step, reason));
+        return Some(Next::take(Step::disarm(*stale), reason));
     }
 
     let first = alarms.first()?;
@@ -109,14 +104,8 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     }
 
     let reason = Reason::NoSpace;
-    let disarm = Next::Take {
-        step: Step::DisarmAlarm {
-            member: alarm.member,
-            kind: alarm.kind,
-        },
-        reason: Reason::NoSpace,
-    };
-    let revision = view.state.reports().map(|a| a.revision).max().unwrap_or(0);
+    let disarm = Next::take(Step::disarm(alarm), Reason::NoSpace);
+    let revision = view.revision();
     let is_recent = |(compacted, at): &(i64, Timestamp)| {
         // During NOSPACE, a higher revision means that keys were deleted, so another compaction can gain space.
         let throttle = if revision > *compacted {
@@ -211,7 +200,7 @@ fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         .map(|(m, a)| (m, percent(a.db_in_use_bytes, quota(view.spec, a))))
         .max_by_key(|(m, used)| (*used, m.name.clone()))
         .filter(|(_, used)| *used >= NEARLY_FULL_PERCENT)?;
-    let revision = view.state.reports().map(|a| a.revision).max().unwrap_or(0);
+    let revision = view.revision();
     let member = member.name.clone();
     Some(compact(view, revision, Reason::NearlyFull { member, percent }))
 }
@@ -263,12 +252,7 @@ fn compact_regularly(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if !view.spec.is_external() {
         return None;
     }
-    let latest = view
-        .state
-        .reports()
-        .map(|a| a.revision)
-        .max()
-        .filter(|latest| *latest > 0)?;
+    let latest = view.reports().map(|a| a.revision).max().filter(|r| *r > 0)?;
     let Some((revision, since)) = journal.compact_next else {
         journal.compact_next = Some((latest, view.now));
         return None;
@@ -390,11 +374,10 @@ pub(crate) fn requested_leader(view: &ClusterView<'_>, journal: &mut Journal) ->
 
 /// The next member for which `due` holds; the leader comes last.
 fn next_member<'a>(view: &ClusterView<'a>, due: impl Fn(&Member, &MemberReport) -> bool) -> Option<&'a Member> {
-    let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
     view.members_with_reports()
         .filter(|(m, a)| due(m, a))
         .map(|(m, _)| m)
-        .min_by_key(|m| (leads(m), m.name.clone()))
+        .min_by_key(|m| (view.leads(m), m.name.clone()))
 }
 
 /// Defragments `member` if that is safe, after transferring leadership if defragmentation would block the leader.

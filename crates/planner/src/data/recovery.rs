@@ -35,13 +35,12 @@ use core::time::Duration;
 use mutant::Bug;
 
 use crate::cause::AWAITS_QUORUM;
-use crate::facts::view::ClusterView;
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoveryDecision};
 use crate::vocabulary::spec::RecoveryPreference;
 use crate::vocabulary::state::{Data, ListedMember, Member, MemberReport, Process};
-use crate::{Next, Reason, Step, cause};
+use crate::{ClusterView, Next, Reason, Step, cause};
 
 /// Grace period for members that restart, even if their loss is proven.
 const GRACE_PROVEN: Duration = Duration::from_secs(5);

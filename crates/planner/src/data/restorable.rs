@@ -4,17 +4,16 @@
 //! Invariant: once a store has been read, only its content counts, and not what the status of its backups claims.
 
 use super::survey::Schedule;
-use crate::Journal;
 use crate::backups::resolver::{
     self, Caveat, Choice, Inventory, KnownStore, Link, Note, RefusalCause, Request, RestorePlan, Source, Subject,
     Unread,
 };
 use crate::facts::inquiry::Inquiry;
-use crate::facts::view::ClusterView;
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::spec::Bootstrap;
 use crate::vocabulary::survey::{Outcome, Purpose};
+use crate::{ClusterView, Journal};
 use alloc::borrow::Cow;
 use core::time::Duration;
 

@@ -2,10 +2,9 @@
 
 use crate::backups::resolver::KnownStore;
 use crate::facts::inquiry::{Inquiry, progress};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::survey::{Finding, Intervals, Outcome, Progress, Purpose, Survey, SurveyJob};
-use crate::{Journal, backoff};
+use crate::{ClusterView, Journal, backoff};
 
 /// Moves the results of the surveys that have ended into the journal.
 pub(crate) fn collect(view: &ClusterView<'_>, journal: &mut Journal) {

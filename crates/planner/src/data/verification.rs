@@ -5,11 +5,10 @@ use core::time::Duration;
 
 use crate::backups::backup::Run;
 use crate::facts::comparison::{difference, has_corrupt_alarm, is_healthy};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{Data, ListedMember};
 use crate::vocabulary::values::ConditionReason;
-use crate::{BackgroundTask, Next, Reason};
+use crate::{BackgroundTask, ClusterView, Next, Reason};
 
 /// The pause after a failed comparison that a step is waiting for.
 const RETRY: Duration = Duration::from_secs(5);
@@ -70,12 +69,7 @@ pub(crate) fn task(view: &ClusterView<'_>, next: &Next) -> Option<BackgroundTask
 /// A comparison reads all data, and upstream etcd delays its commits meanwhile. Pauses grow with the size to limit that
 /// share of time.
 fn started_gibibytes(view: &ClusterView<'_>) -> u32 {
-    let bytes = view
-        .state
-        .reports()
-        .map(|report| report.db_in_use_bytes)
-        .max()
-        .unwrap_or(0);
+    let bytes = view.reports().map(|report| report.db_in_use_bytes).max().unwrap_or(0);
     u32::try_from(bytes.div_ceil(1 << 30)).unwrap_or(u32::MAX).max(1)
 }
 

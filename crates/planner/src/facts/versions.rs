@@ -16,8 +16,7 @@ pub(crate) fn next(version: MinorVersion) -> Option<MinorVersion> {
 
 /// The downgrade that etcd is carrying out.
 pub(crate) fn running_downgrade(view: &ClusterView<'_>) -> Option<MinorVersion> {
-    view.state
-        .reports()
+    view.reports()
         .find_map(|report| MinorVersion::parse(report.downgrade.as_deref()?))
 }
 
@@ -28,14 +27,10 @@ pub(crate) fn data_version(view: &ClusterView<'_>) -> Option<MinorVersion> {
     if !view.quorate {
         return known;
     }
-    let servers = view
-        .state
-        .reports()
-        .filter_map(|report| MinorVersion::parse(&report.version));
+    let servers = view.reports().filter_map(|report| MinorVersion::parse(&report.version));
     let oldest = servers.min()?;
     let all_respond = (view.list.iter()).all(|listed| view.member_for(listed).is_some_and(|m| m.report.is_some()));
     let stored = view
-        .state
         .reports()
         .filter_map(|report| MinorVersion::parse(&report.storage_version));
     match (all_respond, running_downgrade(view)) {

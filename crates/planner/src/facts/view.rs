@@ -19,7 +19,7 @@ use crate::vocabulary::state::{
 use crate::vocabulary::update::Decision;
 use crate::vocabulary::values::{ConditionStatus, ConditionType};
 use crate::vocabulary::verification::Verification;
-use crate::{ClusterId, MemberId, MemberRef, Next, Timestamp};
+use crate::{ClusterId, MemberId, MemberRef, Next, Step, Timestamp};
 
 /// The journal keeps this many restores. The stores have the earlier ones.
 const LINKS_MAX: usize = 16;
@@ -168,6 +168,15 @@ impl<'a> ClusterView<'a> {
             .filter_map(|member| Some((member, member.report.as_ref()?)))
     }
 
+    pub fn reports(&self) -> impl Iterator<Item = &'a MemberReport> + use<'a> {
+        self.state.reports()
+    }
+
+    /// The highest revision that a member reports; 0 if none responds.
+    pub fn revision(&self) -> i64 {
+        self.reports().map(|report| report.revision).max().unwrap_or(0)
+    }
+
     /// The members that the operator runs.
     pub fn own_members(&self) -> impl Iterator<Item = &'a Member> + use<'a> {
         self.members().filter(|member| member.external_url.is_none())
@@ -243,6 +252,10 @@ impl<'a> ClusterView<'a> {
         self.listed_for(member).is_some_and(|listed| !listed.learner)
     }
 
+    pub fn leads(&self, member: &Member) -> bool {
+        self.leader.is_some() && member.id() == self.leader
+    }
+
     pub fn member(&self, name: &str) -> Option<&'a Member> {
         self.state.members.iter().find(|m| m.name == name)
     }
@@ -265,10 +278,14 @@ impl<'a> ClusterView<'a> {
         }
     }
 
+    pub fn step_to_stop(&self, member: &Member) -> Step {
+        let member = self.member_ref(member);
+        Step::StopMember { member }
+    }
+
     /// All alarms, without duplicates.
     pub fn alarms(&self) -> impl Iterator<Item = Alarm> {
         let mut all: Vec<Alarm> = self
-            .state
             .reports()
             .filter(|a| a.linearizable)
             .flat_map(|a| a.alarms.iter().copied())
@@ -280,7 +297,7 @@ impl<'a> ClusterView<'a> {
 
     /// Entries that the member is behind the leader's commit index.
     pub fn lag(&self, member: &Member) -> Option<u64> {
-        let head = self.state.reports().map(|a| a.index).max()?;
+        let head = self.reports().map(|a| a.index).max()?;
         member.report.as_ref().map(|a| head.saturating_sub(a.applied))
     }
 
@@ -293,7 +310,7 @@ impl<'a> ClusterView<'a> {
         // A local cluster can run again on the data and the journal that its deletion has retained.
         journal.fence.take_if(|_| self.spec.deleting.is_none());
 
-        let revision = self.state.reports().map(|a| a.revision).max().unwrap_or(0);
+        let revision = self.revision();
         journal.revision_high_water = journal.revision_high_water.max(revision);
         // Without quorum, a member does not know what others acknowledge.
         if self.quorate && revision > 0 {
@@ -335,10 +352,7 @@ impl<'a> ClusterView<'a> {
         // previous `last_leader` is therefore kept, unless the voters have changed.
         let voters_before = before.iter().filter(|known| !known.learner).map(|known| known.id);
         let has_same_voters = voters_before.eq(self.voters().map(|listed| listed.id));
-        let report = self
-            .state
-            .reports()
-            .find(|report| Some(report.member_id) == self.leader);
+        let report = self.reports().find(|report| Some(report.member_id) == self.leader);
         if let Some(leader) = self.leader
             && (report.is_some() || !has_same_voters)
         {

@@ -17,13 +17,12 @@ pub(crate) mod restore;
 use core::time::Duration;
 
 use super::processes;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapDecision, Journal};
 use crate::vocabulary::spec::Bootstrap;
 use crate::vocabulary::state::{Data, Member, Origin};
 use crate::vocabulary::step::{CreateMode, StartMode, Step};
-use crate::{Next, Reason};
+use crate::{ClusterView, Next, Reason};
 
 /// Bootstraps the cluster; `None` once that is done.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {

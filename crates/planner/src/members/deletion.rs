@@ -17,13 +17,12 @@ use mutant::Bug;
 
 use super::{migration, processes};
 use crate::backups::backup::Request;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Fence, Journal, LiftCause};
 use crate::vocabulary::spec::DeletionPolicy;
 use crate::vocabulary::state::LastWrite;
 use crate::vocabulary::step::{StartMode, Step};
-use crate::{Next, Reason};
+use crate::{ClusterView, Next, Reason};
 
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     view.spec.deleting?;

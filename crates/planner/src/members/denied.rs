@@ -3,10 +3,9 @@
 //! Invariant: such a cluster may serve its clients, so it is not reported as without quorum, and no recovery is
 //! proposed for it.
 
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::Rejected;
-use crate::{Reason, cause};
+use crate::{ClusterView, Reason, cause};
 
 /// Describes the first member's rejection of the operator, with the remedy. Returns `None` if there is none.
 pub(crate) fn reason(view: &ClusterView<'_>) -> Option<Reason> {

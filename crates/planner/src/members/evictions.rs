@@ -12,12 +12,11 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::replacement;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::replacement::Stage;
 use crate::vocabulary::state::{Data, Member, Process, Topology};
 use crate::vocabulary::values::ConditionReason;
-use crate::{Journal, safety};
+use crate::{ClusterView, Journal, safety};
 
 /// A member that is down for less than this may only be restarting.
 const RESTART_TIME: Duration = Duration::from_secs(30);

@@ -2,10 +2,9 @@
 
 use core::time::Duration;
 
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::Member;
-use crate::{Journal, Next, Reason};
+use crate::{ClusterView, Journal, Next, Reason};
 
 const REQUEUE: Duration = Duration::from_secs(5);
 

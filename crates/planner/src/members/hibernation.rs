@@ -1,10 +1,9 @@
 //! `replicas: 0`: no process runs, and all data stays. Nothing replaces a lost volume meanwhile, so each is reported.
 
 use super::processes;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{ListedMember, Member, NodeState};
-use crate::{Next, Reason};
+use crate::{ClusterView, Next, Reason};
 
 pub(crate) fn decide(view: &ClusterView<'_>) -> Option<Next> {
     if view.spec.replicas > 0 {

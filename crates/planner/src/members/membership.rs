@@ -26,7 +26,6 @@ use mutant::Bug;
 use super::placement::Layout;
 use super::{migration, placement, processes, replacement};
 use crate::facts::comparison;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause, rounded};
 use crate::vocabulary::replacement::Stage;
@@ -34,7 +33,7 @@ use crate::vocabulary::resources;
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, Origin, Process, Scheduling};
 use crate::vocabulary::step::{CreateMode, StartMode, Step};
-use crate::{Journal, Next, backoff, safety};
+use crate::{ClusterView, Journal, Next, backoff, safety};
 use causes::unreachable_for;
 pub(crate) use causes::{cause, voter_with_outdated_volume};
 pub(crate) use room::waiting_learner;
@@ -129,11 +128,7 @@ fn disarm_wrong_alarm(view: &ClusterView<'_>) -> Option<Next> {
     let alarm = view
         .alarms()
         .find(|alarm| alarm.kind == AlarmKind::Corrupt && correct.contains(&alarm.member))?;
-    let step = Step::DisarmAlarm {
-        member: alarm.member,
-        kind: alarm.kind,
-    };
-    Some(Next::take(step, comparison::difference(view)?))
+    Some(Next::take(Step::disarm(alarm), comparison::difference(view)?))
 }
 
 /// A new member of upstream etcd takes the member list from the first peer that answers, and exits if it is not in it.

@@ -27,13 +27,12 @@ use core::time::Duration;
 
 use super::membership;
 use crate::facts::versions;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, Setbacks};
 use crate::vocabulary::spec::{AutoCompaction, ClusterSpec, Goal, Migration};
 use crate::vocabulary::state::{ListedMember, Member, Process, Route};
 use crate::vocabulary::values::{MigrationKind, MigrationStage};
-use crate::{Next, Reason, Step, safety};
+use crate::{ClusterView, Next, Reason, Step, safety};
 pub use checks::{Check, Outcome};
 
 /// A learner that has run for this long without a leader is probably not reached by the old members.

@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use core::cmp::Ordering;
 
 use super::migration;
-use crate::facts::view::ClusterView;
+use crate::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{Member, Node, Topology};
 

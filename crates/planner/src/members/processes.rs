@@ -7,13 +7,12 @@
 
 use core::time::Duration;
 
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, Shortage};
 use crate::vocabulary::reason::{Reason, ReplacementCause};
 use crate::vocabulary::state::{Data, Member, NodeState, Process};
 use crate::vocabulary::step::{StartMode, Step};
-use crate::{Next, backoff};
+use crate::{ClusterView, Next, backoff};
 
 /// A paused cluster is left alone, unless it is being deleted.
 pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
@@ -23,17 +22,13 @@ pub(crate) fn paused(view: &ClusterView<'_>) -> Option<Next> {
 /// Stops one process. The leader comes last, so that no election is needed in between; without a leader, the member
 /// with the newest data does. A successor is offered the volume of the last one.
 pub(super) fn stop_next(view: &ClusterView<'_>, reason: Reason) -> Option<Next> {
-    let leads = |m: &Member| view.leader.is_some() && m.id() == view.leader;
     // A process on an unreachable node cannot be confirmed stopped: it must not delay the others.
     let unreachable = |m: &Member| matches!(m.process, Process::Unknown { .. });
     let running = view
         .own_members()
         .filter(|m| (m.may_run() && !unreachable(m)) || m.is_suspended);
-    let member = running.min_by_key(|m| (leads(m), m.report.as_ref().map(|report| report.revision)))?;
-    let step = Step::StopMember {
-        member: view.member_ref(member),
-    };
-    Some(Next::take(step, reason))
+    let member = running.min_by_key(|m| (view.leads(m), m.report.as_ref().map(|report| report.revision)))?;
+    Some(Next::take(view.step_to_stop(member), reason))
 }
 
 /// Reports a cluster that has a quorum, but that no client can reach.
@@ -88,10 +83,7 @@ pub(super) fn start_as(view: &ClusterView<'_>, journal: &Journal, mode: &StartMo
             member: member.name.clone(),
             cause: ReplacementCause::DataLost,
         };
-        let step = Step::StopMember {
-            member: view.member_ref(member),
-        };
-        return Some(Next::take(step, reason));
+        return Some(Next::take(view.step_to_stop(member), reason));
     }
 
     // A member that cannot start, for example because its port is in use, does not delay the others.

@@ -19,14 +19,13 @@ use core::mem::discriminant;
 use core::time::Duration;
 
 use super::membership;
-use crate::facts::view::ClusterView;
 use crate::fleet::MoveStatus;
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause};
 use crate::vocabulary::replacement::{Arrival, MemberReplacement, Replacements, Stage};
 use crate::vocabulary::state::{Member, Process};
 use crate::vocabulary::step::Placement;
-use crate::{Next, Timestamp};
+use crate::{ClusterView, Next, Timestamp};
 use moves::Move;
 pub(crate) use moves::{Delay, may_move_voters, must_leave_node};
 

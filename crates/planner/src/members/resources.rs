@@ -3,13 +3,12 @@
 use core::time::Duration;
 
 use super::{deletion, evictions, membership};
-use crate::Journal;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::resources::Ensure;
 use crate::vocabulary::revocation::Revocation;
 use crate::vocabulary::spec::{ClusterSpec, Tls};
 use crate::vocabulary::state::{ClusterState, Data};
+use crate::{ClusterView, Journal};
 
 /// The resources of a cluster. None if it is external, and while it is being deleted, unless its members are needed for
 /// a final backup or an archive.

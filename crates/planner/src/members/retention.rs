@@ -5,13 +5,12 @@
 //! - A volume from before a recovery or a restore may hold writes that the cluster lacks. It is kept for the whole
 //!   retention.
 
-use crate::BackgroundTask;
 use crate::facts::room;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::Shortage;
 use crate::vocabulary::spec::Reclaim;
 use crate::vocabulary::state::{Data, Member, RetiredVolume};
+use crate::{BackgroundTask, ClusterView};
 
 /// At least this many retired volumes are kept during their retention, unless they fill a quota. Larger clusters keep
 /// one for each member.

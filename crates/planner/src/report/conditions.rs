@@ -14,13 +14,12 @@ use crate::data::verification::Summary;
 use crate::data::{commits, restorable, verification};
 use crate::facts::outdated::outdated_members;
 use crate::facts::room::{self, QUOTA_NEARLY_USED_PERCENT};
-use crate::facts::view::ClusterView;
 use crate::members::placement::Spread;
 use crate::members::{deletion, evictions, hibernation, membership, migration, placement, replacement};
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause, UseVolumes};
 use crate::vocabulary::values::{ConditionReason, ConditionStatus, ConditionType};
-use crate::{Journal, Next};
+use crate::{ClusterView, Journal, Next};
 use mutant::Bug;
 
 /// Conditions that only members can answer. They are `Unknown` while the members deny access.

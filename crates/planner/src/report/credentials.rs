@@ -3,14 +3,13 @@
 use core::time::Duration;
 
 use super::conditions::Draft;
-use crate::Journal;
 use crate::changes::revocation;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::access::SecretFormat;
 use crate::vocabulary::credentials::{Authentication, CaChange};
 use crate::vocabulary::revocation::{Stage, user_managed_fields};
 use crate::vocabulary::values::{ConditionReason, ConditionType};
+use crate::{ClusterView, Journal};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const EXPIRY_WARNING_MAX: Duration = DAY.saturating_mul(30);

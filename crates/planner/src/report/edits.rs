@@ -4,12 +4,11 @@ use core::time::Duration;
 
 use super::conditions::Draft;
 use crate::changes::quota;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{Member, Process};
 use crate::vocabulary::update::{Hold, Rollout};
 use crate::vocabulary::values::{ConditionReason, ConditionType};
-use crate::{Reason, cause};
+use crate::{ClusterView, Reason, cause};
 
 /// Crashes and edits are reported for this long.
 const RECENT: Duration = Duration::from_secs(24 * 3600);

@@ -5,10 +5,9 @@
 
 use mutant::Bug;
 
-use crate::Next;
-use crate::facts::view::ClusterView;
 use crate::vocabulary::journal::{Journal, Progress};
 use crate::vocabulary::state::{Member, Process};
+use crate::{ClusterView, Next};
 
 /// Starts or stops the deadline, and returns whether it has passed. In a cluster that matches its spec, it applies to
 /// each step or wait of the maintenance.

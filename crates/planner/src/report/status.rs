@@ -12,7 +12,6 @@ use core::fmt;
 use super::conditions::conditions;
 use crate::changes::update;
 use crate::facts::room::quota;
-use crate::facts::view::ClusterView;
 use crate::members::migration::{self, MigrationStatus};
 use crate::prelude::*;
 use crate::vocabulary::limits::percent;
@@ -20,7 +19,7 @@ use crate::vocabulary::reason::{Occasion, Reason, ReplacementCause};
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{AlarmKind, Data, HealthStatus, ListedMember, Member, Process};
 use crate::vocabulary::values::{ClusterPhase, ConditionReason, ConditionStatus, ConditionType, MemberRole};
-use crate::{ClusterId, Journal, MemberId, Next, Timestamp, cause};
+use crate::{ClusterId, ClusterView, Journal, MemberId, Next, Timestamp, cause};
 
 /// The published next action if there is none.
 pub const SETTLED: &str = "Settled";

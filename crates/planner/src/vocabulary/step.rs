@@ -6,7 +6,7 @@ pub use super::step_kind::StepKind;
 use core::fmt;
 
 use super::spec::MinorVersion;
-use super::state::{AlarmKind, LastWrite, Node, Origin};
+use super::state::{Alarm, AlarmKind, LastWrite, Node, Origin};
 use crate::backups::backup::Fingerprint;
 use crate::backups::resolver::RestorePlan;
 use crate::prelude::*;
@@ -300,6 +300,10 @@ pub enum Step {
 }
 
 impl Step {
+    pub(crate) fn disarm(Alarm { member, kind }: Alarm) -> Step {
+        Step::DisarmAlarm { member, kind }
+    }
+
     /// Identifies the step and its target across plans.
     pub fn key(&self) -> String {
         match self {

@@ -5,12 +5,11 @@
 use alloc::borrow::Cow;
 use mutant::Bug;
 
-use crate::MemberSettings;
-use crate::facts::view::ClusterView;
 use crate::vocabulary::access::{PasswordSource, Passwords, SecretFormat};
 use crate::vocabulary::spec::{ClusterSpec, Issuer};
 use crate::vocabulary::state::Member;
 use crate::vocabulary::update::Updates;
+use crate::{ClusterView, MemberSettings};
 
 const RESTRICTING_FLAGS: [&str; 2] = ["client-cert-allowed-hostname", "client-crl-file"];
 

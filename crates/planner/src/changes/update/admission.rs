@@ -3,11 +3,10 @@
 
 use super::urgency::Urgency;
 use super::{BROKEN_AFTER, Change, Transition, is_active, is_complete, trial, urgency};
-use crate::Timestamp;
-use crate::facts::view::ClusterView;
 use crate::fleet::{RolloutPhase, Turn};
 use crate::vocabulary::spec::Window;
 use crate::vocabulary::update::{Hold, Pending, Rollout, Scope, Updates, Verdict};
+use crate::{ClusterView, Timestamp};
 
 /// How far the requested change has come. `is_closed` means that it has to wait for the window.
 pub(super) enum Progress {

@@ -10,11 +10,10 @@ use mutant::Bug;
 
 use super::{listed_members, new_members, urgency};
 use crate::facts::choice::RETURN_TIME;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::{Crash, Data, Member, Process, Topology};
 use crate::vocabulary::update::{Attempt, Candidate, CandidateFailure, Evidence, Scope};
-use crate::{MemberSettings, Timestamp, cause, safety};
+use crate::{ClusterView, MemberSettings, Timestamp, cause, safety};
 
 /// One crash may be chance.
 const CRASHES_MAX: usize = 2;

@@ -2,7 +2,7 @@
 
 use super::admission::Progress;
 use super::{Change, is_active, is_complete, is_managed};
-use crate::facts::view::ClusterView;
+use crate::ClusterView;
 use crate::fleet::{RolloutPhase, RolloutStatus};
 use crate::prelude::*;
 use crate::vocabulary::state::Member;

@@ -13,10 +13,9 @@ use super::admission::closed_window;
 use super::candidate::{STARTS_MAX, is_unplaced};
 use super::{Transition, listed_members, urgency};
 use crate::facts::choice::RETURN_TIME;
-use crate::facts::view::ClusterView;
 use crate::vocabulary::state::{Data, Member, Process};
 use crate::vocabulary::update::{Candidate, CandidateFailure, Evidence, Scope};
-use crate::{MemberSettings, Timestamp, backoff};
+use crate::{ClusterView, MemberSettings, Timestamp, backoff};
 
 const RETRY_READY_MIN: Duration = Duration::from_secs(100);
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(300);

@@ -3,7 +3,7 @@
 use mutant::Bug;
 
 use super::Transition;
-use crate::facts::view::ClusterView;
+use crate::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::state::Member;
 use crate::vocabulary::update::{CandidateFailure, Evidence, Rollout, Updates};

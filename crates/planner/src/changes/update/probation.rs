@@ -11,12 +11,11 @@
 use core::time::Duration;
 
 use super::{Transition, is_complete};
-use crate::Timestamp;
-use crate::facts::view::ClusterView;
 use crate::fleet::RolloutPhase;
 use crate::prelude::*;
 use crate::vocabulary::state::{Crash, Member, Process};
 use crate::vocabulary::update::{CandidateFailure, Operator, Probation, Updates, Verdict};
+use crate::{ClusterView, Timestamp};
 
 /// A crash is attributed to the change for this long.
 const ATTRIBUTION_TIME: Duration = Duration::from_secs(24 * 3600);

@@ -1,10 +1,9 @@
 //! Determines which settings are requested, and whether the user or the operator has changed them.
 
 use super::urgency;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::update::{Candidate, CandidateFailure, Evidence, Probation, Rollout, Updates};
-use crate::{MemberSettings, Program};
+use crate::{ClusterView, MemberSettings, Program};
 
 /// The settings that the spec and the operator's defaults request.
 #[derive(Debug)]

@@ -19,13 +19,12 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::Change;
-use crate::Timestamp;
-use crate::facts::view::ClusterView;
 use crate::fleet::RolloutPhase;
 use crate::prelude::*;
 use crate::vocabulary::update::{
     Attempt, Candidate, CandidateFailure, Pending, Previous, Probation, Rollout, Scope, Updates, Verdict,
 };
+use crate::{ClusterView, Timestamp};
 
 /// For this long after all members have served with an operator upgrade, repeated crashes still undo it.
 const WATCH_TIME: Duration = Duration::from_secs(3600);

@@ -6,7 +6,7 @@
 //! clusters.
 
 use super::{Change, Transition};
-use crate::facts::view::ClusterView;
+use crate::ClusterView;
 use crate::vocabulary::update::{Hold, Trial, Updates};
 
 /// Returns the hold while the change has not passed a trial that it needs. A failed trial of the operator's image is

@@ -6,8 +6,8 @@ use core::time::Duration;
 
 use super::candidate::{is_stuck_without_running, is_unplaced};
 use super::{BROKEN_AFTER, new_members, probation};
+use crate::ClusterView;
 use crate::facts::room;
-use crate::facts::view::ClusterView;
 use crate::fleet::Turn;
 use crate::vocabulary::limits::percent;
 use crate::vocabulary::state::{Data, Member, Process};

@@ -15,14 +15,13 @@ use super::execution::take;
 use super::stores;
 use crate::backups::resolver::{Choice, Note, Resolution, Survivor};
 use crate::facts::inquiry::{self, Answer};
-use crate::facts::view::ClusterView;
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{ListedMember, Member};
 use crate::vocabulary::step::{RestoreData, Step};
-use crate::{ClusterId, Next, Reason};
+use crate::{ClusterId, ClusterView, Next, Reason};
 
 /// What the stores mean for a recovery from a survivor.
 #[derive(Default)]

@@ -11,11 +11,10 @@
 use mutant::Bug;
 
 use super::{QuorumLoss, execution};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource};
 use crate::vocabulary::state::{ClusterState, Data, Member};
-use crate::{ClusterSpec, Timestamp};
+use crate::{ClusterSpec, ClusterView, Timestamp};
 
 /// The survivor that this decision has changed.
 fn changed_by<'a>(state: &'a ClusterState, decision: &RecoveryDecision) -> Option<&'a Member> {

@@ -13,14 +13,13 @@ use super::{
     QuorumLoss, REQUEUE, archived, changed_survivors, in_place, input_hash, proposal, stores, wait_for_members,
     withdraw,
 };
-use crate::facts::view::ClusterView;
 use crate::members::{evictions, processes};
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource, Replacement, Shortage, StoreCheck};
 use crate::vocabulary::spec::{Engine, RecoveryPreference};
 use crate::vocabulary::state::{Data, ListedMember, Member, NodeState, Process};
 use crate::vocabulary::step::{CreateMode, StartMode, Step};
-use crate::{Next, Reason};
+use crate::{ClusterView, Next, Reason};
 
 /// The next step of a decided recovery. Drops the decision if a quorum is back, either because the recovery is complete
 /// or because the members returned.
@@ -351,8 +350,7 @@ fn start_alone(view: &ClusterView<'_>, journal: &mut Journal, decision: &Recover
     let lacks_room = member.awaits_node_since().is_some() || journal.shortage() == Some(Shortage::PodQuota);
     let mut others = view.members().filter(|other| other.name != member.name);
     if let Some(kept) = others.find(|other| lacks_room && other.is_suspended) {
-        let member = view.member_ref(kept);
-        return take(Step::StopMember { member }, decision);
+        return take(view.step_to_stop(kept), decision);
     }
 
     let reason = reason(decision);

@@ -12,14 +12,13 @@ use super::{GRACE_PROVEN, QuorumLoss, lost_for, proposal, stall, stores};
 use crate::backups::backup::{Phase, Policy, Request};
 use crate::backups::resolver::{self, Choice, Resolution, Subject};
 use crate::facts::inquiry::{self, Answer, Inquiry};
-use crate::facts::view::ClusterView;
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoverySource};
 use crate::vocabulary::spec::{RecoveryPreference, RestoreRequest};
 use crate::vocabulary::step::RestoreData;
 use crate::vocabulary::survey::Purpose;
-use crate::{Next, Reason};
+use crate::{ClusterView, Next, Reason};
 
 enum Stage {
     /// The names of the stores that are being read.

@@ -2,14 +2,13 @@
 
 use super::{QuorumLoss, archived, changed_survivors, input_hash, lost_for, replacement, stuck};
 use crate::facts::inquiry;
-use crate::facts::view::ClusterView;
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, LastLeader, RecoveryDecision, RecoverySource, StoreCheck};
 use crate::vocabulary::reason::{Occasion, Reason, rounded};
 use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{ListedMember, Member};
-use crate::{MemberRef, Next, Step};
+use crate::{ClusterView, MemberRef, Next, Step};
 
 pub(super) const MANUAL: &str = "recovery.mode is Manual";
 /// Why a recovery is not automatic after the journal was lost.

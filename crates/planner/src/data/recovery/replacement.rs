@@ -11,13 +11,12 @@ use super::{QuorumLoss, changed_survivors, stores};
 use crate::backups::backup::Fingerprint;
 use crate::backups::resolver::{Choice, Refusal, RefusalCause, Request, Resolution, RestorePlan, Survivor};
 use crate::facts::inquiry::{self, Answer};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoverySource};
 use crate::vocabulary::spec::RecoveryPreference;
 use crate::vocabulary::state::{Data, Member, Process, Salvage};
 use crate::vocabulary::step::{RestoreData, Step};
-use crate::{Reason, cause};
+use crate::{ClusterView, Reason, cause};
 
 /// An inspection that fails this often does not delay the offer of a backup any longer.
 const INSPECTIONS_MAX: u32 = 3;

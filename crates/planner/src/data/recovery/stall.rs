@@ -4,14 +4,13 @@
 
 use super::{QuorumLoss, archived, changed_survivors, execution, proposal, replacement, stores};
 use crate::backups::resolver::{Choice, RestorePlan};
-use crate::cause;
 use crate::facts::inquiry::{self, Answer};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoveryDecision, RecoverySource};
 use crate::vocabulary::spec::Bootstrap;
 use crate::vocabulary::state::{Crash, Member};
 use crate::vocabulary::step::RestoreData;
+use crate::{ClusterView, cause};
 
 /// Fewer failures in a row may be chance.
 const FAILURES_MAX: u32 = 3;

@@ -6,10 +6,10 @@
 //!   `recovery.fromBackup` accepts such a loss.
 
 use super::{GRACE_PROVEN, QuorumLoss, in_place, lost_for, stall};
+use crate::ClusterView;
 use crate::backups::continuous::Target;
 use crate::backups::resolver::{Caveat, Choice, Request, Resolution, RestorePlan, Subject, Survivor};
 use crate::facts::inquiry::{Answer, Inquiry};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, RecoverySource, Replacement, StoreCheck};
 use crate::vocabulary::reason::{Reason, rounded};

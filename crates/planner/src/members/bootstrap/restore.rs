@@ -6,12 +6,10 @@
 //!   approved.
 //! - The result is recorded, so that a store that keeps growing does not restart the restore.
 
-use crate::Next;
 use crate::backups::continuous::Target;
 use crate::backups::resolver::{BackupRef, Caveat, Choice, RefusalCause, Request, Resolution, RestorePlan, Subject};
 use crate::cause::abridge;
 use crate::facts::inquiry::{self, Answer, Inquiry};
-use crate::facts::view::ClusterView;
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapRestore, Journal};
@@ -19,6 +17,7 @@ use crate::vocabulary::reason::{Occasion, Reason, rounded};
 use crate::vocabulary::spec::{BackupSource, Bootstrap, RestoreSource};
 use crate::vocabulary::step::{CreateMode, RestoreData};
 use crate::vocabulary::survey::{Outcome, Purpose};
+use crate::{ClusterView, Next};
 
 /// The one object that `bootstrap.restore.source` names. Whether a path is a file is known once it was surveyed.
 fn source_key(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {

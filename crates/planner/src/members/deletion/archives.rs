@@ -5,10 +5,9 @@
 use core::time::Duration;
 
 use crate::backups::backup::{self, Phase, Policy, Request, Run};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Fence, Journal};
-use crate::{Next, Reason};
+use crate::{ClusterView, Next, Reason};
 
 /// How long the archives may take to get the last revision.
 const ARCHIVE_TIME: Duration = Duration::from_secs(120);

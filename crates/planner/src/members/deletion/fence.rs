@@ -14,12 +14,11 @@ use mutant::Bug;
 
 use super::final_backup;
 use crate::backups::backup::Run;
-use crate::facts::view::ClusterView;
 use crate::members::{membership, processes};
 use crate::vocabulary::journal::{Fence, Journal, LiftCause};
 use crate::vocabulary::state::{Data, LastWrite, ListedMember, Member, Process};
 use crate::vocabulary::step::{StartMode, Step};
-use crate::{Next, Reason, Timestamp, safety};
+use crate::{ClusterView, Next, Reason, Timestamp, safety};
 
 /// The fence is lifted after this time without progress.
 const FENCE_TIME: Duration = Duration::from_secs(180);
@@ -57,7 +56,7 @@ pub(super) fn advance(view: &ClusterView<'_>, journal: &mut Journal) -> Option<N
 
     let step = if has_fenced_quorum {
         // The others are not needed, so it does not matter whether they could start again.
-        stoppable_member(view, journal).map(|member| stop(view, member))
+        stoppable_member(view, journal).map(|member| view.step_to_stop(member))
     } else if let Some(start) = processes::start_as(view, journal, &StartMode::Fenced) {
         return Some(start);
     } else {
@@ -156,13 +155,8 @@ pub(super) fn open(view: &ClusterView<'_>, journal: &Journal, reason: &Reason) -
     };
     let fenced = view.members().filter(can_open);
     let next = fenced.min_by_key(|member| (member.healthy(), member.id() == view.leader));
-    let stop = next.map(|member| Next::take(stop(view, member), reason.clone()));
+    let stop = next.map(|member| Next::take(view.step_to_stop(member), reason.clone()));
     stop.or(start)
-}
-
-fn stop(view: &ClusterView<'_>, member: &Member) -> Step {
-    let member = view.member_ref(member);
-    Step::StopMember { member }
 }
 
 /// Whether a restart would keep the member's data.
@@ -191,7 +185,7 @@ fn stoppable_member<'a>(view: &ClusterView<'a>, journal: &Journal) -> Option<&'a
 /// A silent process cannot be stopped if its node is unreachable, or if it hangs on its disk.
 fn can_stop(view: &ClusterView<'_>, journal: &Journal, member: &Member) -> bool {
     let is_beyond_reach =
-        matches!(member.process, Process::Unknown { .. }) || journal.failure_count(&stop(view, member)) > 0;
+        matches!(member.process, Process::Unknown { .. }) || journal.failure_count(&view.step_to_stop(member)) > 0;
     member.report.is_some() || !is_beyond_reach
 }
 
@@ -203,7 +197,7 @@ fn restart_next(view: &ClusterView<'_>, journal: &Journal) -> Option<Step> {
     }
     // The learner would take the room that the restart frees.
     if let Some(learner) = membership::waiting_learner(view) {
-        return Some(stop(view, learner));
+        return Some(view.step_to_stop(learner));
     }
 
     let step = |member| Step::FenceMember {

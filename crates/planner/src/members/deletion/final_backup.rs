@@ -7,11 +7,10 @@
 use core::time::Duration;
 
 use crate::backups::backup::{self, Phase, Request, Run, Series};
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Fence, Journal};
 use crate::vocabulary::spec::DeletionPolicy;
-use crate::{Timestamp, cause};
+use crate::{ClusterView, Timestamp, cause};
 
 /// Fewer failed attempts may be chance.
 pub(super) const FAILURES_MAX: u32 = 2;

@@ -5,9 +5,9 @@
 use core::cmp::Reverse;
 use core::time::Duration;
 
+use crate::ClusterView;
 use crate::facts::outdated::outdated_members;
 use crate::facts::room;
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::reason::ReplacementCause;
 use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};

@@ -8,10 +8,9 @@ use core::time::Duration;
 use mutant::Bug;
 
 use super::{VoterSet, remove_voter};
-use crate::facts::view::ClusterView;
 use crate::vocabulary::journal::{Journal, Shortage};
 use crate::vocabulary::state::{Data, Member, Process};
-use crate::{Next, Reason, Step};
+use crate::{ClusterView, Next, Reason, Step};
 
 /// The scheduler, and a provisioner that binds volumes at once, get this long.
 const SCHEDULING_MIN: Duration = Duration::from_secs(20);

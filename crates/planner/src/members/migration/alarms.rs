@@ -4,21 +4,12 @@
 //! Invariant: while a cluster is being adopted, its history is never compacted to clear an alarm.
 
 use crate::facts::room::quota;
-use crate::facts::view::ClusterView;
 use crate::vocabulary::limits::percent;
 use crate::vocabulary::state::{Alarm, AlarmKind};
-use crate::{Next, Reason, Step};
+use crate::{ClusterView, Next, Reason, Step};
 
 /// NOSPACE is disarmed if every member uses less than this share of its quota.
 const DISARM_BELOW_PERCENT: u32 = 90;
-
-fn disarm(alarm: Alarm, reason: Reason) -> Next {
-    let step = Step::DisarmAlarm {
-        member: alarm.member,
-        kind: alarm.kind,
-    };
-    Next::take(step, reason)
-}
 
 /// Disarms an alarm that one of the operator's members has left behind.
 pub(super) fn disarm_leftover(view: &ClusterView<'_>) -> Option<Next> {
@@ -29,7 +20,7 @@ pub(super) fn disarm_leftover(view: &ClusterView<'_>) -> Option<Next> {
     let is_removed = |alarm: &Alarm| view.list.iter().all(|listed| listed.id != alarm.member);
     let alarm = view.alarms().find(|alarm| is_removed(alarm) && was_own(alarm))?;
     let member = view.name_of(alarm.member);
-    Some(disarm(alarm, Reason::NotAMember { member }))
+    Some(Next::take(Step::disarm(alarm), Reason::NotAMember { member }))
 }
 
 /// Disarms NOSPACE of a new member once its quota suffices, and reports it until then.
@@ -46,7 +37,7 @@ pub(super) fn nospace(view: &ClusterView<'_>) -> Option<Next> {
     }
     let mut reports = view.own_members().filter_map(|m| m.report.as_ref());
     if reports.all(|report| percent(report.db_bytes, quota(view.spec, report)) < DISARM_BELOW_PERCENT) {
-        return Some(disarm(alarm, Reason::NoSpace));
+        return Some(Next::take(Step::disarm(alarm), Reason::NoSpace));
     }
     let problem = format!(
         "{name} has exceeded its quota, so all members refuse writes: raise options.quotaBackendBytes (and \

@@ -3,8 +3,8 @@
 //!
 //! Invariant: a check passes only on what was observed. One that could not be made is reported as unchecked.
 
+use crate::ClusterView;
 use crate::facts::versions;
-use crate::facts::view::ClusterView;
 use crate::members::denied;
 use crate::prelude::*;
 use crate::vocabulary::reason::in_units;
@@ -154,7 +154,7 @@ fn versions(view: &ClusterView<'_>, old: &[&Member]) -> Option<String> {
 
 /// Why the database does not fit the new members. They receive the whole file, including its free space.
 pub(super) fn size(view: &ClusterView<'_>) -> Option<String> {
-    let size = view.state.reports().map(|report| report.db_bytes).max()?;
+    let size = view.reports().map(|report| report.db_bytes).max()?;
     let (quota, volume) = (view.spec.options.quota_bytes, view.spec.storage.size_bytes);
     if size > quota / 100 * QUOTA_PERCENT_MAX {
         return Some(format!(

@@ -8,11 +8,10 @@
 //!   else.
 //! - A stopped adoption continues only when `bootstrap.adopt.attempt` changes.
 
-use crate::facts::view::ClusterView;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, Setbacks};
 use crate::vocabulary::spec::Goal;
-use crate::{MemberId, Next, Reason, Step, safety};
+use crate::{ClusterView, MemberId, Next, Reason, Step, safety};
 
 /// Learners in a row that may fail. Each leaves a volume behind.
 const FAILED_LEARNERS_MAX: usize = 3;

@@ -16,14 +16,13 @@ use mutant::Bug;
 
 use super::{DRAIN_ATTEMPTS, joining};
 use crate::facts::outdated::outdated_members;
-use crate::facts::view::ClusterView;
 use crate::members::placement::{Gain, Layout, usable_nodes};
 use crate::prelude::*;
 use crate::vocabulary::reason::ReplacementCause;
 use crate::vocabulary::replacement::{MemberReplacement, Stage};
 use crate::vocabulary::state::{Member, Node, Scheduling};
 use crate::vocabulary::step::Placement;
-use crate::{Timestamp, backoff, safety};
+use crate::{ClusterView, Timestamp, backoff, safety};
 
 const PAUSE_MIN: Duration = Duration::from_secs(300);
 const PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
