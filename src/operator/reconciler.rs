@@ -145,10 +145,11 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     runtime.persist(&plan.journal).await?;
     memory.comparer.note_persisted();
     runtime.use_spec(Arc::clone(&plan.effective));
+    warn_of_new_difference(runtime, &observed, &plan).await;
 
     // Complaints are failures that do not stop the reconciliation. Each new one becomes a warning event.
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
-    complaints.extend(publish(runtime, &observed, &plan).await?);
+    complaints.extend(publish(runtime, &plan).await?);
     let secrets = apply_objects(runtime, memory, &plan, &mut complaints).await;
     memory.secrets_fail_since = secrets.has_failed().then(|| memory.secrets_fail_since.unwrap_or(now));
     complaints.extend(start_background_tasks(runtime, memory, &plan).await);
@@ -209,21 +210,23 @@ async fn observe_fully<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     Ok(observed)
 }
 
-/// Publishes the status. Returns the complaint if that fails and the plan can be carried out regardless.
-async fn publish<R: Runtime>(runtime: &mut R, observed: &ClusterState, plan: &Plan) -> Result<Option<String>, Error> {
+/// Publishes the status. A failure usually does not stop the reconciliation, and is returned as a complaint.
+async fn publish<R: Runtime>(runtime: &mut R, plan: &Plan) -> Result<Option<String>, Error> {
+    let Err(error) = runtime.publish(plan).await else {
+        return Ok(None);
+    };
+
+    // This step cannot be undone, so users must be able to read first which writes it may lose.
+    if matches!(&plan.next, Next::Take { step, .. } if matches!(step, Step::RecoverQuorum { .. })) {
+        return Err(error);
+    }
+    Ok(Some(format!("cannot publish the status: {error}")))
+}
+
+/// Emits a warning when the members are first found to have different data.
+async fn warn_of_new_difference<R: Runtime>(runtime: &mut R, observed: &ClusterState, plan: &Plan) {
     if observed.journal.verification.difference.is_none() && plan.journal.verification.difference.is_some() {
         warn_of(runtime, plan, ConditionType::DataVerified, EventReason::DataDiffers).await;
-    }
-    match (runtime.publish(plan).await, &plan.next) {
-        (Ok(()), _) => Ok(None),
-        (
-            Err(error),
-            Next::Take {
-                step: Step::RecoverQuorum { .. },
-                ..
-            },
-        ) => Err(error),
-        (Err(error), _) => Ok(Some(format!("cannot publish the status: {error}"))),
     }
 }
 

@@ -1,7 +1,11 @@
 //! Plans the next action for one etcd cluster. The crate is `no_std`, so it has no clock, thread, file or socket.
 //!
 //! [`plan`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`].
-//! `stages.rs` lists the deciders in their order.
+//! `plan.rs` has its phases, `stages.rs` lists the deciders in their order, and ARCHITECTURE.md shows the layers.
+//!
+//! A reason to wait is a variant of [`Reason`]. If it makes a step unsafe, a check in `safety.rs` returns it. If it delays
+//! the start of an update, it is an [`update::Hold`]. Otherwise its decider returns it, and `stages.rs` states which
+//! later steps it holds back.
 //!
 //! Invariants, checked for every plan in the model tests:
 //! - A plan has at most one step, [`Next::Take`]. After it was carried out, the cluster is observed and planned again.

@@ -76,22 +76,26 @@ fn wait_for_destination(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     opening.unwrap_or(Next::blocked(reason))
 }
 
+/// Keeps the members running until the final backup exists. Returns `None` once it does, or if none is needed.
 fn wait_for_final_backup(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     if !final_backup::is_needed(view) || final_backup::find(view, journal).is_some() {
         return None;
     }
-    fence::lift_if_unreachable(view, journal);
 
+    // A backup that may lack the last writes is better than one that can never be taken.
+    fence::lift_if_unreachable(view, journal);
     let reason = match journal.fence {
         Some(Fence::Lifted { cause, .. }) => Reason::FinalBackupUnfenced { cause },
         _ => Reason::FinalBackup { no_destination: false },
     };
-    // The backup is taken from a running member, and the cluster may be hibernating.
-    let start = match journal.fence {
+
+    // The backup needs a running member, and the cluster may be hibernating. Behind a complete fence, a member must
+    // start fenced, or clients could write after the last revision. Without one, the job uses the clients' port.
+    let step = match journal.fence {
         Some(Fence::Complete { .. }) => start_member(view, journal, &StartMode::Fenced),
         _ => fence::open(view, journal, &reason),
     };
-    start.or(Some(Next::wait(reason, Duration::from_secs(5))))
+    Some(step.unwrap_or(Next::wait(reason, Duration::from_secs(5))))
 }
 
 fn wait_for_archives(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {

@@ -69,6 +69,7 @@ impl LocalRuntime {
         Ok(self.store_login(login)?)
     }
 
+    /// Gives etcd the users, roles and passwords of the spec, and enables or disables authentication.
     pub(super) async fn ensure_access(
         &mut self,
         enabled: bool,
@@ -77,15 +78,13 @@ impl LocalRuntime {
         is_revoking: bool,
     ) -> Result<(), Error> {
         let desired = Arc::clone(&self.observer.desired);
-        let passwords = self
-            .passwords
-            .all(&mut self.observer, &desired, is_revoking)
-            .await
-            .map_err(Error::runtime)?;
-        let users = Users::new(&desired, enabled, clients, passwords, cluster);
-        self.access
-            .ensure(&self.observer.connections, self.observer.endpoints.values(), users)
-            .await?;
+        let passwords = self.passwords.all(&mut self.observer, &desired, is_revoking).await;
+        let users = Users::new(&desired, enabled, clients, passwords.map_err(Error::runtime)?, cluster);
+
+        let (connections, endpoints) = (&self.observer.connections, self.observer.endpoints.values());
+        self.access.ensure(connections, endpoints, users).await?;
+
+        // etcd has the desired root password now, so the operator no longer needs the previous ones to log in.
         if enabled
             && let Some(settings) = &desired.passwords
             && let Some(login) = passwords::without_previous(&mut self.observer, settings)

@@ -168,8 +168,8 @@ fn propose_other_source(view: &ClusterView<'_>, journal: &mut Journal) -> Option
     is_chosen.then(|| proposal::propose(view, journal, &QuorumLoss::new(view)))
 }
 
-/// Starts a survivor on which the recovery has completed, or restores what a backup store has beyond it. `check` is the
-/// state of the comparison with the stores. A user can give up the stores' later writes by approving the `waiver` hash.
+/// Continues with a survivor on which the recovery has completed. It starts only if no store has later writes, which
+/// would be lost otherwise. `check` is the state of that comparison.
 fn resume_recovered(
     view: &ClusterView<'_>,
     journal: &mut Journal,
@@ -182,39 +182,51 @@ fn resume_recovered(
     }
 
     match check {
-        StoreCheck::Done => start_alone(view, journal, decision, recovered),
         StoreCheck::Due { accepted } => archived::compare(view, journal, decision, recovered, accepted)
             .unwrap_or_else(|| start_alone(view, journal, decision, recovered)),
-        StoreCheck::Newer(new) => {
-            let survivor = archived::recovered_revision(view, recovered)
-                .map(|revision| archived::confirmed(journal, &recovered.name, revision, Some(decision)));
-            match view.member(&new.member) {
-                None if view.spec.recovery.acknowledged.contains(&archived::waiver(decision)) => {
-                    let what = format!("{} continues without the later writes, as approved", recovered.name);
-                    let decision = RecoveryDecision {
-                        plan: what.clone(),
-                        loss_bound: format!("the writes that only the stores have, and {}", decision.loss_bound),
-                        ..decision.clone()
-                    };
-                    archived::record(journal, &decision, StoreCheck::Done, &what)
-                }
-                // The default check is `Due`, so the survivor is compared with the stores again.
-                None if stores::has_alternative(view, journal, new, survivor) => archived::record(
-                    journal,
-                    decision,
-                    StoreCheck::default(),
-                    "the restore of the newer writes keeps failing",
-                ),
-                None => create(journal, decision, new),
-                // The restored member was lost before it served. The survivor is still there, so it is compared again.
-                Some(restored) if is_gone(restored) && restored.volume.recovering.is_some() => {
-                    let what = format!("the data of {} is lost", restored.name);
-                    archived::record(journal, decision, StoreCheck::default(), &what)
-                }
-                Some(restored) => start_alone(view, journal, decision, restored),
-            }
-        }
+        StoreCheck::Done => start_alone(view, journal, decision, recovered),
+        StoreCheck::Newer(new) => restore_later_writes(view, journal, decision, recovered, new),
     }
+}
+
+/// Restores a store that has later writes than the `recovered` survivor into the `new` member, and starts that member
+/// instead. The survivor keeps its data, so after a failure it is compared with the stores again.
+fn restore_later_writes(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &RecoveryDecision,
+    recovered: &Member,
+    new: &Replacement,
+) -> Next {
+    let compare_again =
+        |journal: &mut Journal, why: &str| archived::record(journal, decision, StoreCheck::default(), why);
+
+    if let Some(restored) = view.member(&new.member) {
+        // Once the restored member has served, it may have used the survivor's revisions for other writes.
+        let has_never_served = restored.volume.recovering.is_some();
+        if is_gone(restored) && has_never_served {
+            return compare_again(journal, &format!("the data of {} is lost", restored.name));
+        }
+        return start_alone(view, journal, decision, restored);
+    }
+
+    // The user has given up the later writes, for example because there is no room to restore them.
+    if view.spec.recovery.acknowledged.contains(&archived::waiver(decision)) {
+        let what = format!("{} continues without the later writes, as approved", recovered.name);
+        let decision = RecoveryDecision {
+            plan: what.clone(),
+            loss_bound: format!("the writes that only the stores have, and {}", decision.loss_bound),
+            ..decision.clone()
+        };
+        return archived::record(journal, &decision, StoreCheck::Done, &what);
+    }
+
+    let revision = archived::recovered_revision(view, recovered);
+    let survivor = revision.map(|revision| archived::confirmed(journal, &recovered.name, revision, Some(decision)));
+    if stores::has_alternative(view, journal, new, survivor) {
+        return compare_again(journal, "the restore of the newer writes keeps failing");
+    }
+    create(journal, decision, new)
 }
 
 /// Restores the data of a decision into a new member.

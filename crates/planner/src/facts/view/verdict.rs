@@ -39,38 +39,9 @@ pub(super) fn updated(view: &ClusterView<'_>) -> Verification {
 }
 
 impl Verification {
-    /// Records a comparison, which has divided the members into groups with equal data. If there are several groups,
-    /// the one with the most votes is correct, and a tie leaves the difference undecided.
+    /// Records a comparison, which has divided the members into groups with equal data.
     fn add(&mut self, view: &ClusterView<'_>, comparison: &Comparison) {
-        let compared = comparison.groups.concat();
-        // A comparison that lacks one of the known groups may miss keys that differ, so the earlier keys are kept.
-        let is_represented = |group: &Vec<MemberId>| group.iter().any(|id| compared.contains(id));
-        let covers_known_groups = self
-            .difference
-            .iter()
-            .flat_map(|found| &found.groups)
-            .all(is_represented);
-
-        // A member that did not respond stays in its group, so that its silence does not end a difference.
-        let mut groups = comparison.groups.clone();
-        self.add_absent_members(&mut groups, &compared);
-        groups.sort_by_key(|group| Reverse(self.votes(view, group)));
-        if let [first, second, ..] = &groups[..] {
-            let before = self.difference.as_ref();
-            let earlier_keys = before.and_then(|before| before.keys.clone());
-            self.difference = Some(Difference {
-                since: before.map_or(view.now, |before| before.since),
-                is_decided: self.votes(view, first) > self.votes(view, second),
-                keys: if covers_known_groups {
-                    comparison.keys.clone().or(earlier_keys)
-                } else {
-                    earlier_keys
-                },
-                groups,
-            });
-        } else {
-            self.difference = None;
-        }
+        self.difference = self.difference_after(view, comparison);
 
         // A member is verified only if another one has the same data, and that data is not in doubt.
         let agreeing = comparison.groups.iter().filter(|group| group.len() > 1);
@@ -83,10 +54,34 @@ impl Verification {
         self.last = Some(LastComparison {
             at: view.now,
             generation: comparison.generation,
-            compared,
+            compared: comparison.groups.concat(),
             failed: comparison.failed.clone(),
             problem: comparison.problem.clone(),
         });
+    }
+
+    /// Combines a comparison with the known difference. Returns `None` if all members agree. Otherwise the group with
+    /// the most votes is correct, and a tie leaves the difference undecided.
+    fn difference_after(&self, view: &ClusterView<'_>, comparison: &Comparison) -> Option<Difference> {
+        let (known, compared) = (self.difference.as_ref(), comparison.groups.concat());
+
+        // A member that did not respond stays in its group, so that its silence does not end a difference.
+        let mut groups = comparison.groups.clone();
+        self.add_absent_members(&mut groups, &compared);
+        groups.sort_by_key(|group| Reverse(self.votes(view, group)));
+        let (best, second) = (groups.first()?, groups.get(1)?);
+
+        // A comparison that lacks one of the known groups may miss keys that differ, so the known keys are kept then.
+        let was_compared = |group: &Vec<MemberId>| group.iter().any(|id| compared.contains(id));
+        let is_complete = known.is_none_or(|known| known.groups.iter().all(was_compared));
+        let new_keys = comparison.keys.clone().filter(|_| is_complete);
+
+        Some(Difference {
+            since: known.map_or(view.now, |known| known.since),
+            is_decided: self.votes(view, best) > self.votes(view, second),
+            keys: new_keys.or_else(|| known?.keys.clone()),
+            groups,
+        })
     }
 
     /// A member that was not compared this time stays with those that it agreed with before.

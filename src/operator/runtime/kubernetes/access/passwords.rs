@@ -45,6 +45,7 @@ impl CredentialManager<'_> {
         self.store_login(login).await
     }
 
+    /// Gives etcd the users, roles and passwords of the spec, and enables or disables authentication.
     pub(crate) async fn ensure_access(
         &mut self,
         enabled: bool,
@@ -53,15 +54,18 @@ impl CredentialManager<'_> {
         is_revoking: bool,
     ) -> Result<(), Failure> {
         let desired = Arc::clone(&self.observer.render.desired);
-        let mut known = std::mem::take(&mut self.state.passwords);
-        let passwords = known.all(self, &desired, is_revoking).await;
-        self.state.passwords = known;
+
+        // The cache reads Secrets through `self`, so it is taken out meanwhile. It is put back even after an error.
+        let mut cache = std::mem::take(&mut self.state.passwords);
+        let passwords = cache.all(self, &desired, is_revoking).await;
+        self.state.passwords = cache;
         let users = Users::new(&desired, enabled, clients, passwords?, cluster);
-        let synced = self
-            .state
-            .access
-            .ensure(&self.observer.connections, self.observer.endpoints.values(), users);
-        synced.await.map_err(|error| Failure::Other(error.to_string()))?;
+
+        let (connections, endpoints) = (&self.observer.connections, self.observer.endpoints.values());
+        let synced = self.state.access.ensure(connections, endpoints, users).await;
+        synced.map_err(|error| Failure::Other(error.to_string()))?;
+
+        // etcd has the desired root password now, so the operator no longer needs the previous ones to log in.
         if enabled
             && let Some(settings) = &desired.passwords
             && let Some(login) = passwords::without_previous(self, settings).await?
