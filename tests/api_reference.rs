@@ -134,7 +134,10 @@ fn write_fields(text: &mut String, prefix: &str, schema: &JSONSchemaProps) {
         // The defaults of an object are listed with its fields.
         let default = field.default.as_ref().filter(|default| !default.0.is_object());
         let default = default.map_or_else(String::new, |default| match default.0.as_str() {
-            Some(text) => format!("`{:?}`", spelling::documented(&format!("spec.{path}"), text)),
+            Some(stored) => match spelling::documented(&format!("spec.{path}"), stored) {
+                documented if documented == stored => format!("`{stored:?}`"),
+                documented => format!("`{documented:?}`, stored as `{stored:?}`"),
+            },
             None => format!("`{}`", default.0),
         });
         let upstream = UPSTREAM_TYPES.iter().find(|(end, ..)| path.ends_with(end));
