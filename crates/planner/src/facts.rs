@@ -1,4 +1,4 @@
-//! What several deciders derive from one observation. Nothing here chooses a step.
+//! What several deciders derive from one observation. Nothing here decides on a step.
 
 pub(crate) mod choice;
 pub(crate) mod comparison;

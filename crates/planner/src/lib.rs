@@ -1,6 +1,6 @@
 //! Plans the next action for one etcd cluster. The crate is `no_std`, so it has no clock, thread, file or socket.
 //!
-//! [`plan`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`].
+//! [`plan()`] compares the [spec](ClusterSpec) with the observed [state](ClusterState) and returns a [`Plan`].
 //! `plan.rs` has its phases, `stages.rs` lists the deciders in their order, and ARCHITECTURE.md shows the layers.
 //!
 //! A reason to wait is a variant of [`Reason`]. If it makes a step unsafe, a check in `safety.rs` returns it. If it delays

@@ -57,7 +57,7 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
 /// The part of the user's spec that applies now.
 struct Target {
     program: SelectedProgram,
-    /// The spec without what must not take effect now. Other member settings are applied to it.
+    /// The spec without what must not take effect now, and with the credentials that members still need.
     base: ClusterSpec,
     /// The member settings that the current update aims for.
     settings: MemberSettings,

@@ -3,6 +3,8 @@
 //! The first step that is due and not held back is the next action. A decider waits if it returns a wait, if it is
 //! blocked, or if its step has failed and is not due again yet. The search then continues with the later deciders.
 //!
+//! External clusters have a shorter order, [`for_external`].
+//!
 //! Invariant: a decider that waits holds back only the steps that would be unsafe meanwhile. [`Holds`] names them.
 
 use core::ops::ControlFlow::{self, Break, Continue};

@@ -1,4 +1,4 @@
-//! Passes the results of surveys to the [resolver], and words its answer.
+//! Passes the results of surveys to the [resolver], and describes its answer.
 //!
 //! Invariants:
 //! - Data is never chosen from a result that answers another question, or from before the event that raised the

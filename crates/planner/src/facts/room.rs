@@ -1,4 +1,5 @@
-//! The room that a member's data needs on its volume. A recovery and a restore need no more than a running member.
+//! The room that a member's data needs, in its quota and on its volume. A recovery and a restore need no more than a
+//! running member.
 
 use super::view::ClusterView;
 use crate::ClusterSpec;
