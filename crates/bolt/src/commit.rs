@@ -23,7 +23,7 @@ use crate::error::Error;
 use crate::freelist::Extent;
 use crate::link::{Digest, Link};
 use crate::meta::{Meta, NO_FREELIST};
-use crate::node::Node;
+use crate::node::{MAX_SHARED_PAGES, Node};
 use crate::page::{BUCKET_FLAG, Kind, Page};
 
 /// Adjacent pages are combined into writes of about this size.
@@ -127,6 +127,18 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
         });
         self.allocated.push(extent);
         extent
+    }
+
+    /// Whether a node of several pages would extend the file beyond [`crate::Options::size_limit`]. A defragmentation
+    /// has its own rules.
+    pub fn would_exceed_limit(&self, node: &Node) -> bool {
+        let limit = self.shared.options.size_limit;
+        // No shared leaf is longer.
+        if self.lowest || self.shared.offset(self.high_water + MAX_SHARED_PAGES) <= limit {
+            return false;
+        }
+        let pages = node.pages(self.shared.page_size);
+        pages > self.writer.freelist.free().longest().max(1)
     }
 
     /// Allocates pages for a node. The link gets its digest when the page that contains it is written.

@@ -40,6 +40,8 @@ pub struct Options {
     pub fill_percent: f64,
     /// The file is extended by this many additional bytes, so that it need not grow with each commit.
     pub growth_bytes: u64,
+    /// Beyond this size, items do not share leaves that would extend the file. The file may still exceed it.
+    pub size_limit: u64,
     pub on_damage: OnDamage,
     /// Open read-only: the file must exist and is never written.
     pub read_only: bool,
@@ -54,6 +56,7 @@ impl Default for Options {
             cache_bytes: 8 << 20,
             fill_percent: 0.5,
             growth_bytes: 16 << 20,
+            size_limit: u64::MAX,
             on_damage: OnDamage::Stop,
             read_only: false,
             pacer: None,
@@ -88,6 +91,8 @@ pub(crate) struct State {
     pub meta: Meta,
     /// Number of open read transactions per snapshot (transaction id).
     pub readers: BTreeMap<u64, usize>,
+    /// Number of open [`Stream`](crate::Stream)s.
+    pub streams: usize,
     /// Pages below the high-water mark that are not used by the newest snapshot.
     pub unused_pages: u64,
     pub poisoned: Option<String>,
@@ -161,6 +166,7 @@ impl<D: Disk> Db<D> {
             state: Mutex::new(State {
                 meta,
                 readers: BTreeMap::new(),
+                streams: 0,
                 unused_pages: 0,
                 poisoned: None,
             }),

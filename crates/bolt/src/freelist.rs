@@ -11,6 +11,7 @@
 //! - An open transaction only modifies the freelist by allocating pages. Its freed pages are added after the
 //!   commit, and its allocated pages are returned if it does not commit.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use mutant::Bug;
@@ -44,8 +45,8 @@ pub(crate) struct Extents {
     by_start: BTreeMap<u64, u64>,
     by_len: BTreeSet<(u64, u64)>,
     pages: u64,
-    /// The pages in extents of each length below [`RUN_PAGES`].
-    short_pages: [u64; RUN_PAGES as usize],
+    /// The number of extents of each length.
+    counts: BTreeMap<u64, u64>,
 }
 
 impl Extents {
@@ -55,6 +56,15 @@ impl Extents {
 
     pub fn iter(&self) -> impl Iterator<Item = Extent> + '_ {
         self.by_start.iter().map(|(&start, &len)| Extent { start, len })
+    }
+
+    pub fn longest(&self) -> u64 {
+        self.by_len.last().map_or(0, |(len, _)| *len)
+    }
+
+    /// Each length, with its number of extents.
+    pub fn lengths(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        self.counts.iter().map(|(&len, &count)| (len, count))
     }
 
     /// The extent at the highest position.
@@ -74,8 +84,11 @@ impl Extents {
         self.by_start.remove(&extent.start);
         self.by_len.remove(&(extent.len, extent.start));
         self.pages -= extent.len;
-        if extent.len < RUN_PAGES {
-            self.short_pages[extent.len as usize] -= extent.len;
+        if let Entry::Occupied(mut count) = self.counts.entry(extent.len) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
         }
     }
 
@@ -84,9 +97,7 @@ impl Extents {
             self.by_start.insert(extent.start, extent.len);
             self.by_len.insert((extent.len, extent.start));
             self.pages += extent.len;
-            if extent.len < RUN_PAGES {
-                self.short_pages[extent.len as usize] += extent.len;
-            }
+            *self.counts.entry(extent.len).or_default() += 1;
         }
     }
 
@@ -134,11 +145,12 @@ impl Extents {
     /// The length below which a file of `file_pages` can afford to skip extents.
     fn preferred_len(&self, file_pages: u64) -> u64 {
         let mut skipped = 0;
-        let exceeds_limit = |len: &u64| {
-            skipped += self.short_pages[*len as usize];
+        let exceeds_limit = |(len, count): &(&u64, &u64)| {
+            skipped += *len * *count;
             skipped > file_pages / FILE_PAGES_PER_SKIPPED
         };
-        (1..RUN_PAGES).find(exceeds_limit).unwrap_or(RUN_PAGES)
+        let first = self.counts.range(..RUN_PAGES).find(exceeds_limit);
+        first.map_or(RUN_PAGES, |(len, _)| *len)
     }
 
     /// Takes the `len` pages that follow `previous`. If they are not free, it starts in the shortest extent of at least

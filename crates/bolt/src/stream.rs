@@ -39,6 +39,7 @@ impl<D: Disk> ReadTx<D> {
     /// Returns this snapshot as a database file in chunks of `chunk_bytes`; the last one may be shorter. The stream
     /// keeps the snapshot open.
     pub fn stream(&self, chunk_bytes: usize) -> Stream<D> {
+        self.shared().state().streams += 1;
         Stream {
             tx: self.clone(),
             offset: 0,
@@ -46,6 +47,12 @@ impl<D: Disk> ReadTx<D> {
             unverified: Vec::new(),
             checksum: 0,
         }
+    }
+}
+
+impl<D: Disk> Drop for Stream<D> {
+    fn drop(&mut self) {
+        self.tx.shared().state().streams -= 1;
     }
 }
 

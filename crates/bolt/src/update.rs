@@ -6,6 +6,8 @@
 use std::cmp::Ordering;
 use std::collections::HashSet;
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use disk::Disk;
 
@@ -107,7 +109,15 @@ impl<D: Disk> CommitBuilder<'_, D> {
     /// Writes a node to one or more pages.
     pub fn write_split(&mut self, node: Node, fill: f64) -> Result<Vec<BranchItem>, Error> {
         let mut items = Vec::new();
-        for piece in node.split(self.shared.page_size, fill) {
+        let mut pieces = VecDeque::from(node.split(self.shared.page_size, fill));
+        while let Some(mut piece) = pieces.pop_front() {
+            // Sharing a leaf saves at most a page for each item, which is no reason to exceed the limit.
+            if self.would_exceed_limit(&piece)
+                && let Node::Leaf(leaf) = &mut piece
+                && leaf.len() > 1
+            {
+                pieces.push_front(Node::Leaf(leaf.split_off(1)));
+            }
             let key = if piece.is_empty() {
                 Bytes::new()
             } else {

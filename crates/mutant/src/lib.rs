@@ -64,6 +64,7 @@ bugs! {
         LeadUnlessOthersCommit
         LeadWhileSnapshotHangs
         KeepLogForStalledTransfer
+        CompactWithoutEvidence
         QueueResponsesForHungLog
         WriteBothMetasToOneSlot
         SkipMetaSync

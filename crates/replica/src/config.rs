@@ -40,6 +40,15 @@ pub enum AutoCompaction {
     Revision(i64),
 }
 
+/// `--auto-defrag`: when a member defragments its database by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AutoDefrag {
+    Off,
+    NearQuota,
+    /// Also far below the quota, if the file stays mostly free.
+    On,
+}
+
 /// The owner of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
@@ -119,6 +128,9 @@ pub struct Config {
     pub defragment_pages: u64,
     pub observer: Option<Arc<dyn Observer>>,
     pub auto_compaction: Option<AutoCompaction>,
+    /// `--quota-compaction`: near the quota, compact disposable history; disarm this member's NOSPACE alarm.
+    pub quota_compaction: bool,
+    pub auto_defrag: AutoDefrag,
     /// Database, quota and leases. The replica sets its ids.
     pub state: state_machine::Config,
     /// For random election timeouts; must differ between members and between starts.
@@ -161,6 +173,8 @@ impl Default for Config {
             defragment_pages: 128,
             observer: None,
             auto_compaction: None,
+            quota_compaction: true,
+            auto_defrag: AutoDefrag::On,
             state: state_machine::Config::default(),
             seed: 0,
             first_request_id: 0,

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use proto::raftpb::{ConfChange, Message};
 use state_machine::machine::{LoadJob, LoadedDatabase};
 use state_machine::membership::Member;
-use state_machine::mvcc::{CompactJob, CompactResult};
-use state_machine::{Error, FileView, Response, Uptime, backend};
+use state_machine::mvcc::{CompactJob, CompactResult, Cut, KvReader};
+use state_machine::{Error, FileView, FreeSpace, Response, Uptime, backend};
 
 use crate::Fatal;
 use crate::log::{BlockJob, BlockReport};
@@ -83,9 +83,11 @@ pub enum Input<D: Disk> {
     },
     /// Requests the current database; [`Output::SnapshotTaken`] follows.
     TakeSnapshot,
-    /// Returns unused space of the database to the file system; [`Output::Defragmented`] follows. Joins a run in
-    /// progress.
+    /// Returns unused space of the database to the file system; [`Output::Defragmented`] follows. Joins a run that
+    /// another client has requested.
     Defragment,
+    /// Whether a job of the log or the database waits for space on the disk.
+    DiskFull(bool),
     TransferLeader(u64),
     /// The server versions of all members; `None` for those that did not answer.
     Versions(Vec<(u64, Option<String>)>),
@@ -131,12 +133,25 @@ pub enum Output<D: Disk> {
     ClusterChanged,
     /// The compaction at this revision is finished and durable.
     Compacted(i64),
+    /// For logs and metrics.
+    Space(SpaceEvent),
     /// The cluster knows this member's attributes: clients may be served.
     Published,
     /// The state was replaced by a snapshot from the leader.
     Restored,
     /// This member was removed from the cluster: stop, and never start with this data again.
     Removed,
+}
+
+/// What a member has done by itself to free space.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SpaceEvent {
+    /// The cluster has accepted its compaction.
+    HistoryCut {
+        revision: i64,
+    },
+    DefragmentationStarted,
+    DefragmentationEnded(Result<(), String>),
 }
 
 /// Work on the database file.
@@ -164,6 +179,9 @@ pub(crate) enum JobKind<D: Disk> {
     },
     /// One step; returns whether it was the last.
     Defragment(Box<dyn Fn() -> Result<bool, String> + Send>),
+    MeasureSpace(Arc<state_machine::File<D>>),
+    /// Chooses a compaction that keeps this many bytes.
+    Cut(KvReader<D>, u64),
     /// Writes or reads old entries of the log.
     LogBlock(BlockJob<D>),
 }
@@ -216,6 +234,8 @@ impl<D: Disk> DatabaseJob<D> {
             // A failed step is not fatal, because it leaves the file unchanged. If the file is damaged, the next tick
             // stops the member.
             JobKind::Defragment(step) => JobResult::Defragmented(step()),
+            JobKind::MeasureSpace(file) => JobResult::Measured(file.free_space()),
+            JobKind::Cut(reader, kept_bytes) => JobResult::Cut(reader.cut(*kept_bytes)),
             JobKind::LogBlock(job) => JobResult::LogBlock(job()),
         };
 
@@ -245,6 +265,8 @@ pub(crate) enum JobResult<D: Disk> {
     Loaded(Box<LoadedDatabase<D>>),
     Compacted(Option<Box<CompactResult>>),
     Defragmented(Result<bool, String>),
+    Measured(FreeSpace),
+    Cut(Option<Cut>),
     LogBlock(BlockReport<D>),
 }
 

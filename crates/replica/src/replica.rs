@@ -14,14 +14,18 @@ mod background;
 mod close;
 mod commits;
 mod compaction;
+mod defragmentation;
 mod failover;
 mod handover;
 mod leadership;
 mod membership;
+mod nospace;
 mod overload;
 mod persist;
 mod propose;
+mod quota_compaction;
 mod retention;
+mod room;
 mod round;
 mod snapshots;
 mod stalls;
@@ -41,10 +45,15 @@ use self::apply::ApplyTask;
 use self::background::{BackgroundTasks, InternalProposal};
 use self::commits::CommitSchedule;
 use self::compaction::CompactionPace;
+use self::defragmentation::Defragmentation;
 use self::handover::Handover;
 use self::leadership::Evidence;
 use self::membership::Changes;
+use self::nospace::NoSpace;
 use self::overload::Overload;
+use self::quota_compaction::QuotaCompaction;
+pub use self::room::Room;
+use self::room::Space;
 use self::round::Stage;
 use self::snapshots::Snapshots;
 pub use self::stalls::Stall;
@@ -78,6 +87,10 @@ pub struct Replica<D: Disk> {
     background: BackgroundTasks,
     compactor: Option<Compactor>,
     compaction: CompactionPace,
+    space: Space,
+    quota_compaction: QuotaCompaction,
+    defragmentation: Defragmentation,
+    nospace: NoSpace,
     reads: Reads,
     proposals: Proposals,
     /// Raft refused proposals: retry after a tick or with a new leader.
@@ -183,6 +196,10 @@ impl<D: Disk> Replica<D> {
             background: BackgroundTasks::default(),
             compactor: config.auto_compaction.map(|mode| Compactor::new(mode, now)),
             compaction: CompactionPace::default(),
+            space: Space::default(),
+            quota_compaction: QuotaCompaction::default(),
+            defragmentation: Defragmentation::default(),
+            nospace: NoSpace::default(),
             reads: Reads::default(),
             proposals: Proposals::default(),
             proposals_blocked: false,
@@ -218,6 +235,7 @@ impl<D: Disk> Replica<D> {
         };
 
         replica.discard_legacy_entries(&entries)?;
+        replica.observe_own_alarm(now);
         if replica.state.membership().is_removed(identity.member_id) {
             replica.outputs.push_back(Output::Removed);
         }
@@ -249,6 +267,7 @@ impl<D: Disk> Replica<D> {
                 self.commit_if_due(now)?;
             }
             Input::Defragment => self.defragment(),
+            Input::DiskFull(is_full) => self.space.is_disk_full = is_full,
             Input::TransferLeader(id) => self.raft.transfer_leader(id)?,
             Input::Versions(servers) => self.propose_cluster_version(&servers, now),
             Input::AdvanceTicks(ticks) => {

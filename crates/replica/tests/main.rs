@@ -13,4 +13,5 @@ mod legacy;
 mod membership;
 mod power;
 mod retention;
+mod space;
 mod stalls;

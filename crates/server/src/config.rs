@@ -103,6 +103,8 @@ pub struct Config {
     /// `None` is `auto`.
     pub thread_layout: Option<ThreadLayout>,
     pub on_damage: OnDamage,
+    pub quota_compaction: bool,
+    pub auto_defrag: replica::AutoDefrag,
     pub scrub_interval: Nanos,
     pub client_statistics: bool,
     /// Empty for none.
@@ -209,6 +211,8 @@ impl Default for Config {
             memory_mlock: false,
             thread_layout: None,
             on_damage: OnDamage::Stop,
+            quota_compaction: true,
+            auto_defrag: replica::AutoDefrag::On,
             scrub_interval: Nanos::from_secs(3600),
             client_statistics: true,
             audit_log_output: String::new(),

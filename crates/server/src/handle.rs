@@ -9,6 +9,7 @@ mod departure;
 mod encoded;
 mod propose;
 mod reply;
+mod room;
 mod snapshot;
 mod status;
 mod transport;

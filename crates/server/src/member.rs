@@ -175,20 +175,23 @@ impl Member {
             .observe_duration(took);
     }
 
-    /// Rejects a request that would exceed the space quota.
+    /// Waits until a write fits into the quota. Raises the NOSPACE alarm if nothing can make room for it.
     ///
     /// # Errors
-    /// `etcdserver: mvcc: database space exceeded`: pass it through [`Member::raise_if_no_space`].
-    pub fn check_quota(&self, cost_bytes: u64) -> Result<(), Error> {
-        if Quota::from_config(self.config.quota_backend_bytes).fits(self.kv.size(), cost_bytes) {
-            Ok(())
-        } else {
-            Err(Error::Refused(Refusal::NoSpace))
+    /// See [`Handle::wait_for_room`].
+    pub async fn wait_for_room(&self, cost_bytes: u64, patience: Duration) -> Result<(), Error> {
+        if self.handle.has_room(cost_bytes) {
+            return Ok(());
         }
+        // The future is boxed, so that the rare wait does not enlarge the future of every call.
+        Box::pin(async {
+            self.raise_if_no_space(self.handle.wait_for_room(cost_bytes, patience).await)
+                .await
+        })
+        .await
     }
 
-    /// Returns the result of a check, after raising the NOSPACE alarm if it has failed for the quota.
-    pub async fn raise_if_no_space(&self, checked: Result<(), Error>) -> Result<(), Error> {
+    async fn raise_if_no_space(&self, checked: Result<(), Error>) -> Result<(), Error> {
         if checked != Err(Error::Refused(Refusal::NoSpace)) {
             return checked;
         }

@@ -234,6 +234,16 @@ metrics! {
         "Clients that were disconnected because they did not read their responses while memory was short.";
     database_commit: Histogram "quorate_server_database_commit_duration_seconds" millis(),
         "The duration of whole database commits, which may share the disk with the log for seconds.";
+    frees_space: Gauge "quorate_server_frees_space" Gauge::default(),
+        "1 if the member compacts and defragments by itself near its quota, so that only live data can fill it.";
+    quota_compactions: Counter "quorate_server_quota_compactions_total" Counter::default(),
+        "Compactions that this member has started because it was near its quota.";
+    quota_delayed_writes: Counter "quorate_server_quota_delayed_writes_total" Counter::default(),
+        "Writes that have waited while the member made room for them.";
+    quota_rejected_writes: Counter "quorate_server_quota_rejected_writes_total" Counter::default(),
+        "Those of them that could not wait long enough, and failed with 'too many requests'.";
+    background_defragmentations: Counter "quorate_server_background_defragmentations_total" Counter::default(),
+        "Defragmentations that this member has started by itself.";
     database_damaged: Gauge "quorate_server_database_damaged" Gauge::default(),
         "1 if a damaged page was found in the database. Only a member with --on-damage=report continues then.";
     database_verified: Gauge "quorate_server_database_verified_timestamp_seconds" Gauge::default(),

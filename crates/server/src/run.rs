@@ -16,6 +16,7 @@ mod drain;
 mod log_messages;
 mod observer;
 mod outputs;
+mod room;
 mod shared;
 mod threads;
 mod waiters;
@@ -33,6 +34,7 @@ use replica::{DatabaseJob, Fatal, Input, LogWriter, PersistJob, Replica};
 use tokio::sync::oneshot;
 
 use self::drain::Drain;
+use self::room::WaitingWrites;
 use self::waiters::Waiters;
 use crate::config::ThreadLayout;
 use crate::handle::{
@@ -124,6 +126,7 @@ pub fn start(
         peers,
         settings,
         waiters: Waiters::default(),
+        waiting_writes: WaitingWrites::default(),
         log: log.jobs,
         database: database.jobs,
         database_jobs,
@@ -224,6 +227,7 @@ struct RunLoop {
     peers: Arc<dyn PeerSender>,
     settings: Settings,
     waiters: Waiters,
+    waiting_writes: WaitingWrites,
     log: mpsc::Sender<PersistJob>,
     database: mpsc::Sender<DatabaseJob<RealDisk>>,
     /// Database jobs that have not finished.
@@ -279,6 +283,7 @@ impl RunLoop {
         while let Some(output) = self.replica.poll(self.settings.clock.elapsed())? {
             self.handle_output(output);
         }
+        self.admit_waiting_writes();
         self.waiters.wake();
         self.publish_status();
         let has_more = handled == COMMANDS_MAX || self.replica.has_work();
@@ -320,6 +325,7 @@ impl RunLoop {
             self.next_tick + self.tick
         };
         self.feed(Input::Tick)?;
+        self.tick_room(now)?;
 
         *self.shared.status.stall.lock() = self.replica.stall();
         let stalled = self.replica.is_stalled();
@@ -446,7 +452,7 @@ impl RunLoop {
     /// Commits all applied entries to the database.
     fn close(&mut self) -> Result<(), Fatal> {
         self.waiters.wake();
-        self.waiters = Waiters::default();
+        (self.waiters, self.waiting_writes) = Default::default();
         // Nobody waits for the log any more.
         self.settings.pacer.set_backlog(usize::MAX);
         // Ends the worker threads after their current jobs.

@@ -507,9 +507,11 @@ fn help_lists_the_same_flags() {
             "audit-log-maxbackup",
             "audit-log-output",
             "audit-log-read-prefixes",
+            "auto-defrag",
             "client-statistics",
             "config-file",
             "on-damage",
+            "quota-compaction",
             "scrub-interval",
             "thread-layout",
             "version"

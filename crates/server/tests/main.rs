@@ -35,4 +35,5 @@ mod restored_data;
 mod salvage;
 mod sessions;
 mod shutdown;
+mod space;
 mod tokens;

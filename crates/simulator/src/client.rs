@@ -13,8 +13,9 @@ use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
     RangeResponse, RequestOp, TxnRequest,
 };
-use replica::Input;
+use replica::state_machine::quota::{put_cost, txn_cost};
 use replica::state_machine::{Error, Response};
+use replica::{Input, Room};
 
 use crate::config::Mode;
 use crate::impatience::Withdrawal;
@@ -410,6 +411,15 @@ impl World {
 
     /// Proposes a client's request, which is withdrawn when the client gives up.
     fn propose_for(&mut self, client: usize, turn: u64, pid: ProcessId, request: InternalRaftRequest) {
+        // The client times out. A write without room is proposed, like one that has come through another member.
+        let cost_bytes = request.put.as_ref().map_or(0, put_cost) + request.txn.as_ref().map_or(0, txn_cost);
+        let room = self
+            .process(pid.member)
+            .map(|process| process.replica.admit(cost_bytes));
+        if room == Some(Room::Pending) {
+            return;
+        }
+
         let (now, state) = (self.now, &self.clients[client]);
         let gives_up_at = if state.turn == turn { state.gives_up_at } else { now };
         let withdrawn_at = gives_up_at.max(now) + self.random.around(self.config.latency);

@@ -70,9 +70,11 @@ pub enum EntryError {
 /// Work that the caller must do after an entry has been applied.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// The quota is exceeded and no NOSPACE alarm is active: propose one for this member, and respond to the client
-    /// after that.
-    RaiseNoSpace,
+    /// A write did not fit between the end of the file and the quota, and no NOSPACE alarm is active. Propose one for
+    /// this member, unless there is room in the file.
+    BeyondQuota {
+        cost_bytes: u64,
+    },
     /// A compaction was scheduled; run compaction steps until this revision is done.
     CompactionScheduled {
         revision: i64,

@@ -56,6 +56,9 @@ impl Default for Options {
 /// Approximate memory of a write besides its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 200;
 
+/// What the file stores for a pair besides its key and value.
+const ELEMENT_BYTES: u64 = 16;
+
 /// Size of the allocations that small messages share.
 const ARENA_BYTES: usize = 8 * 1024;
 
@@ -67,6 +70,9 @@ pub struct Backend<D: Disk> {
     options: Options,
     ops: usize,
     bytes: usize,
+    /// See [`Backend::written_bytes`], and its value at the last freeze.
+    written: u64,
+    written_at_freeze: u64,
     committing: bool,
     /// Unused space for [`Backend::put_message`].
     arena: BytesMut,
@@ -158,6 +164,8 @@ impl<D: Disk> Backend<D> {
             options,
             ops: 0,
             bytes: 0,
+            written: 0,
+            written_at_freeze: 0,
             committing: false,
             arena: BytesMut::new(),
             writes: None,
@@ -185,6 +193,7 @@ impl<D: Disk> Backend<D> {
 
     pub fn put(&mut self, bucket: Bucket, key: Bytes, value: Bytes) {
         self.bytes += key.len() + value.len();
+        self.written += (key.len() + value.len()) as u64 + ELEMENT_BYTES;
         self.set(bucket, key, Some(value));
     }
 
@@ -275,6 +284,16 @@ impl<D: Disk> Backend<D> {
         self.bytes + self.ops * WRITE_OVERHEAD_BYTES
     }
 
+    /// The size of all pairs that were put since the file was opened.
+    pub fn written_bytes(&self) -> u64 {
+        self.written
+    }
+
+    /// The part of [`Backend::written_bytes`] that is in the file. `None` during a commit.
+    pub fn committed_bytes(&self) -> Option<u64> {
+        (!self.committing).then_some(self.written_at_freeze)
+    }
+
     /// Whether the next commit has reached its size. Unless another one is still running, because the disk is slower
     /// than the writes, it can start now.
     pub fn is_full(&self) -> bool {
@@ -298,6 +317,7 @@ impl<D: Disk> Backend<D> {
             return None;
         }
         self.committing = true;
+        self.written_at_freeze = self.written;
         self.ops = 0;
         self.bytes = 0;
         let tables = self.reader.with_mut(|layers| {

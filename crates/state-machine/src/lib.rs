@@ -26,7 +26,7 @@ mod wire;
 pub use bolt::ReadTx as FileView;
 /// Checks the page structure of a database file.
 pub use bolt::check as check_file;
-pub use bolt::{OnDamage, Scrub};
+pub use bolt::{Db as File, FreeSpace, OnDamage, Scrub};
 
 pub use apply::{Action, ApplyError, ApplyOutcome, ConfChangeOutcome, EntryError, Response};
 pub use auth::{Auth, AuthInfo};

@@ -84,6 +84,16 @@ impl Default for Config {
     }
 }
 
+impl Config {
+    fn backend_options(&self) -> Options {
+        let mut options = self.backend.clone();
+        if let Quota::Bytes(bytes) = self.quota {
+            options.file.size_limit = bytes;
+        }
+        options
+    }
+}
+
 /// A record of an applied entry and a hash of what it wrote.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Audit {
@@ -140,7 +150,7 @@ impl<D: Disk> LoadJob<D> {
     /// # Errors
     /// See [`OpenError`].
     pub fn run(&self) -> Result<LoadedDatabase<D>, OpenError> {
-        let mut backend = Backend::open(self.disk.clone(), &self.path, self.config.backend.clone())?;
+        let mut backend = Backend::open(self.disk.clone(), &self.path, self.config.backend_options())?;
         backend.hash_writes(self.config.audit);
         let tables = Tables::read(&backend, &self.config)?;
         let store = mvcc::LoadedStore::read(&backend)?;
@@ -186,7 +196,7 @@ impl<D: Disk> StateMachine<D> {
     /// # Errors
     /// See [`OpenError`].
     pub fn open(disk: D, path: &Path, config: Config) -> Result<StateMachine<D>, OpenError> {
-        let mut backend = Backend::open(disk, path, config.backend.clone())?;
+        let mut backend = Backend::open(disk, path, config.backend_options())?;
         backend.hash_writes(config.audit);
         let tables = Tables::read(&backend, &config)?;
         let (store, leased) = Store::open(&backend)?;

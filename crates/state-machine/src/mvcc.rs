@@ -11,6 +11,7 @@
 pub mod compact;
 pub mod cost;
 pub mod counts;
+mod cut;
 pub mod hash;
 pub mod index;
 pub mod listing;
@@ -26,6 +27,7 @@ pub mod write;
 pub use compact::{CompactJob, CompactResult, CompactionStatus};
 pub use cost::ReadCost;
 pub use counts::Counts;
+pub use cut::Cut;
 pub use hash::HashKv;
 pub use index::{KeyRange, Totals};
 pub use listing::Listing;

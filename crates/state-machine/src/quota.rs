@@ -1,6 +1,6 @@
 //! The space quota (etcd server/storage/quota.go).
 //!
-//! Invariant: the cost of a request depends only on the request. Whether it fits depends on the size of this member's
+//! Invariant: the cost of a request depends only on the request. Whether it fits depends on this member's
 //! file, so exceeding the quota never changes what an entry does: it only raises the NOSPACE alarm, which goes through
 //! the log.
 

@@ -37,7 +37,11 @@ impl<D: Disk> Replica<D> {
         };
         let next = task.entries.as_slice().first().map(|entry| entry.index);
         let is_withheld = next.is_some() && next == self.withheld_change();
-        !self.is_prefetching && (self.state.is_applying() || !(is_withheld || self.state.backend().is_full()))
+        !self.is_prefetching && (self.state.is_applying() || !(is_withheld || self.is_database_full()))
+    }
+
+    fn is_database_full(&self) -> bool {
+        self.state.backend().is_full() || self.nospace.delays_entries
     }
 
     /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes
@@ -61,16 +65,16 @@ impl<D: Disk> Replica<D> {
 
             // The database cannot commit a partly applied entry, so that one continues even if the database is full.
             let was_partly_applied = self.state.is_applying();
-            let is_withheld = withheld == Some(task.entries.as_slice()[0].index);
+            let entry = task.entries.as_slice()[0].clone();
+            let is_withheld = withheld == Some(entry.index);
             let must_wait = is_withheld
                 || self.is_prefetching
                 || work >= ROUND_WORK
-                || (!was_partly_applied && self.state.backend().is_full());
+                || (!was_partly_applied && self.is_database_full());
             if !applies_all && (left == 0 || must_wait) {
                 break;
             }
 
-            let entry = task.entries.as_slice()[0].clone();
             match entry.r#type {
                 0 => work += self.apply_normal(&entry, applies_all, now)?,
                 _ => {

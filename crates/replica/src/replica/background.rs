@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - Decisions made here take effect only through the log. A proposal that was lost is repeated.
-//! - Only a leader revokes expired leases, changes the cluster version and starts automatic compactions.
+//! - Only a leader revokes expired leases, changes the cluster version and starts the compactions of its schedule.
 
 use std::time::Duration;
 
@@ -12,8 +12,7 @@ use disk::Disk;
 use mutant::Bug;
 use prost::Message as _;
 use proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, InternalRaftRequest, LeaseCheckpointRequest, LeaseRevokeRequest,
-    RequestHeader, alarm_request::AlarmAction,
+    CompactionRequest, InternalRaftRequest, LeaseCheckpointRequest, LeaseRevokeRequest, RequestHeader,
 };
 use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest};
 use state_machine::auth::ROOT;
@@ -40,7 +39,11 @@ const INTERNAL_PROPOSALS_MAX: usize = 10_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum InternalProposal {
     Publish,
+    /// Raises or disarms this member's alarm.
     NoSpaceAlarm,
+    QuotaCompaction {
+        revision: i64,
+    },
     /// A leader's decision. Nothing follows: if it is lost or refused, the next check proposes it again.
     Other,
 }
@@ -49,7 +52,6 @@ pub(super) enum InternalProposal {
 pub(super) struct BackgroundTasks {
     published: bool,
     publish_proposed: Option<Uptime>,
-    alarm_proposed: Option<Uptime>,
     version_proposed: Option<Uptime>,
     leases_checked: Uptime,
     /// Compactions that are finished in memory and not durable yet.
@@ -60,15 +62,9 @@ impl<D: Disk> Replica<D> {
     /// Runs on every tick.
     pub(super) fn run_background_tasks(&mut self, now: Uptime) -> Result<(), Fatal> {
         self.publish_if_needed(now);
-        // The alarm was lost with a leader. The next write beyond the quota raises it again.
-        let timeout = 2 * self.config.election_timeout();
-        if self
-            .background
-            .alarm_proposed
-            .is_some_and(|at| now.saturating_sub(at) > timeout)
-        {
-            self.background.alarm_proposed = None;
-        }
+        self.space.start_interval();
+        self.measure_space();
+        self.manage_space(now);
         self.compact_automatically(now);
         let revokes_leases = self.is_leader() || mutant::planted(Bug::RevokeLeasesAfterStepDown);
         let is_current = self.evidence.is_current();
@@ -173,7 +169,17 @@ impl<D: Disk> Replica<D> {
         proposed.is_some_and(|at| now.saturating_sub(at) < self.config.request_timeout())
     }
 
-    fn propose_internal(&mut self, proposal: InternalProposal, mut request: InternalRaftRequest, now: Uptime) {
+    /// As [`Replica::in_progress`], for a proposal that is retried soon, because writes depend on it.
+    pub(super) fn is_recent(&self, proposed: Option<Uptime>, now: Uptime) -> bool {
+        proposed.is_some_and(|at| now.saturating_sub(at) <= 2 * self.config.election_timeout())
+    }
+
+    pub(super) fn propose_internal(
+        &mut self,
+        proposal: InternalProposal,
+        mut request: InternalRaftRequest,
+        now: Uptime,
+    ) {
         let id = self.ids.next();
         // Revoking a lease requires permission to write its keys: the leader does it as root (etcd
         // server/auth/store.go, WithRoot).
@@ -190,7 +196,9 @@ impl<D: Disk> Replica<D> {
             self.internal_proposals.pop_first();
         }
         let scope = match proposal {
-            InternalProposal::Publish | InternalProposal::NoSpaceAlarm => Scope::Awaited(id),
+            InternalProposal::Publish | InternalProposal::NoSpaceAlarm | InternalProposal::QuotaCompaction { .. } => {
+                Scope::Awaited(id)
+            }
             _ if mutant::planted(Bug::RevokeLeasesAfterPause) || mutant::planted(Bug::RevokeLeasesAfterStepDown) => {
                 Scope::Unattended
             }
@@ -211,7 +219,8 @@ impl<D: Disk> Replica<D> {
                     self.outputs.push_back(Output::Published);
                 }
             }
-            InternalProposal::NoSpaceAlarm => self.background.alarm_proposed = None,
+            InternalProposal::NoSpaceAlarm => self.nospace.proposed_at = None,
+            InternalProposal::QuotaCompaction { revision } => self.quota_compaction_applied(revision, result.is_ok()),
             InternalProposal::Other => {}
         }
     }
@@ -220,20 +229,11 @@ impl<D: Disk> Replica<D> {
     pub(super) fn handle_actions(&mut self, actions: &[Action], now: Uptime) {
         for action in actions {
             match action {
-                Action::RaiseNoSpace if self.background.alarm_proposed.is_some() => {}
-                Action::RaiseNoSpace => {
-                    let request = InternalRaftRequest {
-                        alarm: Some(AlarmRequest {
-                            action: AlarmAction::Activate as i32,
-                            member_id: self.identity.member_id,
-                            alarm: AlarmType::Nospace as i32,
-                        }),
-                        ..Default::default()
-                    };
-                    self.propose_internal(InternalProposal::NoSpaceAlarm, request, now);
-                    self.background.alarm_proposed = Some(now);
+                Action::BeyondQuota { cost_bytes } => self.applied_beyond_quota(*cost_bytes, now),
+                Action::CompactionScheduled { .. } => {
+                    self.space.expect_change();
+                    self.start_compaction_step();
                 }
-                Action::CompactionScheduled { .. } => self.start_compaction_step(),
                 Action::ClusterVersionChanged { from, to } => {
                     self.background.version_proposed = None;
                     if from.as_ref().is_some_and(|from: &Version| to < from) {
@@ -241,7 +241,11 @@ impl<D: Disk> Replica<D> {
                     }
                     self.cluster_changed();
                 }
-                Action::DowngradeChanged | Action::AlarmsChanged | Action::MembersChanged => self.cluster_changed(),
+                Action::AlarmsChanged => {
+                    self.observe_own_alarm(now);
+                    self.cluster_changed();
+                }
+                Action::DowngradeChanged | Action::MembersChanged => self.cluster_changed(),
                 Action::AuthChanged => self.commits.has_cluster_change = true,
             }
         }

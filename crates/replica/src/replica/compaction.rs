@@ -4,7 +4,7 @@
 //! - A compaction starts when it is applied, as in etcd: clients defragment and compare hashes right after one.
 //! - At most one step runs at a time, and none while a received database is loaded.
 //! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is
-//!   waiting already.
+//!   waiting already. It has no limit while the member is short of room.
 
 use disk::Disk;
 use parking_lot::Mutex;
@@ -32,6 +32,10 @@ pub(super) struct CompactionPace {
 impl<D: Disk> Replica<D> {
     /// Runs on every tick.
     pub(super) fn pace_compaction(&mut self, now: Uptime) {
+        if self.is_short_of_room() {
+            (self.compaction.items, self.compaction.bytes) = (usize::MAX, usize::MAX);
+            return self.start_compaction_step();
+        }
         if now < self.compaction.next_refill {
             return;
         }

@@ -1,4 +1,4 @@
-//! Commits and defragmentation of the database, its snapshots, and the log that they make obsolete.
+//! Commits of the database, its snapshots, and the log that they make obsolete.
 //!
 //! Invariants:
 //! - A `.snap` file is recorded only after the database is durable up to its index.
@@ -33,7 +33,6 @@ pub(super) struct Snapshots {
     /// Counts databases: a received one starts the next generation.
     generation: u64,
     committing: bool,
-    defragmentation: Defragmentation,
     /// Index of the last `.snap` file, own or received.
     own_index: u64,
     /// The size of the entries that were applied since then.
@@ -51,14 +50,6 @@ pub(super) struct Snapshots {
     /// Compactions that the commit in progress makes durable.
     compactions: Vec<i64>,
     pub loading: Option<Loading>,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-enum Defragmentation {
-    Idle,
-    /// It starts behind the next commit, so that it reclaims what was deleted before the request.
-    Requested,
-    Running,
 }
 
 /// A received database that is being read.
@@ -85,7 +76,6 @@ impl Snapshots {
         Snapshots {
             generation: 0,
             committing: false,
-            defragmentation: Defragmentation::Idle,
             own_index: snapshot_index,
             applied_bytes: 0,
             force: false,
@@ -127,7 +117,7 @@ impl<D: Disk> Replica<D> {
         let needs_snapshot = record || self.snapshots.requested || !self.snapshots.to_send.is_empty();
         // A defragmentation follows a commit, so that it reclaims what was deleted before the request. A finished
         // compaction is reported only once a commit has made it durable.
-        let defragments = self.snapshots.defragmentation == Defragmentation::Requested;
+        let defragments = self.defragmentation.awaits_commit();
         let is_awaited = needs_snapshot || defragments || !self.background.finished_compactions.is_empty();
         if !is_awaited && !self.is_commit_due(now) {
             return Ok(());
@@ -157,7 +147,6 @@ impl<D: Disk> Replica<D> {
         }
 
         if defragments {
-            self.snapshots.defragmentation = Defragmentation::Running;
             self.start_defragment_step();
         }
         Ok(())
@@ -174,52 +163,44 @@ impl<D: Disk> Replica<D> {
         let is_current =
             report.generation == self.snapshots.generation || mutant::planted(Bug::AcceptCommitOfReplacedDatabase);
         match report.result {
-            JobResult::Defragmented(result) => self.defragment_step_done(result),
+            JobResult::Defragmented(result) => self.defragment_step_done(result, now),
             JobResult::LogBlock(report) => self.log_block_done(report),
             JobResult::Committed(committed) if is_current => {
                 self.state.finish(committed);
                 self.stalls.database_committed();
                 self.commits.finish(now);
                 self.snapshots.committing = false;
-                self.commit_done()
+                self.commit_done()?;
+                self.measure_space();
+                Ok(())
+            }
+            JobResult::Measured(free) if is_current => {
+                self.space_measured(free, now);
+                Ok(())
+            }
+            JobResult::Cut(cut) if is_current => {
+                self.quota_compaction.cut_chosen(cut);
+                self.manage_space(now);
+                Ok(())
             }
             JobResult::Loaded(loaded) if is_current => self.restore(*loaded, now),
             JobResult::Compacted(Some(result)) if is_current => {
                 self.compaction_step_done(*result);
                 Ok(())
             }
-            JobResult::Committed(_) | JobResult::Loaded(_) | JobResult::Compacted(_) => Ok(()),
+            JobResult::Committed(_)
+            | JobResult::Loaded(_)
+            | JobResult::Compacted(_)
+            | JobResult::Measured(_)
+            | JobResult::Cut(_) => Ok(()),
         }
     }
 
-    /// Requests a defragmentation unless one is in progress.
-    pub(super) fn defragment(&mut self) {
-        if self.snapshots.defragmentation == Defragmentation::Idle {
-            self.snapshots.defragmentation = Defragmentation::Requested;
-        }
-    }
-
-    /// One step at a time: commits that are waiting come before the next one.
-    fn start_defragment_step(&mut self) {
-        let (db, pages) = (self.state.backend().db().clone(), self.config.defragment_pages);
-        self.start_database_job(JobKind::Defragment(Box::new(move || {
-            failpoint::reach(Point::BeforeDefragmentStep);
-            let progress = db.compact_step(pages).map_err(|error| error.to_string())?;
-            failpoint::reach(Point::AfterDefragmentStep);
-            Ok(progress.done)
-        })));
-    }
-
-    fn defragment_step_done(&mut self, result: Result<bool, String>) -> Result<(), Fatal> {
-        self.refresh_database()?;
-        match result {
-            Ok(false) => self.start_defragment_step(),
-            result => {
-                self.snapshots.defragmentation = Defragmentation::Idle;
-                self.outputs.push_back(Output::Defragmented(result.map(|_| ())));
-            }
-        }
-        Ok(())
+    /// Whether the pages that compactions free are not all free yet.
+    pub(super) fn has_unfinished_compaction(&self) -> bool {
+        self.state.store().is_compacting()
+            || !self.background.finished_compactions.is_empty()
+            || !self.snapshots.compactions.is_empty()
     }
 
     /// The database is durable as of the last commit.
@@ -384,6 +365,7 @@ impl<D: Disk> Replica<D> {
         self.snapshotter.remove_databases_before(index)?;
 
         self.stalls.database_committed();
+        self.forget_space();
         let snapshots = &mut self.snapshots;
         snapshots.committing = false;
         // Whoever requested a snapshot of the old database gets one of the new.

@@ -39,6 +39,7 @@ pub struct Running {
     pub unknown: Vec<u64>,
     pub reads_ready: u64,
     pub restored: usize,
+    pub space_events: Vec<replica::SpaceEvent>,
     reads: u64,
 }
 
@@ -185,6 +186,7 @@ impl World {
             unknown: Vec::new(),
             reads_ready: 0,
             restored: 0,
+            space_events: Vec::new(),
             reads: 0,
         });
     }
@@ -272,6 +274,7 @@ impl World {
             Output::Published => self.nodes.get_mut(&id).unwrap().published = true,
             Output::Restored => self.node(id).restored += 1,
             Output::Removed => self.nodes.get_mut(&id).unwrap().removed = true,
+            Output::Space(event) => self.node(id).space_events.push(event),
             Output::SnapshotTaken(_)
             | Output::Defragmented(_)
             | Output::LeadershipConfirmed(_)

@@ -11,6 +11,8 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("max-snapshots", "5"),
     ("max-wals", "5"),
     ("quota-backend-bytes", "0"),
+    ("quota-compaction", "true"),
+    ("auto-defrag", "on"),
     ("thread-layout", "auto"),
     ("on-damage", "stop"),
     ("scrub-interval", "1h0m0s"),

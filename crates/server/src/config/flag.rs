@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use replica::AutoDefrag;
+
 use super::{Config, Nanos, OnDamage, ThreadLayout, url};
 
 pub(super) struct Flag {
@@ -172,6 +174,17 @@ fn on_damage(field: &mut OnDamage, value: &str) -> Result<(), String> {
     Ok(())
 }
 
+fn auto_defrag(field: &mut AutoDefrag, value: &str) -> Result<(), String> {
+    // A YAML file may spell `on` and `off` as booleans.
+    *field = match value {
+        "on" | "true" => AutoDefrag::On,
+        "near-quota" => AutoDefrag::NearQuota,
+        "off" | "false" => AutoDefrag::Off,
+        _ => return Err("invalid value (must be one of: near-quota, off, on)".into()),
+    };
+    Ok(())
+}
+
 fn duration(to: &mut Nanos, value: &str) -> SetResult {
     *to = Nanos::parse(value).map_err(|_| "parse error")?;
     Ok(())
@@ -326,6 +339,14 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "memory-mlock" Bool "No effect: the database is not mapped into memory." => |c, v| boolean(&mut c.memory_mlock, v);
     "quota-backend-bytes" Number "Maximum size of the database (0: 2 GiB, negative: unlimited)."
         => |c, v| number(&mut c.quota_backend_bytes, v);
+    "quota-compaction" Bool
+        "At 90% of the quota, compact the history, if automatic compaction is configured or Kubernetes compacts it. \
+         Also disarm this member's NOSPACE alarm once its cause is gone. etcd does not have this flag."
+        => |c, v| boolean(&mut c.quota_compaction, v);
+    "auto-defrag" Text
+        "When the member defragments its database in the background. 'near-quota': if the file is above 80% of the \
+         quota. 'on': also if it stays more than half free for an hour. 'off': never. etcd does not have this flag."
+        => |c, v| auto_defrag(&mut c.auto_defrag, v);
     "backend-bbolt-freelist-type" Text "No effect: this server has one type of freelist."
         => |c, v| text(&mut c.backend_bbolt_freelist_type, v);
     "backend-batch-interval" Duration "Maximum time between two commits of the database. 0 means 5s."

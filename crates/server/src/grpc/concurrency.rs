@@ -67,7 +67,7 @@ impl LocalClient {
             .pass_barrier(Method::LeaseGrant, &self.metadata, &Precondition::None);
         barrier.await?;
         let caller = self.caller().await;
-        let grant = self.api.do_lease_grant(&caller, request);
+        let grant = self.api.do_lease_grant(&caller, &self.metadata, request);
         let granted = self.api.charged(&caller, &self.metadata, Demand::Lease, grant).await?;
         Ok(granted.id)
     }

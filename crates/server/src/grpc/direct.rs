@@ -156,7 +156,7 @@ impl DirectCalls {
         let origin = self.api.origin(&caller);
         // A transaction that needs no permit is a read.
         if request.needs_permit()
-            && request.check(&self.api.member).is_ok()
+            && request.is_ready(&self.api.member)
             && !request.is_disputed(&self.api.member)
             && self.api.member.handle.accepts(&encoded)
             && let Some(permit) = self.api.queue.try_acquire(message.len())
@@ -173,7 +173,7 @@ impl DirectCalls {
 
     fn read(&mut self, stream: u32, metadata: &Metadata, message: &[u8], http: &mut Connection) -> Result<(), Status> {
         let request = decode::<RangeRequest>(message)?;
-        let is_plain = is_short(&request) && request.check(&self.api.member).is_ok();
+        let is_plain = is_short(&request) && request.is_ready(&self.api.member);
         let Some(caller) = is_plain.then(|| self.api.check_now(Method::Range, metadata)).flatten() else {
             self.pass_on(stream, metadata, request);
             return Ok(());

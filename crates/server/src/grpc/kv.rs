@@ -125,28 +125,30 @@ impl Api {
 
     /// Checks and executes a request after the common checks.
     async fn execute<R: Execute>(&self, mut caller: Caller, metadata: &Metadata, request: R) -> Result<Reply, Error> {
-        // The cost of an invalid request is not estimated: it may have any number of operations.
-        if request.validate(&self.member).is_err() {
-            self.member.raise_if_no_space(request.check(&self.member)).await?;
+        // The limits do not estimate an invalid request: it may have any number of operations. As in etcd, the quota's
+        // error comes first.
+        let (cost_bytes, patience) = (request.cost_bytes(), patience(metadata));
+        if let Err(invalid) = request.validate(&self.member) {
+            return self.member.wait_for_room(cost_bytes, patience).await.and(Err(invalid));
         }
 
         // Limits come before the quota and the queue, so that a client beyond its limit raises no alarm and holds no
         // permit.
-        let charge = self
-            .admit(&caller, Demand::Kv(request.operation()), patience(metadata))
-            .await?;
-        if charge.as_ref().is_some_and(|charge| charge.delayed_by.is_some()) {
-            // The auth revision may have changed meanwhile.
-            caller = self.caller(metadata).await;
-        }
+        let charge = self.admit(&caller, Demand::Kv(request.operation()), patience).await?;
+        let is_delayed = charge.as_ref().is_some_and(|charge| charge.delayed_by.is_some());
+        let may_wait = !self.member.handle.has_room(cost_bytes);
 
         let result = async {
+            self.member.wait_for_room(cost_bytes, patience).await?;
+            if is_delayed || may_wait {
+                // The auth revision may have changed meanwhile.
+                caller = self.caller(metadata).await;
+            }
             let permit = if request.needs_permit() {
                 Some(self.queue.acquire(request.encoded_len()).await?)
             } else {
                 None
             };
-            self.member.raise_if_no_space(request.check_quota(&self.member)).await?;
             request.execute(self, &caller, permit).await
         };
         settle(charge, result.await)

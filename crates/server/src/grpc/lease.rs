@@ -18,6 +18,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::barrier::Precondition;
 use super::call::{Call, close_reason, count_stream_failure, status};
 use super::generator::{Generator, Items};
+use super::limits::patience;
 use super::propose::propose;
 use super::renewals::Renewals;
 use super::{Api, encoded, streaming};
@@ -38,8 +39,13 @@ impl Lease for Api {
         let (metadata, _, request) = request.into_parts();
         let metadata = &Metadata::from(&metadata);
         self.unary(Method::LeaseGrant, metadata.clone(), |caller| async move {
-            self.charged(&caller, metadata, Demand::Lease, self.do_lease_grant(&caller, request))
-                .await
+            self.charged(
+                &caller,
+                metadata,
+                Demand::Lease,
+                self.do_lease_grant(&caller, metadata, request),
+            )
+            .await
         })
         .await
     }
@@ -193,11 +199,10 @@ impl Api {
     pub(super) async fn do_lease_grant(
         &self,
         caller: &Caller,
+        metadata: &Metadata,
         mut request: LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse, Error> {
-        self.member
-            .raise_if_no_space(self.member.check_quota(LEASE_COST))
-            .await?;
+        self.member.wait_for_room(LEASE_COST, patience(metadata)).await?;
         while request.id == 0 {
             request.id = (self.member.handle.next_id() & (i64::MAX as u64)) as i64;
         }

@@ -28,6 +28,8 @@ use crate::method::Method;
 const DISK_FULL: &str = "the disk is full: writes wait until there is space";
 /// The response metadata of Status with the Unix time at which a scrub last found the database intact.
 const SCRUBBED_KEY: &str = "quorate-scrubbed";
+/// The response metadata of Status by which the operator knows that it need not free this member's space.
+const FREES_SPACE_KEY: &str = "quorate-frees-space";
 
 #[tonic::async_trait]
 impl Maintenance for Api {
@@ -63,6 +65,9 @@ impl Maintenance for Api {
         let scrubbed = self.member.metrics.database_verified.get();
         if scrubbed > 0 {
             response.metadata_mut().insert(SCRUBBED_KEY, scrubbed.into());
+        }
+        if self.member.metrics.frees_space.get() > 0 {
+            response.metadata_mut().insert(FREES_SPACE_KEY, 1.into());
         }
         Ok(response)
     }

@@ -1,8 +1,11 @@
 //! Sends a snapshot of the database to a client.
 //!
-//! Invariant: the stream ends with the SHA-256 of the database, which `etcdutl snapshot restore` checks.
+//! Invariants:
+//! - The stream ends with the SHA-256 of the database, which `etcdutl snapshot restore` checks.
+//! - It ends with an error instead if the pages that it pins would stop the cluster's writes.
 
-use std::time::Instant;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use disk::RealDisk;
@@ -29,6 +32,9 @@ const MESSAGE_OVERHEAD: usize = 64;
 const READ_BYTES: usize = 256 * 1024;
 /// The checksums of the pages take this fraction of the database's size.
 const CHECKSUM_RATIO: u64 = 256;
+const EVICTION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const EVICTED: &str = "the snapshot was ended, because writes need the space that it keeps in use; retry it, or raise \
+    --quota-backend-bytes";
 
 pub(super) async fn serve(api: &Api, metadata: Metadata) -> Result<Response<NoMessages<SnapshotResponse>>, Status> {
     let (call, _) = api.stream(Method::Snapshot, metadata).await?;
@@ -73,6 +79,7 @@ fn transfer(
         "sending database snapshot to client"
     );
 
+    let is_evicted = Cell::new(false);
     // Each frame wakes two threads, which takes longer than a message's hash, so a frame has all messages of a read.
     let send = |chunks: Vec<(u64, Bytes)>| {
         let mut frame = Vec::with_capacity(READ_BYTES + chunks.len() * MESSAGE_OVERHEAD);
@@ -87,8 +94,8 @@ fn transfer(
             call.sent();
         }
         // The channel is unbounded: without this wait, the database would pile up in memory for a slow client.
-        tokio::runtime::Handle::current().block_on(flow.drain_to(READ_BYTES + READ_BYTES / 2));
-        frames.send(Ok(flow.frame(frame))).is_ok()
+        is_evicted.set(!tokio::runtime::Handle::current().block_on(wait_for_client(member, flow)));
+        !is_evicted.get() && frames.send(Ok(flow.frame(frame))).is_ok()
     };
 
     match send_snapshot(snapshot.stream(READ_BYTES), total_bytes, send) {
@@ -96,6 +103,11 @@ fn transfer(
             member.metrics.backend_snapshot.observe_duration(started.elapsed());
             tracing::info!(total_bytes, took = ?started.elapsed(), "successfully sent database snapshot to client");
             Code::Ok
+        }
+        Ok(false) if is_evicted.get() => {
+            tracing::warn!(error = EVICTED, "failed to send database snapshot to client");
+            frames.send(Err(Status::unavailable(EVICTED))).ok();
+            Code::Unavailable
         }
         // The client has disconnected.
         Ok(false) => Code::Cancelled,
@@ -108,6 +120,18 @@ fn transfer(
             code
         }
     }
+}
+
+/// Waits until the client has taken enough for the next frame. Returns `false` if the snapshot must end instead.
+async fn wait_for_client(member: &Member, flow: &Flow) -> bool {
+    let started = Instant::now();
+    while !member.handle.evicts_snapshot(started.elapsed()) {
+        let drained = flow.drain_to(READ_BYTES + READ_BYTES / 2);
+        if tokio::time::timeout(EVICTION_CHECK_INTERVAL, drained).await.is_ok() {
+            return true;
+        }
+    }
+    false
 }
 
 /// Sends a snapshot in chunks, followed by its digest. `send` gets the chunks of each read, with the bytes that remain

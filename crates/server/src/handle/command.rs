@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use disk::RealDisk;
 use proto::etcdserverpb::Member;
@@ -24,6 +25,12 @@ pub enum Command {
     },
     /// Nobody waits for the proposal with this id any longer.
     Cancel(u64),
+    /// Replies once a write of this cost may be proposed, or cannot be.
+    WaitForRoom {
+        cost_bytes: u64,
+        patience: Duration,
+        reply: oneshot::Sender<Result<(), Error>>,
+    },
     /// Replies once a compaction at this revision is durable.
     WaitCompacted {
         revision: i64,

@@ -60,6 +60,10 @@ pub(crate) struct SharedStatus {
     pub db_size: AtomicI64,
     pub db_size_in_use: AtomicI64,
     pub quota: AtomicI64,
+    /// The values of the replica's methods with these names.
+    pub unchecked_bytes: AtomicU64,
+    pub needs_pinned_pages: AtomicBool,
+    pub evicts_readers: AtomicBool,
     pub published: AtomicBool,
     pub leader_changes: AtomicU64,
     pub proposals_pending: AtomicU64,

@@ -38,6 +38,14 @@ impl RunLoop {
                 self.waiters.cancel_proposal(id);
                 self.feed(Input::Cancel(id))
             }
+            Command::WaitForRoom {
+                cost_bytes,
+                patience,
+                reply,
+            } => {
+                self.wait_for_room(cost_bytes, patience, reply);
+                Ok(())
+            }
             Command::WaitCompacted { revision, reply } => {
                 self.waiters.add_compaction(revision, reply);
                 Ok(())

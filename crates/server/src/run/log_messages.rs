@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use disk::RealDisk;
+use proto::etcdserverpb::AlarmType;
 use replica::{Output, Replica};
 
 use crate::handle::Membership;
@@ -92,9 +93,24 @@ pub(super) fn membership_changed(replica: &Replica<RealDisk>, previous: &Members
     for alarm in current.alarms.iter().filter(|alarm| !previous.alarms.contains(alarm)) {
         let from = format!("{:x}", alarm.member_id);
         tracing::warn!(alarm = alarm.alarm().as_str_name(), from, "alarm raised");
+        if alarm.alarm() == AlarmType::Nospace && alarm.member_id == identity.member_id {
+            own_nospace_raised(replica);
+        }
     }
     for alarm in previous.alarms.iter().filter(|alarm| !current.alarms.contains(alarm)) {
         let from = format!("{:x}", alarm.member_id);
         tracing::info!(alarm = alarm.alarm().as_str_name(), from, "alarm disarmed");
     }
+}
+
+fn own_nospace_raised(replica: &Replica<RealDisk>) {
+    let remedy = if replica.compacts_for_room() {
+        "delete keys, or raise --quota-backend-bytes"
+    } else if replica.config().quota_compaction {
+        "the history is kept, because nothing shows that it is disposable; compact it, or set \
+         --auto-compaction-retention so that this member does"
+    } else {
+        "the history is kept, because --quota-compaction is false; compact, defragment and disarm the alarm"
+    };
+    tracing::warn!("the database is full: {remedy}");
 }

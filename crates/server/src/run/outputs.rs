@@ -80,6 +80,7 @@ impl RunLoop {
             Output::Leader { leader, term } => self.publish_leader(leader, term),
             Output::ClusterChanged => self.publish_membership(),
             Output::Compacted(revision) => self.waiters.compacted(revision),
+            Output::Space(event) => self.report_space_event(event),
             Output::Published => self.shared.status.published.store(true, Ordering::Release),
             Output::Restored => {
                 // No output follows for a compaction that is already complete in the received database.
@@ -143,6 +144,9 @@ impl RunLoop {
         status.commit.store(replica.committed(), Ordering::Relaxed);
         status.applied.store(applied, Ordering::Release);
         status.revision.store(revision, Ordering::Relaxed);
+        status
+            .unchecked_bytes
+            .store(replica.unchecked_bytes(), Ordering::Relaxed);
         status.is_learner.store(replica.is_learner(), Ordering::Relaxed);
         status
             .proposals_pending

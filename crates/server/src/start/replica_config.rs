@@ -78,6 +78,8 @@ pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
             .positive()
             .unwrap_or(defaults.compaction_pause),
         auto_compaction: config.auto_compaction()?,
+        quota_compaction: config.quota_compaction,
+        auto_defrag: config.auto_defrag,
         state,
         seed: rand::random(),
         first_request_id: rand::random(),

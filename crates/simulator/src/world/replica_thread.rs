@@ -4,7 +4,7 @@ use disk::MemoryDisk;
 use prost::Message as _;
 use proto::raftpb::ConfChange;
 use replica::state_machine::{Error, Response};
-use replica::{Input, Output};
+use replica::{Input, Output, SpaceEvent};
 
 use super::snapshots::SnapshotTransfer;
 use super::{Event, MS, ProcessId, SECOND, World};
@@ -121,9 +121,16 @@ impl World {
                 let delay = self.random.around(self.config.transfer);
                 self.schedule(delay, Event::CheckBackup(pid, view));
             }
+            Output::Space(SpaceEvent::HistoryCut { revision }) if self.config.auto_compaction.is_none() => {
+                let name = self.name(id);
+                self.fail(format!(
+                    "{name} has compacted at {revision}, although nobody has asked for compactions"
+                ));
+            }
             Output::Defragmented(Ok(()))
             | Output::LeadershipConfirmed(_)
             | Output::Published
+            | Output::Space(_)
             | Output::Compacted(_) => {}
             Output::Defragmented(Err(reason)) => {
                 let name = self.name(id);

@@ -40,14 +40,15 @@ impl<D: Disk> StateMachine<D> {
         auth::check(&self.auth, caller, request)
     }
 
-    pub(super) fn fits(&self, request: &Request) -> bool {
+    /// The cost of a request, if it does not fit between the end of the file and the quota.
+    pub(super) fn excess_bytes(&self, request: &Request) -> Option<u64> {
         let cost = match request {
             Request::Put(put) => put_cost(put),
             Request::Txn(txn) => txn_cost(txn),
             Request::LeaseGrant(_) => LEASE_COST,
             _ => 0,
         };
-        self.config.quota.fits(self.backend.size(), cost)
+        (!self.config.quota.fits(self.backend.size(), cost)).then_some(cost)
     }
 
     /// Executes a request that has passed the checks.

@@ -35,7 +35,8 @@ pub(crate) struct Applying {
     outcome: ApplyOutcome,
     /// What is left to do. Without it, `outcome` has its result.
     change: Option<KeyChange>,
-    fits_quota: bool,
+    /// The cost of the request, if it exceeds the quota.
+    excess_bytes: Option<u64>,
     /// The last step has returned a prefetch.
     is_prefetched: bool,
 }
@@ -127,7 +128,7 @@ impl<D: Disk> StateMachine<D> {
         let mut applying = Applying {
             outcome: ApplyOutcome::empty(entry),
             change: None,
-            fits_quota: true,
+            excess_bytes: None,
             is_prefetched: false,
         };
         // Raft appends an empty entry when a leader is elected.
@@ -157,8 +158,8 @@ impl<D: Disk> StateMachine<D> {
         }
 
         // A request that exceeds the quota is still executed, because the files of the members differ in size. It
-        // therefore succeeds, and `finish_entry` requests the alarm that stops the next one.
-        applying.fits_quota = self.fits(&request);
+        // therefore succeeds, and `finish_entry` reports it, so that an alarm can stop the next one.
+        applying.excess_bytes = self.excess_bytes(&request);
         match self.execute(request, &caller, responds(outcome.id), entry, now, &mut outcome.actions)? {
             Started::Done(result) => outcome.result = Some(result),
             Started::Changing(change) => applying.change = Some(change),
@@ -175,8 +176,11 @@ impl<D: Disk> StateMachine<D> {
                     error: error.clone(),
                 });
             }
-            Some(Ok(_)) if !applying.fits_quota && !self.alarms.is_active(AlarmType::Nospace) => {
-                outcome.actions.push(Action::RaiseNoSpace);
+            Some(Ok(_)) if applying.excess_bytes.is_some() && !self.alarms.is_active(AlarmType::Nospace) => {
+                let beyond = applying
+                    .excess_bytes
+                    .map(|cost_bytes| Action::BeyondQuota { cost_bytes });
+                outcome.actions.extend(beyond);
             }
             _ => {}
         }

@@ -337,6 +337,12 @@ impl Index {
         finder.is_found
     }
 
+    /// Visits every change of the keys that have changed at or after the main revision `from`. `visit` also gets the
+    /// first revision at which a compaction removes the change, if there is one yet.
+    pub(crate) fn for_each_change(&self, from: i64, visit: impl FnMut(Modification, Option<i64>)) {
+        self.tree.walk(b"", None, &mut ChangeVisitor { from, visit });
+    }
+
     fn visit(&self, range: KeyRange<'_>, visitor: &mut impl Visitor<Totals>) {
         match range {
             KeyRange::Key(key) => {
@@ -461,6 +467,34 @@ impl Visitor<Totals> for ChangeCollector<'_> {
             return ControlFlow::Break(());
         }
         self.changes.extend(positions.map(|position| history.get(position)));
+        ControlFlow::Continue(())
+    }
+}
+
+struct ChangeVisitor<F> {
+    from: i64,
+    visit: F,
+}
+
+impl<F: FnMut(Modification, Option<i64>)> Visitor<Totals> for ChangeVisitor<F> {
+    fn subtree(&mut self, summary: &Totals) -> bool {
+        summary.newest < self.from
+    }
+
+    fn entry(&mut self, _: &Bytes, history: &History) -> ControlFlow<()> {
+        let mut replaced_at = None;
+        for change in (0..history.len()).rev().map(|position| history.get(position)) {
+            let revision = change.revision.main;
+            (self.visit)(
+                change,
+                if change.tombstone {
+                    Some(revision + 1)
+                } else {
+                    replaced_at
+                },
+            );
+            replaced_at = Some(revision);
+        }
         ControlFlow::Continue(())
     }
 }

@@ -19,20 +19,21 @@ pub(in crate::grpc) trait KvRequest: Message {
 
     fn operation(&self) -> Operation<'_>;
 
-    /// Checks what does not depend on the caller or on the keys in the store, in etcd's order.
-    fn check(&self, member: &Member) -> Result<(), Error> {
-        self.check_quota(member)?;
-        self.validate(member)
+    /// Whether the request is valid, and need not wait for room in the quota.
+    fn is_ready(&self, member: &Member) -> bool {
+        member.handle.has_room(self.cost_bytes()) && self.validate(member).is_ok()
     }
 
-    fn check_quota(&self, member: &Member) -> Result<(), Error> {
+    /// What it takes of the quota.
+    fn cost_bytes(&self) -> u64 {
         match self.operation() {
-            Operation::Put(put) => member.check_quota(put_cost(put)),
-            Operation::Txn(txn) => member.check_quota(txn_cost(txn)),
-            Operation::Range(_) | Operation::Delete(_) => Ok(()),
+            Operation::Put(put) => put_cost(put),
+            Operation::Txn(txn) => txn_cost(txn),
+            Operation::Range(_) | Operation::Delete(_) => 0,
         }
     }
 
+    /// Checks what does not depend on the caller or on the keys in the store.
     fn validate(&self, member: &Member) -> Result<(), Error>;
 
     /// Whether the permissions must be checked before the request is proposed, because members may disagree on them.

@@ -239,7 +239,7 @@ fn write_beyond_the_quota_succeeds_and_requests_the_alarm() {
     });
     let applied = fixture.apply(put("a", "1", 0));
     assert!(matches!(applied.result, Some(Ok(_))), "{applied:?}");
-    assert_eq!(applied.actions, [Action::RaiseNoSpace]);
+    assert_eq!(applied.actions, [Action::BeyondQuota { cost_bytes: 258 }]);
     assert_eq!(
         fixture.machine.reader().current_revision(),
         2,

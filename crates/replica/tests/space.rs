@@ -1,0 +1,458 @@
+//! Only live data fills the quota.
+
+use std::time::Duration;
+
+use proto::etcdserverpb::alarm_request::AlarmAction;
+use proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest};
+use replica::state_machine::quota::Quota;
+use replica::{AutoCompaction, AutoDefrag, Config, Input, Room, SpaceEvent};
+
+use crate::world::World;
+
+const QUOTA: u64 = 4 << 20;
+const SECOND: usize = 10;
+
+fn quota_only(config: &mut Config) {
+    config.state.quota = Quota::Bytes(QUOTA);
+    config.state.backend.file.growth_bytes = 64 << 10;
+}
+
+/// The schedule never becomes due in these tests.
+fn disposable(config: &mut Config) {
+    quota_only(config);
+    config.auto_compaction = Some(AutoCompaction::Periodic(Duration::from_secs(24 * 3600)));
+}
+
+/// A cluster whose clients write as the server lets them.
+struct Cluster {
+    world: World,
+    leader: u64,
+    /// Written since the last tick.
+    recent_bytes: usize,
+    largest_file: u64,
+}
+
+impl Cluster {
+    fn new(members: usize, configure: fn(&mut Config)) -> Cluster {
+        let mut world = World::new(members, 61, configure);
+        let leader = world.elect();
+        Cluster {
+            world,
+            leader,
+            recent_bytes: 0,
+            largest_file: 0,
+        }
+    }
+
+    fn follower(&self) -> u64 {
+        self.world.ids().into_iter().find(|id| *id != self.leader).unwrap()
+    }
+
+    fn tick(&mut self) {
+        self.world.tick();
+        self.recent_bytes = 0;
+        for id in self.world.ids() {
+            self.largest_file = self.largest_file.max(self.sizes(id).0);
+        }
+    }
+
+    /// Returns `false` if the write is refused for the quota. Writers add up to 2% of the quota in a tick.
+    fn write(&mut self, at: u64, key: &str, bytes: usize) -> bool {
+        self.recent_bytes += bytes;
+        if self.recent_bytes as u64 > QUOTA / 50 {
+            self.tick();
+        }
+        for _ in 0..3 * SECOND {
+            match self.world.node(at).replica.admit(bytes as u64 + 256) {
+                Room::Available => return self.world.put(at, key, &"v".repeat(bytes)).unwrap().is_ok(),
+                Room::Pending => self.tick(),
+                Room::Exhausted => return false,
+            }
+        }
+        panic!("a write of {bytes} bytes to {key} has waited for 3 s");
+    }
+
+    /// Adds keys until this share of the quota is in use, and returns their number.
+    fn fill(&mut self, prefix: &str, percent: u64, bytes: usize) -> usize {
+        let mut keys = 0;
+        while self.percent_in_use() < percent {
+            assert!(self.write(self.leader, &format!("{prefix}{keys}"), bytes));
+            keys += 1;
+        }
+        keys
+    }
+
+    /// Updates one key until this many quotas are written. Returns `false` at the first refusal.
+    fn update_in_a_loop(&mut self, at: u64, quotas: u64, bytes: usize) -> bool {
+        (0..quotas * QUOTA / bytes as u64).all(|_| self.write(at, "hot", bytes))
+    }
+
+    fn request(&mut self, request: InternalRaftRequest) {
+        let id = self.world.propose(self.leader, request);
+        self.world.pump();
+        self.world.node(self.leader).results.remove(&id).unwrap().unwrap();
+    }
+
+    fn delete(&mut self, prefix: &str) {
+        let delete_range = Some(DeleteRangeRequest {
+            key: prefix.to_owned().into(),
+            range_end: proto::range::prefix_end(prefix.as_bytes()).into(),
+            prev_kv: false,
+        });
+        self.request(InternalRaftRequest {
+            delete_range,
+            ..Default::default()
+        });
+    }
+
+    fn compact_all(&mut self) {
+        let compaction = Some(CompactionRequest {
+            revision: self.revisions().1,
+            physical: false,
+        });
+        self.request(InternalRaftRequest {
+            compaction,
+            ..Default::default()
+        });
+        self.world.ticks(3);
+    }
+
+    fn raise_alarm(&mut self) {
+        let alarm = Some(AlarmRequest {
+            action: AlarmAction::Activate as i32,
+            member_id: self.leader,
+            alarm: AlarmType::Nospace as i32,
+        });
+        self.request(InternalRaftRequest {
+            alarm,
+            ..Default::default()
+        });
+    }
+
+    /// Adds keys until one is refused, and raises the alarm as the server does then.
+    fn exhaust(&mut self, prefix: &str) {
+        let refused = (0..1000).find(|n| !self.write(self.leader, &format!("{prefix}{n}"), 8000));
+        assert!(refused.is_some(), "the quota is not enforced");
+        self.raise_alarm();
+    }
+
+    fn has_alarm(&mut self) -> bool {
+        let state = self.world.node(self.leader).replica.state();
+        state.alarms().is_active(AlarmType::Nospace)
+    }
+
+    /// The last compaction, and the current revision.
+    fn revisions(&mut self) -> (i64, i64) {
+        let store = self.world.node(self.leader).replica.state().store();
+        (store.compact_revision(), store.current_revision())
+    }
+
+    /// The size of a file, and of its pages in use.
+    fn sizes(&mut self, id: u64) -> (u64, u64) {
+        let backend = self.world.node(id).replica.state().backend();
+        (backend.size(), backend.size_in_use())
+    }
+
+    fn percent_of_file(&mut self) -> u64 {
+        100 * self.sizes(self.leader).0 / QUOTA
+    }
+
+    fn percent_in_use(&mut self) -> u64 {
+        100 * self.sizes(self.leader).1 / QUOTA
+    }
+
+    fn cuts(&mut self) -> usize {
+        let is_cut = |event: &&SpaceEvent| matches!(event, SpaceEvent::HistoryCut { .. });
+        let cuts_of = |id| {
+            self.world.nodes[&id]
+                .running
+                .as_ref()
+                .unwrap()
+                .space_events
+                .iter()
+                .filter(is_cut)
+                .count()
+        };
+        self.world.ids().into_iter().map(cuts_of).sum()
+    }
+}
+
+#[test]
+fn loop_beside_live_data_raises_no_alarm() {
+    for (live_percent, bytes, cuts_max) in [(0, 30_000, 5), (70, 30_000, 25), (70, 5000, 35), (85, 9000, 90)] {
+        let mut cluster = Cluster::new(3, disposable);
+        cluster.fill("live/", live_percent, 7000);
+        assert!(cluster.update_in_a_loop(cluster.follower(), 3, bytes));
+
+        assert!(!cluster.has_alarm());
+        assert!(cluster.largest_file < QUOTA * 21 / 20, "{}", cluster.largest_file);
+        // The members do not repeat each other's compactions.
+        assert!((1..=cuts_max).contains(&cluster.cuts()), "{}", cluster.cuts());
+        cluster.world.assert_same();
+    }
+}
+
+#[test]
+fn newest_history_is_always_kept() {
+    let (mut cluster, bytes) = (Cluster::new(1, disposable), 20_000);
+    cluster.fill("live/", 70, 7000);
+    for _ in 0..2 * QUOTA / bytes {
+        assert!(cluster.write(cluster.leader, "hot", bytes as usize));
+        let (compacted, current) = cluster.revisions();
+        assert!((current - compacted) as u64 * (bytes + bytes / 20) >= QUOTA / 20);
+    }
+    assert!(cluster.cuts() > 5);
+}
+
+#[test]
+fn keys_that_are_all_updated_leave_no_sparse_pages() {
+    let mut cluster = Cluster::new(1, disposable);
+    let keys = cluster.fill("live/", 70, 1100);
+    // Few keys of each page survive a compaction.
+    for n in 0..4 * keys {
+        let key = if n % 3 == 0 { n * 7919 % keys } else { n % 10 };
+        assert!(cluster.write(cluster.leader, &format!("live/{key}"), 1100), "write {n}");
+    }
+    assert!(!cluster.has_alarm());
+}
+
+#[test]
+fn loop_beside_a_slow_backup_raises_no_alarm() {
+    for writes_through_source in [true, false] {
+        let mut cluster = Cluster::new(3, disposable);
+        let source = cluster.follower();
+        cluster.fill("live/", 70, 7000);
+        while cluster.percent_in_use() < 86 {
+            assert!(cluster.write(source, "hot", 30_000));
+        }
+        let backup = cluster.world.node(source).replica.state().snapshot().stream(4096);
+
+        let at = if writes_through_source { source } else { cluster.leader };
+        assert!(cluster.update_in_a_loop(at, 3, 30_000));
+        assert!(!cluster.has_alarm() && !cluster.world.node(source).replica.evicts_readers());
+        assert!(cluster.largest_file < QUOTA * 11 / 10, "{}", cluster.largest_file);
+        assert!(backup.into_iter().all(|chunk| chunk.is_ok()));
+    }
+}
+
+#[test]
+fn reader_that_pins_too_much_is_evicted_before_the_alarm() {
+    for releases in [true, false] {
+        let mut cluster = Cluster::new(3, disposable);
+        let (source, keys) = (cluster.follower(), cluster.fill("live/", 70, 7000));
+        let mut backup = Some(cluster.world.node(source).replica.state().snapshot().stream(4096));
+
+        let mut was_evicted = false;
+        for n in 0..4 * keys {
+            let is_written = cluster.write(cluster.leader, &format!("live/{}", n % keys), 7000);
+            assert!(is_written || !releases);
+            was_evicted |= cluster.world.node(source).replica.evicts_readers();
+            backup.take_if(|_| was_evicted && releases);
+        }
+        assert_eq!((was_evicted, cluster.has_alarm()), (true, !releases));
+        assert!(
+            !releases || cluster.largest_file < QUOTA * 14 / 10,
+            "{}",
+            cluster.largest_file
+        );
+    }
+}
+
+#[test]
+fn larger_writes_wait_first() {
+    let mut cluster = Cluster::new(1, disposable);
+    let id = cluster.leader;
+    cluster.fill("live/", 70, 7000);
+    while cluster.percent_in_use() < 86 {
+        assert!(cluster.write(id, "hot", 30_000));
+    }
+    // The compaction makes no progress.
+    let has_started = |cluster: &mut Cluster| cluster.world.node(id).replica.state().store().is_compacting();
+    cluster.world.slow.insert(id);
+    while !has_started(&mut cluster) {
+        assert!(cluster.write(id, "hot", 30_000));
+        cluster.tick();
+        while !has_started(&mut cluster) && !cluster.world.node(id).commits.is_empty() {
+            cluster.world.commit(id);
+        }
+    }
+
+    for bytes in [100_000, 10_000, 1000, 200] {
+        let mut accepted = 0;
+        while cluster.world.node(id).replica.admit(bytes + 256) == Room::Available {
+            cluster.world.must_put(id, "hot", &"v".repeat(bytes as usize));
+            cluster.world.feed(id, Input::Tick);
+            accepted += 1;
+        }
+        assert!(accepted > 0, "no room is left for {bytes} bytes");
+        assert_eq!(cluster.world.node(id).replica.admit(bytes + 256), Room::Pending);
+    }
+    cluster.world.slow.clear();
+    assert!(cluster.write(id, "hot", 100_000) && !cluster.has_alarm());
+}
+
+#[test]
+fn history_below_the_threshold_is_kept() {
+    let mut cluster = Cluster::new(3, disposable);
+    while cluster.percent_in_use() < 86 {
+        assert!(cluster.write(cluster.leader, "hot", 10_000));
+    }
+    cluster.world.ticks(300 * SECOND);
+    assert_eq!(cluster.revisions().0, -1);
+}
+
+#[test]
+fn history_is_kept_without_evidence_or_consent() {
+    let switched_off: fn(&mut Config) = |config| {
+        disposable(config);
+        config.quota_compaction = false;
+    };
+    for configure in [quota_only, switched_off] {
+        let mut cluster = Cluster::new(1, configure);
+        assert!(cluster.write(cluster.leader, "hot", 10));
+        cluster.compact_all();
+        assert!(!cluster.update_in_a_loop(cluster.leader, 2, 30_000));
+        assert_eq!(cluster.revisions().0, 2);
+    }
+}
+
+#[test]
+fn kubernetes_compacts_its_history_anyway() {
+    let mut cluster = Cluster::new(1, quota_only);
+    assert!(cluster.write(cluster.leader, "compact_rev_key", 1));
+    assert!(cluster.update_in_a_loop(cluster.leader, 2, 30_000));
+}
+
+#[test]
+fn write_fits_into_free_pages() {
+    let mut cluster = Cluster::new(1, |config| {
+        quota_only(config);
+        config.auto_defrag = AutoDefrag::Off;
+    });
+    cluster.fill("old/", 80, 8000);
+    let is_refused = (0..1000).any(|n| !cluster.write(cluster.leader, &format!("live/{n}"), 8000));
+    cluster.delete("old/");
+    cluster.compact_all();
+    assert!(is_refused && cluster.percent_of_file() >= 99);
+
+    cluster.fill("new/", 90, 8000);
+    assert!(!cluster.has_alarm() && cluster.percent_of_file() <= 103);
+}
+
+#[test]
+fn free_pages_that_are_too_short_are_joined() {
+    let mut cluster = Cluster::new(1, quota_only);
+    for n in 0.. {
+        if !cluster.write(cluster.leader, &format!("{}/{n}", n % 2), 70_000) {
+            break;
+        }
+    }
+    cluster.delete("0/");
+    cluster.compact_all();
+    for n in 0..5 {
+        assert!(cluster.write(cluster.leader, &format!("large/{n}"), 300_000));
+    }
+    assert!(cluster.largest_file < QUOTA * 21 / 20, "{}", cluster.largest_file);
+}
+
+/// A file at 85% of the quota that is nearly all free.
+fn mostly_free(configure: fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::new(1, configure);
+    cluster.fill("old/", 82, 8000);
+    cluster.fill("live/", 85, 8000);
+    cluster.delete("old/");
+    cluster.compact_all();
+    cluster
+}
+
+#[test]
+fn file_near_the_quota_shrinks_after_a_minute() {
+    let mut cluster = mostly_free(quota_only);
+    cluster.world.ticks(58 * SECOND);
+    assert!(cluster.percent_of_file() >= 85);
+    cluster.world.ticks(3 * SECOND);
+    assert!(cluster.percent_of_file() < 15);
+}
+
+#[test]
+fn defragmentation_waits_for_snapshots_space_and_consent() {
+    let stays = |cluster: &mut Cluster| {
+        cluster.world.ticks(70 * SECOND);
+        cluster.percent_of_file() >= 85
+    };
+    let mut cluster = mostly_free(quota_only);
+    let id = cluster.leader;
+    let snapshot = cluster.world.node(id).replica.state().snapshot().stream(4096);
+    assert!(stays(&mut cluster));
+    cluster.world.feed(id, Input::DiskFull(true));
+    drop(snapshot);
+    assert!(stays(&mut cluster));
+    cluster.world.feed(id, Input::DiskFull(false));
+    assert!(!stays(&mut cluster));
+
+    assert!(stays(&mut mostly_free(|config| {
+        quota_only(config);
+        config.auto_defrag = AutoDefrag::Off;
+    })));
+}
+
+#[test]
+fn file_far_below_the_quota_shrinks_after_an_hour() {
+    let near_quota: fn(&mut Config) = |config| config.auto_defrag = AutoDefrag::NearQuota;
+    for (configure, shrinks) in [(near_quota, false), (|_| {}, true)] {
+        let mut cluster = Cluster::new(1, configure);
+        for n in 0..70 {
+            assert!(cluster.write(cluster.leader, &format!("old/{n}"), 1 << 20));
+        }
+        assert!(cluster.write(cluster.leader, "live", 1 << 20));
+        cluster.delete("old/");
+        cluster.compact_all();
+        cluster.world.ticks(SECOND);
+
+        for (minutes, is_small) in [(59, false), (2, shrinks)] {
+            cluster.world.now += Duration::from_secs(60 * minutes);
+            cluster.world.ticks(3);
+            assert_eq!(cluster.sizes(cluster.leader).0 < 8 << 20, is_small);
+        }
+    }
+}
+
+#[test]
+fn alarm_ends_when_keys_are_deleted() {
+    for restarts in [false, true] {
+        let mut cluster = Cluster::new(3, disposable);
+        cluster.fill("old/", 30, 8000);
+        cluster.exhaust("live/");
+        cluster.world.ticks(60 * SECOND);
+        assert!(cluster.has_alarm());
+        for id in cluster.world.ids().into_iter().filter(|_| restarts) {
+            cluster.world.crash(id);
+            cluster.world.restart(id);
+        }
+        cluster.leader = cluster.world.elect();
+
+        cluster.delete("old/");
+        cluster.world.ticks(14 * SECOND);
+        assert!(cluster.has_alarm() && cluster.percent_of_file() < 80);
+        cluster.world.ticks(4 * SECOND);
+        assert!(!cluster.has_alarm() && cluster.write(cluster.leader, "new", 8000));
+    }
+}
+
+#[test]
+fn alarm_stays_without_a_cause_or_consent() {
+    let mut cluster = Cluster::new(1, disposable);
+    cluster.raise_alarm();
+    cluster.world.ticks(60 * SECOND);
+    assert!(cluster.has_alarm());
+
+    let mut cluster = Cluster::new(1, |config| {
+        disposable(config);
+        config.quota_compaction = false;
+    });
+    cluster.exhaust("live/");
+    cluster.delete("live/");
+    cluster.compact_all();
+    cluster.world.ticks(60 * SECOND);
+    assert!(cluster.has_alarm() && cluster.percent_of_file() < 20);
+}

@@ -1,0 +1,37 @@
+//! Room in the quota, as the run loop sees it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::{Command, Handle};
+use crate::error::Error;
+
+/// While writes wait for pinned pages, a reader may make no progress for this long.
+const STALL_MAX: Duration = Duration::from_secs(10);
+
+impl Handle {
+    /// Whether a write fits for certain. Otherwise it needs [`Handle::wait_for_room`].
+    pub fn has_room(&self, cost_bytes: u64) -> bool {
+        cost_bytes <= self.shared.status.unchecked_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Waits while the member makes room for a write.
+    ///
+    /// # Errors
+    /// `database space exceeded` if it cannot, and [`Error::TooManyRequests`] after `patience`.
+    pub async fn wait_for_room(&self, cost_bytes: u64, patience: Duration) -> Result<(), Error> {
+        let command = |reply| Command::WaitForRoom {
+            cost_bytes,
+            patience,
+            reply,
+        };
+        self.request_without_timeout(command).await
+    }
+
+    /// Whether a snapshot for a client must end to release its pages. `stalled_for` is the time since its last progress.
+    pub fn evicts_snapshot(&self, stalled_for: Duration) -> bool {
+        let status = &self.shared.status;
+        status.evicts_readers.load(Ordering::Relaxed)
+            || (stalled_for >= STALL_MAX && status.needs_pinned_pages.load(Ordering::Relaxed))
+    }
+}

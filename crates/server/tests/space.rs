@@ -1,0 +1,138 @@
+//! Real members whose quota only live data fills. `crates/replica/tests/space.rs` has the rules in detail.
+
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, SnapshotRequest};
+use test_support::eventually;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::fixture::cluster::Cluster;
+use crate::fixture::member::http;
+use crate::fixture::process::quorate;
+
+const QUOTA: usize = 16 << 20;
+const VALUE_BYTES: usize = 100 << 10;
+const LIVE_KEYS: usize = QUOTA * 68 / 100 / VALUE_BYTES;
+const DISPOSABLE: &str = "--auto-compaction-retention=24h";
+
+/// Three members with live data of 70% of their quota.
+async fn start(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new([quorate(), quorate(), quorate()]);
+    let quota = format!("--quota-backend-bytes={QUOTA}");
+    for n in 0..3 {
+        cluster.start(n, &[flags, &[&quota]].concat());
+    }
+    for key in 0..LIVE_KEYS {
+        cluster.put(0, &format!("live/{key}"), &[1; VALUE_BYTES]).await.unwrap();
+    }
+    cluster
+}
+
+/// Retries after `too many requests`, as clients do.
+async fn put(channel: &Channel, key: &str) -> Result<(), Status> {
+    eventually("the member makes room", async || {
+        let request = PutRequest {
+            key: key.to_owned().into(),
+            value: vec![2; VALUE_BYTES].into(),
+            ..PutRequest::default()
+        };
+        match KvClient::new(channel.clone()).put(request).await {
+            Err(status) if status.message().contains("too many requests") || status.code() == Code::Unavailable => None,
+            result => Some(result.map(drop)),
+        }
+    })
+    .await
+}
+
+async fn update_in_a_loop(channel: Channel, quotas: usize) -> Result<(), Status> {
+    for _ in 0..quotas * QUOTA / VALUE_BYTES {
+        put(&channel, "hot").await?;
+    }
+    Ok(())
+}
+
+async fn quota_compactions(cluster: &Cluster) -> u64 {
+    let mut total = 0;
+    for n in 0..3 {
+        let metrics = http(&cluster.client_address(n), "GET", "/metrics", "", "").await.body;
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("quorate_server_quota_compactions_total "));
+        total += value.unwrap().parse::<u64>().unwrap();
+    }
+    total
+}
+
+#[tokio::test]
+async fn loops_on_all_members_raise_no_alarm() {
+    let cluster = start(&[DISPOSABLE]).await;
+    assert_eq!(quota_compactions(&cluster).await, 0);
+
+    let [a, b, c] = [0, 1, 2].map(|n| update_in_a_loop(cluster.channel(n), 1));
+    tokio::try_join!(a, b, c).unwrap();
+    assert_eq!(cluster.alarms(0).await, []);
+    assert!(quota_compactions(&cluster).await > 3);
+}
+
+#[tokio::test]
+async fn stalled_backup_gives_way_to_writes() {
+    let cluster = start(&[DISPOSABLE]).await;
+    let mut maintenance = MaintenanceClient::new(cluster.channel(1));
+    let mut backup = maintenance.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+
+    let channel = cluster.channel(0);
+    for n in 0..2 * LIVE_KEYS {
+        put(&channel, &format!("live/{}", n % LIVE_KEYS)).await.unwrap();
+    }
+    eventually("the member ends the snapshot", async || {
+        cluster.log(1).contains("the snapshot was ended").then_some(())
+    })
+    .await;
+    assert_eq!(cluster.alarms(0).await, []);
+
+    let error = loop {
+        if let Err(error) = backup
+            .message()
+            .await
+            .map(|message| message.expect("it must not look complete"))
+        {
+            break error;
+        }
+    };
+    assert_eq!(error.code(), Code::Unavailable, "{error}");
+}
+
+#[tokio::test]
+async fn alarm_names_the_flag_if_history_may_be_needed() {
+    let cluster = start(&[]).await;
+    let refusal = update_in_a_loop(cluster.channel(0), 1).await.unwrap_err();
+    assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
+    assert_eq!(quota_compactions(&cluster).await, 0);
+    eventually("a member logs the remedy", async || {
+        (0..3).find(|n| cluster.log(*n).contains("set --auto-compaction-retention"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn deleting_keys_ends_the_alarm() {
+    let cluster = start(&[DISPOSABLE]).await;
+    let (channel, mut added) = (cluster.channel(0), 0);
+    while put(&channel, &format!("more/{added}")).await.is_ok() {
+        added += 1;
+        assert!(added * VALUE_BYTES < QUOTA / 2, "the quota is not enforced");
+    }
+    assert_ne!(cluster.alarms(0).await, []);
+
+    let request = DeleteRangeRequest {
+        key: "live/".into(),
+        range_end: "live0".into(),
+        prev_kv: false,
+    };
+    KvClient::new(channel.clone()).delete_range(request).await.unwrap();
+    eventually("writes are accepted", async || put(&channel, "new").await.ok()).await;
+    for n in 0..3 {
+        assert!((cluster.status(n).await.db_size as usize) < QUOTA / 2);
+    }
+}
