@@ -85,6 +85,13 @@ spec:
         description: 'At 100% writes are rejected. Run: kubectl quorate top {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
         runbook: docs/runbooks/nospace.md
         threshold: '0.5'
+    - alert: EtcdHistoryCutShort
+      expr: sum by (namespace, etcd_cluster) (increase(quorate_server_quota_compactions_total{etcd_cluster!=""}[1h])) > 0
+      labels: {severity: warning}
+      annotations:
+        summary: 'etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} has compacted its history early, to stay within its quota'
+        description: 'A client may be writing in a loop, and slow watchers have to start again. Run: kubectl quorate top {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
+        runbook: docs/runbooks/nospace.md
     - alert: EtcdMemoryNearLimit
       expr: max by (namespace, etcd_cluster) (quorate_server_memory_anonymous_bytes{etcd_cluster!=""} / (quorate_server_memory_limit_bytes{etcd_cluster!=""} > 0)) > 0.75
       for: 10m

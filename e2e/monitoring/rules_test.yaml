@@ -160,6 +160,23 @@ tests:
         description: 'Writes and linearizable reads fail. Run: kubectl quorate explain db -n n'
         runbook: docs/runbooks/quorum-lost.md
 
+- name: one member compacts to stay within its quota, and another restarts
+  interval: 1m
+  input_series:
+  - {series: 'quorate_server_quota_compactions_total{namespace="n", etcd_cluster="db", pod="a"}', values: '0x30 1x120'}
+  - {series: 'quorate_server_quota_compactions_total{namespace="n", etcd_cluster="db", pod="b"}', values: '4x10 0x140'}
+  alert_rule_test:
+  - {eval_time: 25m, alertname: EtcdHistoryCutShort}
+  - eval_time: 35m
+    alertname: EtcdHistoryCutShort
+    exp_alerts:
+    - exp_labels: {severity: warning, namespace: n, etcd_cluster: db}
+      exp_annotations:
+        summary: 'etcd n/db has compacted its history early, to stay within its quota'
+        description: 'A client may be writing in a loop, and slow watchers have to start again. Run: kubectl quorate top db -n n'
+        runbook: docs/runbooks/nospace.md
+  - {eval_time: 2h, alertname: EtcdHistoryCutShort}
+
 - name: database close to its quota
   interval: 1m
   input_series:

@@ -64,6 +64,7 @@ impl World {
             (member.health.status, member.in_service) = (HealthStatus::Healthy, true);
             member.template = Some(template.clone());
             member.report = Some(MemberReport {
+                frees_space: false,
                 at: now,
                 member_id: listed.id,
                 cluster_id: ClusterId(id),

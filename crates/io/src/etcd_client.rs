@@ -418,6 +418,8 @@ pub struct Status {
     pub errors: Vec<String>,
     /// When our server last verified the checksums of its whole database, in seconds since the epoch.
     pub scrubbed: Option<u64>,
+    /// Our server compacts and defragments by itself near its quota.
+    pub frees_space: bool,
 }
 
 /// An entry of the member list.

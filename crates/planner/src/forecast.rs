@@ -520,6 +520,7 @@ impl Expected<'_> {
                 downgrade: known.as_ref().and_then(|report| report.downgrade.clone()),
                 alarms: known.map_or_else(Vec::new, |report| report.alarms),
                 scrubbed: None,
+                frees_space: false,
                 linearizable: true,
                 write_error: None,
                 members: self.list.clone(),

@@ -69,6 +69,7 @@ struct Database {
     used: u64,
     /// In use after compaction.
     live: u64,
+    frees_space: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -168,31 +168,43 @@ async fn has_alarm(plane: &Plane) -> anyhow::Result<bool> {
     Ok(plane.shell(1, "quorate etcdctl alarm list").await?.contains("NOSPACE"))
 }
 
+/// Adds keys of 1 MB until one is refused.
 async fn fill(plane: &Plane) -> anyhow::Result<usize> {
     for number in 0..500 {
-        match add_history(plane, number).await {
-            Err(error) if format!("{error:#}").contains("database space exceeded") => return Ok(number),
-            result => result?,
+        let put = format!("head -c 1000000 /dev/zero | tr '\\0' x | quorate etcdctl put /excess/{number} 2>&1 || true");
+        if plane.shell(1, &put).await?.contains("database space exceeded") {
+            return Ok(number);
         }
     }
     bail!("500 MB have not exceeded the quota")
 }
 
+/// History does not fill the quota. Live keys do, and the members recover without the operator once they are deleted.
 pub async fn no_space(plane: &Plane) -> anyhow::Result<String> {
+    let has_compacted = async || {
+        let key = plane.shell(1, "quorate etcdctl get compact_rev_key").await?;
+        ensure!(!key.trim().is_empty(), "no API server has compacted yet");
+        Ok(())
+    };
+    plane.wait("Kubernetes compacts", has_compacted).await?;
+    let statuses = plane.statuses().await?;
+    let quota_mb = statuses[0]["dbSizeQuota"].as_u64().context("no quota")? / 1_000_000;
+    for number in 0..2 * quota_mb {
+        add_history(plane, number as usize).await?;
+    }
+
     let written = fill(plane).await?;
     let renewed = plane
         .wait("the Lease is read", async || lease_renewal(plane).await)
         .await?;
     tokio::time::sleep(LEASE_EXPIRY).await;
-    ensure!(has_alarm(plane).await?, "the alarm was cleared without the Lease");
+    ensure!(has_alarm(plane).await?, "the alarm has ended before its cause");
     let later = plane
         .wait("the Lease is read", async || lease_renewal(plane).await)
         .await?;
     ensure!(later == renewed, "the Lease was renewed under the alarm");
 
-    let [cure] = page(plane)?.blocks("The control plane's database is full")?;
-    plane.shell(1, &cure).await?;
-    ensure!(!has_alarm(plane).await?, "the alarm remains");
+    plane.shell(1, "quorate etcdctl del --prefix /excess/").await?;
     let is_renewed = async || {
         ensure!(
             lease_renewal(plane).await? > renewed,
@@ -202,8 +214,11 @@ pub async fn no_space(plane: &Plane) -> anyhow::Result<String> {
     };
     plane.wait("the operator renews its Lease", is_renewed).await?;
     wait_maintained(plane).await?;
+    // The commands for members that do not free space themselves.
+    let [cure] = page(plane)?.blocks("The control plane's database is full")?;
+    plane.shell(1, &cure).await?;
     let health = plane.wait_healthy(&plane.ours).await?;
     Ok(format!(
-        "full after {written} MB; the operator and the archive resume; {health}"
+        "twice the quota of history fits; full after {written} MB of keys; the operator and the archive resume; {health}"
     ))
 }

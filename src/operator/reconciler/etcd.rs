@@ -56,6 +56,7 @@ async fn observe(
         storage_version: status.storage_version.clone(),
         downgrade: status.downgrade.clone(),
         scrubbed: status.scrubbed.map(Timestamp::from_seconds),
+        frees_space: status.frees_space,
         alarms: Vec::new(),
         linearizable: false,
         // Every write passes through the leader, so only the leader's stall counts as a write error.

@@ -129,6 +129,7 @@ impl Connection {
                 scrubbed: metadata
                     .get("quorate-scrubbed")
                     .and_then(|value| value.to_str().ok()?.parse().ok()),
+                frees_space: metadata.contains_key("quorate-frees-space"),
             })
         })
     }

@@ -135,11 +135,12 @@ pub struct RunningProcess {
     pub exit: Exit,
 }
 
-/// Starts `program` with `arguments`; stdout and stderr go to `log`, the pid to `pid_file`. `ended` is notified when it
-/// exits.
+/// Starts `program` with `arguments` and `variables`; stdout and stderr go to `log`, the pid to `pid_file`. `ended` is
+/// notified when it exits.
 pub fn start(
     program: &Program,
     arguments: &[String],
+    variables: &[(&str, String)],
     log: &Path,
     pid_file: &Path,
     ended: Arc<Notify>,
@@ -163,7 +164,7 @@ pub fn start(
         .process_group(0)
         .kill_on_drop(false);
 
-    // A member is configured by its arguments alone: ETCD_ variables of the user's shell, or those of a sourced
+    // A member is configured by the caller alone: ETCD_ variables of the user's shell, or those of a sourced
     // client.env, must not reach it.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -171,6 +172,7 @@ pub fn start(
             command.env_remove(&name);
         }
     }
+    command.envs(variables.iter().cloned());
 
     let mut child = command.spawn().map_err(failed("run", &program.path))?;
     let exit = Exit::default();
@@ -360,8 +362,15 @@ mod tests {
         let (log, pid_file) = (dir.path().join("log"), dir.path().join("pid"));
         let marker = format!("--marker={}", dir.path().display());
         let script = "echo started; while :; do sleep 1; done".to_owned();
-        let (process, exit) =
-            start(&sleeper(), &[script, marker.clone()], &log, &pid_file, Arc::default()).expect("starts");
+        let (process, exit) = start(
+            &sleeper(),
+            &[script, marker.clone()],
+            &[],
+            &log,
+            &pid_file,
+            Arc::default(),
+        )
+        .expect("starts");
         assert!(process.alive());
         assert_eq!(find(&pid_file, &marker), Some(process.clone()));
         fs::remove_file(&pid_file).expect("removes");
@@ -408,6 +417,7 @@ mod tests {
         let (process, _) = start(
             &sleeper(),
             &["while :; do sleep 1; done".into()],
+            &[],
             &dir.path().join("log"),
             &dir.path().join("pid"),
             Arc::default(),

@@ -194,9 +194,10 @@ fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     if !view.spec.maintenance.nospace_auto || !compacts || !rested {
         return None;
     }
-    // Free space needs no compaction.
+    // Free space needs no compaction. A member that frees space itself keeps the newest history, which this would not.
     let (member, percent) = view
         .members_with_reports()
+        .filter(|(_, report)| !report.frees_space)
         .map(|(m, a)| (m, percent(a.db_in_use_bytes, quota(view.spec, a))))
         .max_by_key(|(m, used)| (*used, m.name.clone()))
         .filter(|(_, used)| *used >= NEARLY_FULL_PERCENT)?;
@@ -280,8 +281,9 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     };
 
     let used = |report: &MemberReport| percent(report.db_bytes, quota(view.spec, report));
-    let is_nearly_full =
-        |report: &MemberReport| view.spec.maintenance.nospace_auto && used(report) >= NEARLY_FULL_PERCENT;
+    let is_nearly_full = |report: &MemberReport| {
+        view.spec.maintenance.nospace_auto && !report.frees_space && used(report) >= NEARLY_FULL_PERCENT
+    };
     let exceeds_thresholds = |report: &MemberReport| {
         let free = report.db_bytes.saturating_sub(report.db_in_use_bytes);
         free >= rule.free_above_bytes

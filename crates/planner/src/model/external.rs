@@ -138,6 +138,7 @@ fn no_step_needs_a_process_or_a_volume() {
             size: 7900 << 20,
             used: 7900 << 20,
             live: 10 << 20,
+            frees_space: false,
         };
         for _ in 0..150 {
             world.tick();

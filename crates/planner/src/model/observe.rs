@@ -148,6 +148,7 @@ impl World {
             storage_version: format!("{}.0", m.data_version),
             downgrade: self.downgrade.map(|to| format!("{to}.0")),
             scrubbed: None,
+            frees_space: m.database.frees_space,
             alarms: self.alarms.clone(),
             linearizable: follows.is_some(),
             write_error: (2 * stuck > d.config.len()).then(|| "timed out".into()),

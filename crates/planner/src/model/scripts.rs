@@ -23,7 +23,8 @@
 //! - `flip NAME` damages data without the member noticing; `trust NAME` decides a difference in favour of that member
 //! - `silence NAME SECONDS`: the member serves, but does not respond to the operator
 //! - `reject login|certificate|connection SECONDS`: all members serve, but deny the operator access
-//! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `db NAME SIZE USED LIVE` (MiB), `leader NAME`
+//! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `db NAME SIZE USED LIVE [frees]` (MiB),
+//!   `leader NAME`
 //! - `recorder REVISION`: the policies are continuous, and their recorders are stuck at that revision
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - `unschedulable spec`: members with the settings of the current spec wait for a node
@@ -278,6 +279,7 @@ impl Script {
                     size: number(1)? * MIB,
                     used: number(2)? * MIB,
                     live: number(3)? * MIB,
+                    frees_space: rest.get(4) == Some(&"frees"),
                 };
                 self.each(&rest[..1], move |w, i| w.members[i].database = database)?;
             }

@@ -152,6 +152,7 @@ impl World {
                 size: MIB,
                 used: MIB,
                 live: MIB,
+                frees_space: false,
             },
             node: Node::default(),
             data_override: None,

@@ -158,6 +158,25 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
     flags
 }
 
+pub const MEMBER_VARIABLES: [&str; 2] = ["ETCD_QUOTA_COMPACTION", "ETCD_AUTO_DEFRAG"];
+
+/// Settings that reach our server as variables, which older releases ignore. They are not part of [`template`], so a
+/// member gets them at its next start. A flag of the user wins, because the server refuses to have both.
+pub fn member_variables(spec: &ClusterSpec) -> Vec<(&'static str, String)> {
+    let compacts = spec.maintenance.nospace_auto.to_string();
+    let all = [
+        ("quota-compaction", MEMBER_VARIABLES[0], compacts),
+        // Routine defragmentation is left to the operator, which knows the windows.
+        ("auto-defrag", MEMBER_VARIABLES[1], "near-quota".into()),
+    ];
+    let flags = member_flags(spec);
+    let applies = |flag: &str| spec.engine == Engine::Quorate && flags.iter().all(|(set, _)| set != flag);
+    Vec::from_iter(
+        all.into_iter()
+            .filter_map(|(flag, name, value)| applies(flag).then_some((name, value))),
+    )
+}
+
 /// Members compare the hashes of their data after each compaction; nothing else raises the alarm CORRUPT. An explicit
 /// user setting wins.
 fn enable_corruption_check(spec: &ClusterSpec, flags: &mut Vec<(String, String)>) {

@@ -459,6 +459,8 @@ pub struct MemberReport {
     pub downgrade: Option<String>,
     /// When it last verified the checksums of its whole database. Only this project's server has checksums.
     pub scrubbed: Option<Timestamp>,
+    /// It compacts and defragments by itself near its quota.
+    pub frees_space: bool,
     /// Alarms of all members, as listed by this one.
     pub alarms: Vec<Alarm>,
     /// The member list was read linearizably, so a quorum confirmed it.

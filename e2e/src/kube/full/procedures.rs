@@ -127,13 +127,15 @@ impl Full {
         self.cluster.resume().await
     }
 
-    /// Writes history until the alarm is raised. It is disarmed only below 90%, so some keys are deleted too.
+    /// Adds keys until the alarm is raised. It is disarmed only below 90%, so some of the others are deleted too.
     async fn exceed_quota(&mut self) -> anyhow::Result<()> {
         let mut client = connect(&self.cluster).await?;
-        for _ in 0..5000 {
-            let written = client.put("history", vec![0; 100_000], None).await;
+        for number in 0..5000 {
+            let written = client.put(format!("excess/{number}"), vec![0; 100_000], None).await;
             if written.is_err_and(|error| error.to_string().contains("database space exceeded")) {
-                client.delete("history", None).await?;
+                client
+                    .delete("excess/", Some(etcd_client::DeleteOptions::new().with_prefix()))
+                    .await?;
                 self.record.shrink(&self.cluster).await?;
                 self.record.rewrite(&self.cluster, 1).await?;
                 let has_shrunk =

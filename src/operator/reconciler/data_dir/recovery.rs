@@ -213,7 +213,7 @@ impl DataDir {
 
         // The same files as a running member's: an operator that takes over finds the process by them.
         let (log, pid) = (self.file("log"), self.file("pid"));
-        let (process, _) = process::start(&self.programs.server, &arguments, &log, &pid, Arc::default())?;
+        let (process, _) = process::start(&self.programs.server, &arguments, &[], &log, &pid, Arc::default())?;
         let db_bytes = std::fs::metadata(self.database()).map_or(0, |file| file.len());
         let served = serves(
             &process,

@@ -13,7 +13,7 @@ use crate::operator::reconciler::data_dir;
 use crate::operator::reconciler::data_dir::{Copies, DataDir, NewMember, PrivatePorts, RevisionFloor};
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{Refusal, VolumeState};
-use crate::planner::resources::template;
+use crate::planner::resources::{member_variables, template};
 use crate::planner::step::RestoreData;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::system::clock;
@@ -226,6 +226,7 @@ impl LocalRuntime {
         let (process, exit) = process::start(
             &server,
             &arguments,
+            &member_variables(&self.observer.desired),
             &self.observer.layout.of(member, "log"),
             &self.observer.layout.of(member, "pid"),
             Arc::clone(&self.wake),

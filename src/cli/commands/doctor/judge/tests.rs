@@ -78,6 +78,7 @@ fn healthy() -> Facts {
             db_size_quota: 8 << 30,
             storage_version: "3.7.0".into(),
             scrubbed: None,
+            frees_space: false,
             downgrade: None,
             errors: Vec::new(),
         }),

@@ -341,7 +341,13 @@ podTemplate:
         assert_eq!(names(restore(&backup(IDENTITY))), ["HTTPS_PROXY", "TZ", "no_proxy"]);
         assert_eq!(
             names(json!(render().pod("m", &StartMode::Resume))),
-            ["ETCD_INITIAL_CLUSTER", "ETCD_INITIAL_CLUSTER_STATE", "TZ"]
+            [
+                "ETCD_INITIAL_CLUSTER",
+                "ETCD_INITIAL_CLUSTER_STATE",
+                "TZ",
+                "ETCD_QUOTA_COMPACTION",
+                "ETCD_AUTO_DEFRAG"
+            ]
         );
     }
 

@@ -5,6 +5,7 @@ use crate::api::etcd_cluster::ImagePullPolicy;
 use crate::api::parts::{NameRef, PodSpec, PodTemplate};
 use crate::api::{EtcdClusterSpec, convert};
 use crate::operator::runtime::kubernetes::objects::containers;
+use crate::planner::resources::MEMBER_VARIABLES;
 use crate::planner::spec::PodSettings;
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
 
@@ -74,9 +75,12 @@ pub(crate) fn of_pod(pod: &Pod, spec: &EtcdClusterSpec) -> Option<PodSettings> {
     // The template's fields have the names of a pod's.
     let mut template: PodSpec = serde_json::from_value(serde_json::to_value(&live).ok()?).ok()?;
     template.env = container.env.clone().unwrap_or_default();
+    let given = spec.pod_template.iter().flat_map(|template| &template.spec);
+    let is_given = |name: &str| given.clone().flat_map(|pod| &pod.env).any(|given| given.name == name);
+    let is_added = |name: &str| MEMBER_VARIABLES.contains(&name) && !is_given(name);
     template
         .env
-        .retain(|variable| !variable.name.starts_with("ETCD_INITIAL_CLUSTER"));
+        .retain(|variable| !variable.name.starts_with("ETCD_INITIAL_CLUSTER") && !is_added(&variable.name));
     let secrets = live.image_pull_secrets.into_iter().flatten();
     Some(convert::pod_settings(&EtcdClusterSpec {
         pod_template: Some(PodTemplate {

@@ -19,7 +19,7 @@ use crate::operator::runtime::kubernetes::names::{
 use crate::operator::runtime::kubernetes::objects::containers;
 use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::ClusterSpec;
-use crate::planner::resources::{member_flags, short_hash, template};
+use crate::planner::resources::{member_flags, member_variables, short_hash, template};
 use crate::planner::spec::{ClientService, Engine, Issuer, Mode, Program};
 use crate::planner::step::{Placement, StartMode};
 use k8s_openapi::api::core::v1::{
@@ -205,7 +205,22 @@ impl Render {
         let shape = format!("{} {requested:?} {}", shape(&resumed), self.desired.restart_token);
         annotations.insert(SHAPE.into(), short_hash(&shape));
         pod.metadata.annotations = Some(annotations);
+        self.add_member_variables(&mut pod);
         pod
+    }
+
+    /// They are not part of the shape, or a pod without them could not be resized in place.
+    fn add_member_variables(&self, pod: &mut Pod) {
+        let containers = pod.spec.iter_mut().flat_map(|spec| &mut spec.containers);
+        for variables in containers.filter_map(|container| container.env.as_mut()) {
+            let mut added = member_variables(&self.desired);
+            added.retain(|(name, _)| variables.iter().all(|given| given.name != *name));
+            variables.extend(added.into_iter().map(|(name, value)| EnvVar {
+                name: name.into(),
+                value: Some(value),
+                value_from: None,
+            }));
+        }
     }
 
     /// The labels by which the operator, Services and policies find a member's pod.
@@ -931,5 +946,33 @@ spec:
                 );
             }
         }
+    }
+
+    #[test]
+    fn space_variables_cause_no_restart_and_yield_to_flags() {
+        let pod = |change: fn(&mut ClusterSpec)| {
+            let mut desired = ClusterSpec::new("c", "u", 3);
+            change(&mut desired);
+            let object = Arc::new(EtcdCluster::new("c", EtcdClusterSpec::default()));
+            Render::new(desired, object, Arc::default()).pod("m", &StartMode::Resume)
+        };
+        let variables = |pod: &Pod| {
+            let all = pod.spec.clone().unwrap().containers.remove(0).env.unwrap();
+            Vec::from_iter(
+                all.iter()
+                    .filter_map(|v| Some(format!("{}={}", v.name, v.value.as_ref()?))),
+            )
+        };
+        let (default, detect) = (pod(|_| {}), pod(|spec| spec.maintenance.nospace_auto = false));
+        assert_eq!(
+            variables(&default),
+            ["ETCD_QUOTA_COMPACTION=true", "ETCD_AUTO_DEFRAG=near-quota"]
+        );
+        assert_eq!(variables(&detect)[0], "ETCD_QUOTA_COMPACTION=false");
+        assert_eq!(default.metadata.annotations, detect.metadata.annotations);
+
+        let flagged = pod(|spec| drop(spec.extra_args.insert("auto-defrag".into(), "off".into())));
+        assert_eq!(variables(&flagged), ["ETCD_QUOTA_COMPACTION=true"]);
+        assert!(variables(&pod(|spec| spec.engine = Engine::Etcd)).is_empty());
     }
 }

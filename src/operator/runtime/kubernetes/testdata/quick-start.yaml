@@ -95,6 +95,10 @@ spec:
       valueFrom:
         fieldRef:
           fieldPath: metadata.annotations['quorate.dev/initial-cluster-state']
+    - name: ETCD_QUOTA_COMPACTION
+      value: 'true'
+    - name: ETCD_AUTO_DEFRAG
+      value: near-quota
     image: localhost/quorate-server:dev
     lifecycle:
       preStop:
