@@ -6,8 +6,8 @@
 //! makes every change of the state.
 //!
 //! Suppose that an edit works on the first of three members, and crashes the second. The rollout stops there, because a
-//! member is restarted only while the others are healthy. The second crash fails the candidate, so the target is the
-//! working settings again. The crashed member returns to them at once, with its data. Once it serves, the first member
+//! member is restarted only while the others are healthy. Two crashes, of any members, fail the candidate, so the target is
+//! the working settings again. The crashed member returns to them at once, with its data. Once it serves, the first member
 //! returns too, and the third one is never restarted. The cluster is `Stalled`, and [`fallback`] retries the edit later.
 //!
 //! Invariants:

@@ -39,6 +39,7 @@ impl fmt::Display for UseVolumes<'_> {
     }
 }
 
+/// For a new variant, also check `identity` here, and `rank` and `between_members` in `stages`: they have defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reason {
     // --- cluster lifecycle
