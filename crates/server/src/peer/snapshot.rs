@@ -4,7 +4,10 @@
 //! Invariants: the database is read on a blocking thread, at most [`CHUNKS_AHEAD`] chunks ahead of the socket. Reading
 //! stops when the connection ends.
 
+mod effort;
+
 use std::io;
+use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::Frame;
@@ -17,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::codec::LengthDelimitedCodec;
 use tokio_util::io::StreamReader;
 
+use self::effort::Effort;
 use super::protocol::PeerBody;
 use crate::handle::{Database, OutgoingSnapshot};
 
@@ -24,6 +28,8 @@ const CHUNKS_AHEAD: usize = 8;
 /// The size of a piece before compression.
 const PIECE_BYTES_MAX: usize = 256 * 1024;
 const COMPRESSION_LEVEL: i32 = 1;
+/// zstd's lowest level, which hardly does more than copy. Every receiver expects frames.
+const COPY_LEVEL: i32 = -(1 << 17);
 /// The largest `MsgSnap` that is accepted (etcd's limit).
 const MESSAGE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
@@ -36,22 +42,38 @@ pub fn index(message: &Message) -> u64 {
         .map_or(0, |metadata| metadata.index)
 }
 
-/// `on_sent` gets the sizes of the chunks of the body.
-pub fn encode(outgoing: OutgoingSnapshot, compresses: bool, on_sent: impl Fn(u64) + Send + 'static) -> PeerBody {
+/// `is_framed` selects the format for our own members. `on_sent` gets the sizes of the chunks of the body.
+pub fn encode(outgoing: OutgoingSnapshot, is_framed: bool, on_sent: impl Fn(u64) + Send + 'static) -> PeerBody {
     let (chunks, stream) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_AHEAD);
     tokio::task::spawn_blocking(move || {
         let mut head = BytesMut::new();
         head.put_u64(outgoing.message.encoded_len() as u64);
         outgoing.message.encode_raw(&mut head);
-        let database = outgoing
-            .database
-            .map(|chunk| if compresses { compress(&chunk?) } else { chunk });
-        for chunk in std::iter::once(Ok(head.freeze())).chain(database) {
-            let failed = chunk.as_ref().inspect(|chunk| on_sent(chunk.len() as u64)).is_err();
+        let send = |chunk: io::Result<Bytes>| {
+            let is_read = chunk.as_ref().inspect(|chunk| on_sent(chunk.len() as u64)).is_ok();
             // Sending fails when the connection has ended.
-            if chunks.blocking_send(chunk).is_err() || failed {
+            chunks.blocking_send(chunk).is_ok() && is_read
+        };
+        if !send(Ok(head.freeze())) {
+            return;
+        }
+
+        let (mut effort, mut started) = (Effort::default(), Instant::now());
+        for chunk in outgoing.database {
+            let bytes = chunk.as_ref().map_or(0, Bytes::len);
+            let level = if effort.compresses() {
+                COMPRESSION_LEVEL
+            } else {
+                COPY_LEVEL
+            };
+            let chunk = chunk.and_then(|chunk| if is_framed { compress(&chunk, level) } else { Ok(chunk) });
+            let ready = Instant::now();
+            if !send(chunk) {
                 return;
             }
+            let sent = Instant::now();
+            effort.record(bytes as u64, ready - started, sent - ready);
+            started = sent;
         }
     });
     StreamBody::new(ReceiverStream::new(stream).map(|chunk| chunk.map(Frame::data))).boxed_unsync()
@@ -75,10 +97,10 @@ pub async fn decode(mut body: Database, is_compressed: bool) -> Result<(Message,
     Ok((message, if is_compressed { decompress(database) } else { database }))
 }
 
-fn compress(chunk: &[u8]) -> io::Result<Bytes> {
-    let mut pieces = Vec::new();
+fn compress(chunk: &[u8], level: i32) -> io::Result<Bytes> {
+    let mut pieces = Vec::with_capacity(zstd::zstd_safe::compress_bound(chunk.len()));
     for piece in chunk.chunks(PIECE_BYTES_MAX) {
-        let frame = zstd::bulk::compress(piece, COMPRESSION_LEVEL)?;
+        let frame = zstd::bulk::compress(piece, level)?;
         pieces.put_u32(frame.len() as u32);
         pieces.extend_from_slice(&frame);
     }
@@ -117,7 +139,10 @@ mod tests {
     #[tokio::test]
     async fn restores_a_compressed_database_and_rejects_a_truncated_or_oversized_piece() {
         let database: Vec<u8> = (0..200_000_u32).flat_map(|n| (n / 7).to_le_bytes()).collect();
-        let body = compress(&database).unwrap();
+        let copied = compress(&database, COPY_LEVEL).unwrap();
+        assert!(receive(&copied).await.unwrap() == database);
+
+        let body = compress(&database, COMPRESSION_LEVEL).unwrap();
         assert!(body.len() < database.len() / 2);
         assert!(receive(&body).await.unwrap() == database);
         assert!(receive(&body[..body.len() - 1]).await.is_err());
