@@ -81,6 +81,8 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     /// The names in a directory, sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
     fn exists(&self, path: &Path) -> io::Result<bool>;
+    /// The space that is left on the file system of a directory.
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Closes removed files without waiting until their space is free.

@@ -545,6 +545,10 @@ impl Disk for MemoryDisk {
         Ok(names::is_root(path) || state.names.get(path).is_some())
     }
 
+    fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
+        Ok(self.state().free())
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
         if !names::is_root(dir) && state.names.get(dir) != Some(Entry::Directory) {

@@ -128,6 +128,12 @@ impl Disk for RealDisk {
         path.try_exists()
     }
 
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        let space = nix::sys::statvfs::statvfs(or_working_dir(dir))?;
+        let bytes = u128::from(space.blocks_available()) * u128::from(space.fragment_size());
+        Ok(u64::try_from(bytes).unwrap_or(u64::MAX))
+    }
+
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         if sync_enabled() {
             fs::File::open(or_working_dir(dir))?.sync_all()

@@ -135,7 +135,15 @@ bugs! {
         KeepEntriesReplacedBySnapshot
         IgnoreUncommittedSnapshot
         TakeHoleForTornTail
-        CountZombieVoters;
+        CountZombieVoters
+        ServeOverwrittenEntries
+        ServeEntriesReplacedBySnapshot
+        ServeEntriesOfRestore
+        ServeV2Requests
+        ServeBeyondCatchUpSetting
+        PurgeWithinCatchUpSetting
+        HoldLogWithoutRoom
+        RaiseAlarmWhileCatchingUp;
     /// Bugs of the operator.
     OPERATOR:
         DeletePodByCachedName

@@ -75,6 +75,7 @@ mod unstable;
 pub use confchange::AnyConfChange;
 pub use config::{Config, ReadOnlyOption};
 pub use describe::{describe_entries, describe_message, describe_ready};
+pub use entry::limit_size;
 pub use error::{Error, StorageError};
 pub use logger::{DiscardLogger, Level, Logger};
 pub use message::is_local;

@@ -20,7 +20,7 @@ use proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Har
 use raft::MemoryStorage;
 use state_machine::StateMachine;
 use state_machine::membership::{Member, cluster_id};
-use wal::{Contents, LockedLog, Snapshotter, Wal};
+use wal::{Catalog, Contents, LockedLog, Snapshotter, Wal};
 
 use crate::config::{Config, Identity, Incarnation, Start};
 use crate::damage::{Damage, Part};
@@ -42,6 +42,8 @@ pub(crate) struct MemberStorage<D: Disk> {
     pub snapshotter: Snapshotter<D>,
     pub state: StateMachine<D>,
     pub log: MemoryStorage,
+    /// Lacks the changes that `wal` reports next.
+    pub catalog: Catalog,
     /// The last entry in the database; raft does not emit it again.
     pub applied: u64,
     /// The members to contact before the database knows any.
@@ -174,6 +176,7 @@ fn create<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         snapshotter,
         state,
         log: storage,
+        catalog: Catalog::default(),
         applied: 0,
         members,
         incarnation,
@@ -214,7 +217,7 @@ fn first_entry(member: &Member, index: u64) -> Entry {
 /// Every later start.
 fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Result<MemberStorage<D>, OpenError> {
     let wal_dir = config.wal_dir();
-    let newest = newest_snapshot(disk, &wal_dir, &snapshotter)?;
+    let (newest, catalog) = newest_snapshot(disk, &wal_dir, &snapshotter)?;
     let log = LockedLog::read(disk, &wal_dir, &newest)?;
     let identity = stored_identity(log.contents(), &wal_dir)?;
     check_identity(config, identity)?;
@@ -266,6 +269,7 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
         snapshotter,
         state,
         log: storage,
+        catalog,
         applied,
         members,
         incarnation,
@@ -276,15 +280,17 @@ fn resume<D: Disk>(disk: &D, config: &Config, snapshotter: Snapshotter<D>) -> Re
 ///
 /// If that record were ignored, it would become valid whenever the commit index passes it. After `--force-new-cluster`
 /// that happens in another history, whose data the snapshot's database would then replace.
+///
+/// This reads all segments, so it also returns where their entries are.
 pub(crate) fn newest_snapshot<D: Disk>(
     disk: &D,
     wal_dir: &Path,
     snapshotter: &Snapshotter<D>,
-) -> Result<proto::walpb::Snapshot, OpenError> {
+) -> Result<(proto::walpb::Snapshot, Catalog), OpenError> {
     let mut records = wal::snapshot_records(disk, wal_dir)?;
     for record in records.uncommitted.into_iter().rev() {
         if has_received(disk, snapshotter, record.index())? && !mutant::planted(Bug::IgnoreUncommittedSnapshot) {
-            return Ok(record);
+            return Ok((record, records.catalog));
         }
     }
     let mut newest = records.valid.pop().unwrap_or_default();
@@ -293,7 +299,7 @@ pub(crate) fn newest_snapshot<D: Disk>(
         let file = snapshotter.load_newest(std::slice::from_ref(&newest))?;
         newest.conf_state = file.and_then(|snapshot| snapshot.metadata?.conf_state);
     }
-    Ok(newest)
+    Ok((newest, records.catalog))
 }
 
 /// Whether the database of a snapshot from the leader waits to replace the current one.

@@ -9,6 +9,9 @@ use state_machine::membership::Member;
 
 use crate::observer::Observer;
 
+/// The default of `--snapshot-catchup-entries`.
+pub(crate) const CATCH_UP_ENTRIES: u64 = 5_000;
+
 /// How to start with an empty data directory. Existing data is always resumed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
@@ -96,9 +99,11 @@ pub struct Config {
     /// A `.snap` file is also written after entries of this size. Otherwise large values would let the log outgrow the
     /// database, on the disk and in the memory of the next start.
     pub snapshot_bytes: u64,
-    /// `--snapshot-catchup-entries`: entries kept in memory for slow followers.
+    /// `--snapshot-catchup-entries`: entries kept for slow followers. Below the default, no further ones are sent.
     pub catch_up_entries: u64,
-    /// The memory that those entries may take even if the account is short. Set by tests only.
+    /// Entries up to this size are sent even if the database is much smaller. Set by tests only.
+    pub catch_up_bytes: u64,
+    /// The memory for the last applied entries, even if the account is short. Set by tests only.
     pub catch_up_bytes_min: u64,
     /// Size at which the log starts a new segment. Set by tests only.
     pub segment_bytes: u64,
@@ -157,7 +162,8 @@ impl Default for Config {
             fast_renewals: true,
             snapshot_count: 10_000,
             snapshot_bytes: 2 * wal::SEGMENT_BYTES,
-            catch_up_entries: 5_000,
+            catch_up_entries: CATCH_UP_ENTRIES,
+            catch_up_bytes: 64 << 20,
             catch_up_bytes_min: 4 << 20,
             segment_bytes: wal::SEGMENT_BYTES,
             commit_interval: Duration::from_secs(5),

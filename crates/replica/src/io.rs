@@ -135,6 +135,8 @@ pub enum Output<D: Disk> {
     Compacted(i64),
     /// For logs and metrics.
     Space(SpaceEvent),
+    /// For the log: why entries that a follower lacks cannot be read for it. It gets a snapshot instead.
+    EntriesUnavailable(String),
     /// The cluster knows this member's attributes: clients may be served.
     Published,
     /// The state was replaced by a snapshot from the leader.
@@ -182,8 +184,8 @@ pub(crate) enum JobKind<D: Disk> {
     MeasureSpace(Arc<state_machine::File<D>>),
     /// Chooses a compaction that keeps this many bytes.
     Cut(KvReader<D>, u64),
-    /// Writes or reads old entries of the log.
-    LogBlock(BlockJob<D>),
+    /// Reads old entries of the log.
+    LogBlock(BlockJob),
 }
 
 impl<D: Disk> DatabaseJob<D> {
@@ -267,7 +269,7 @@ pub(crate) enum JobResult<D: Disk> {
     Defragmented(Result<bool, String>),
     Measured(FreeSpace),
     Cut(Option<Cut>),
-    LogBlock(BlockReport<D>),
+    LogBlock(BlockReport),
 }
 
 impl<D: Disk> fmt::Debug for DatabaseReport<D> {

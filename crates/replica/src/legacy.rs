@@ -48,7 +48,7 @@ fn examine<D: Disk>(disk: &D, config: &Config) -> Result<Option<LegacyData>, Ope
     };
 
     let (wal_dir, snapshotter) = (config.wal_dir(), Snapshotter::new(disk.clone(), &config.snap_dir()));
-    let newest = newest_snapshot(disk, &wal_dir, &snapshotter)?;
+    let (newest, _) = newest_snapshot(disk, &wal_dir, &snapshotter)?;
     let log = LockedLog::read(disk, &wal_dir, &newest)?;
     let contents = log.contents();
     let me = stored_identity(contents, &wal_dir)?.member_id;

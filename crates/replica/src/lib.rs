@@ -9,7 +9,7 @@
 //! proposals  queued and uncommitted writes     forwarding proposals that are bound to a term
 //! lease_entries  unapplied entries for which lease renewals wait
 //! legacy     examines the data of etcd 3.5 or older before it is opened
-//! log        the entries that raft reads: in memory, and the oldest ones in temporary files
+//! log        the entries that raft reads: in memory, and older ones from the write-ahead log
 //! transfers  snapshots that are being sent: their backoff, and the log that is kept for them
 //!
 //! replica    Replica::feed and Replica::poll

@@ -1,103 +1,86 @@
-//! The entries that raft reads. Recent ones are in memory. Older ones that a follower needs can move to temporary
-//! files, in blocks.
+//! The entries that raft reads. Recent ones are in memory. Older ones are read from the write-ahead log, in blocks, when
+//! a follower needs them.
 //!
 //! Invariants:
-//! - The blocks and the recent entries form one log without gaps. Only applied entries are in blocks, so no leader
-//!   replaces them.
-//! - Nothing here waits for the disk: jobs write and read the blocks, and raft gets no entries of a block meanwhile.
-//! - The files are only a cache. If a job fails, its block is discarded, and the follower gets a snapshot.
-//! - The applied entries in memory are charged to the account.
+//! - The stored and the recent entries form one log without gaps. Only applied entries are read from the disk, so no
+//!   leader replaces them.
+//! - Nothing here waits for the disk: jobs read the blocks, and raft gets no entries of a block meanwhile.
+//! - If a job fails, the entries up to its block are discarded, and the follower gets a snapshot.
+//! - The applied entries in memory and the blocks are charged to the account.
 
-mod files;
-
-use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use disk::Disk;
-use proto::raftpb::{ConfState, Entry, HardState, Snapshot};
+use mutant::Bug;
+use proto::raftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{MemoryStorage, Storage, StorageError};
 use state_machine::account::{Account, Charge};
+use state_machine::apply::stops_new_members;
+use state_machine::v2;
+use wal::{Catalog, Span};
 
-use self::files::Extent;
-pub(crate) use self::files::Files;
 use crate::writer::index_of;
 
-/// The blocks that are in memory for one follower: the one that it needs next, and those behind it.
-const BLOCKS_AHEAD: usize = 2;
+/// The blocks that are in memory for one follower, from its first unacknowledged entry on. This also limits what is on
+/// its way, which the follower may have to ignore while it applies earlier entries.
+const BLOCKS_AHEAD: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Log<D: Disk> {
     pub recent: MemoryStorage,
+    /// The durable entries, including the recent ones.
+    pub stored: Catalog,
     /// The last recent entry that is charged.
     counted: u64,
     recent_charge: Charge,
-    blocks: VecDeque<Block<D>>,
-    blocks_bytes: u64,
-    /// The blocks that are being written or read, or that a follower needs next, by their first index.
-    open: BTreeMap<u64, OpenBlock>,
-    files: Arc<Files<D>>,
+    blocks: Vec<Block>,
+    disk: D,
+    wal_dir: PathBuf,
     account: Arc<Account>,
 }
 
-/// Entries of one term.
+/// Stored entries that a follower needs next.
 #[derive(Debug)]
-struct Block<D: Disk> {
-    first: u64,
-    last: u64,
-    term: u64,
-    /// The term of the entry before the first.
-    previous_term: u64,
-    bytes: u64,
-    /// `None` until it is written.
-    extent: Option<Extent<D>>,
-}
-
-#[derive(Debug)]
-struct OpenBlock {
+struct Block {
+    indexes: RangeInclusive<u64>,
     /// Empty until they are read.
     entries: Vec<Entry>,
-    has_job: bool,
     _charge: Charge,
 }
 
-/// Writes or reads a block.
-pub(crate) type BlockJob<D> = Box<dyn Fn() -> BlockReport<D> + Send>;
+/// Reads a block.
+pub(crate) type BlockJob = Box<dyn Fn() -> BlockReport + Send>;
 
-pub(crate) struct BlockReport<D: Disk> {
-    first: u64,
-    result: std::io::Result<Done<D>>,
-}
-
-enum Done<D: Disk> {
-    Written(Extent<D>),
-    Read(Vec<Entry>),
+pub(crate) struct BlockReport {
+    indexes: RangeInclusive<u64>,
+    /// The error says why followers cannot get these entries.
+    result: Result<Vec<Entry>, String>,
 }
 
 impl<D: Disk> Log<D> {
-    pub fn new(recent: MemoryStorage, files: Files<D>, account: Arc<Account>) -> Log<D> {
+    pub fn new(recent: MemoryStorage, stored: Catalog, disk: D, wal_dir: PathBuf, account: Arc<Account>) -> Log<D> {
         Log {
             counted: recent.first_index() - 1,
             recent,
+            stored,
             recent_charge: account.charge(0),
-            blocks: VecDeque::new(),
-            blocks_bytes: 0,
-            open: BTreeMap::new(),
-            files: Arc::new(files),
+            blocks: Vec::new(),
+            disk,
+            wal_dir,
             account,
         }
+    }
+
+    /// The entry before the first recent one.
+    pub fn recent_base(&self) -> u64 {
+        self.recent.first_index() - 1
     }
 
     /// The memory of the recent entries that are applied.
     pub fn recent_bytes(&self) -> u64 {
         self.recent_charge.bytes()
-    }
-
-    pub fn blocks_bytes(&self) -> u64 {
-        self.blocks_bytes
-    }
-
-    pub fn has_blocks(&self) -> bool {
-        !self.blocks.is_empty()
     }
 
     /// Charges the entries up to this one.
@@ -119,27 +102,22 @@ impl<D: Disk> Log<D> {
     pub fn apply_snapshot(&mut self, snapshot: Snapshot) -> Result<(), StorageError> {
         let index = index_of(&snapshot);
         self.recent.apply_snapshot(snapshot)?;
-        self.discard_blocks(u64::MAX);
+        self.stored.discard(index);
         self.recent_charge.resize(0);
         self.counted = index;
         Ok(())
     }
 
-    /// Discards the applied entries up to `last`, except those that share a block with later ones.
+    /// Discards the applied entries up to `last`. A follower that lacks them gets a snapshot.
     pub fn discard(&mut self, last: u64) -> Result<(), StorageError> {
-        self.discard_blocks(last);
-        self.remove_recent(last.min(self.counted))
+        self.unload(last)?;
+        self.stored.discard(last.min(self.counted));
+        Ok(())
     }
 
-    pub fn discard_blocks(&mut self, last: u64) {
-        while let Some(block) = self.blocks.pop_front_if(|block| block.last <= last) {
-            self.blocks_bytes -= block.bytes;
-            self.open.remove(&block.first);
-        }
-    }
-
-    fn remove_recent(&mut self, last: u64) -> Result<(), StorageError> {
-        let before = self.recent.first_index() - 1;
+    /// Removes the applied entries up to `last` from memory.
+    pub fn unload(&mut self, last: u64) -> Result<(), StorageError> {
+        let (before, last) = (self.recent_base(), last.min(self.counted));
         if last <= before {
             return Ok(());
         }
@@ -148,96 +126,86 @@ impl<D: Disk> Log<D> {
         self.recent.compact(last)
     }
 
-    /// The oldest recent entries that can form a block: those of one term, up to `last` and about `bytes`.
-    pub fn next_block(&self, last: u64, bytes: u64) -> Result<Vec<Entry>, StorageError> {
-        let first = self.recent.first_index();
-        let end = (last.min(self.counted) + 1).max(first);
-        let mut entries = self.recent.entries(first, end, bytes)?;
-        let term = entries.first().map(|entry| entry.term);
-        entries.retain(|entry| Some(entry.term) == term);
-        Ok(entries)
-    }
-
-    /// Moves the result of [`Log::next_block`], which must not be empty, to the disk.
-    pub fn write_block(&mut self, entries: Vec<Entry>) -> Result<BlockJob<D>, StorageError> {
-        let (first, last) = (entries[0].index, entries[entries.len() - 1].index);
-        let block = Block {
-            first,
-            last,
-            term: entries[0].term,
-            previous_term: self.recent.term(first - 1)?,
-            bytes: self.bytes_between(first - 1, last),
-            extent: None,
-        };
-        self.remove_recent(last)?;
-
-        let open = OpenBlock {
-            entries: entries.clone(),
-            has_job: true,
-            _charge: self.account.charge(block.bytes),
-        };
-        self.open.insert(first, open);
-        self.blocks_bytes += block.bytes;
-        self.blocks.push_back(block);
-
-        let files = self.files.clone();
-        Ok(Box::new(move || BlockReport {
-            first,
-            result: files.write(&entries).map(Done::Written),
-        }))
+    /// Removes the oldest entries from memory until the rest take at most `bytes_max`, but none after `last`.
+    pub fn shrink(&mut self, bytes_max: u64, last: u64) -> Result<(), StorageError> {
+        let (mut base, mut bytes) = (self.recent_base(), self.recent_bytes());
+        while bytes > bytes_max && base < last.min(self.counted) {
+            bytes -= self.bytes_between(base, base + 1);
+            base += 1;
+        }
+        self.unload(base)
     }
 
     /// Keeps the blocks in memory at which followers continue, and no others. Returns the jobs for the missing ones.
-    pub fn open_blocks(&mut self, next_indexes: &[u64]) -> Vec<BlockJob<D>> {
-        let positions = next_indexes.iter().filter_map(|next| self.position_of(*next));
-        let wanted: Vec<_> = positions
-            .flat_map(|at| self.blocks.range(at..).take(BLOCKS_AHEAD))
-            .collect();
-        self.open
-            .retain(|first, open| open.has_job || wanted.iter().any(|block| block.first == *first));
-
-        let mut jobs: Vec<BlockJob<D>> = Vec::new();
-        for &Block {
-            first,
-            bytes,
-            ref extent,
-            ..
-        } in wanted
-        {
-            let Some(extent) = extent.clone().filter(|_| !self.open.contains_key(&first)) else {
-                continue;
-            };
-            let open = OpenBlock {
-                entries: Vec::new(),
-                has_job: true,
-                _charge: self.account.charge(bytes),
-            };
-            self.open.insert(first, open);
-            jobs.push(Box::new(move || BlockReport {
-                first,
-                result: extent.read().map(Done::Read),
-            }));
+    pub fn load_blocks(&mut self, next_indexes: Vec<u64>) -> Vec<BlockJob> {
+        let (mut wanted, mut jobs) = (Vec::new(), Vec::new());
+        for mut next in next_indexes {
+            for _ in 0..BLOCKS_AHEAD {
+                let Some(&span) = self.stored.span(next).filter(|_| next <= self.recent_base()) else {
+                    break;
+                };
+                let known = self.blocks.iter().find(|block| block.indexes.contains(&next));
+                let indexes = match known {
+                    Some(block) => block.indexes.clone(),
+                    None => {
+                        let indexes = next..=span.last().min(self.recent_base());
+                        jobs.push(self.start_reading(span, indexes.clone()));
+                        indexes
+                    }
+                };
+                next = indexes.end() + 1;
+                wanted.push(indexes);
+            }
         }
+
+        // A block stays until it is read, so that a slow disk does not collect more jobs for it.
+        self.blocks
+            .retain(|block| block.entries.is_empty() || wanted.contains(&block.indexes));
         jobs
     }
 
-    pub fn finish_job(&mut self, BlockReport { first, result }: BlockReport<D>) {
-        // The block may have been discarded meanwhile.
-        let (Some(at), Some(open)) = (self.position_of(first), self.open.get_mut(&first)) else {
-            return;
-        };
-        open.has_job = false;
-        match result {
-            Ok(Done::Written(extent)) => self.blocks[at].extent = Some(extent),
-            Ok(Done::Read(entries)) => open.entries = entries,
-            Err(_) => self.discard_blocks(self.blocks[at].last),
-        }
+    fn start_reading(&mut self, span: Span, indexes: RangeInclusive<u64>) -> BlockJob {
+        self.blocks.push(Block {
+            indexes: indexes.clone(),
+            entries: Vec::new(),
+            _charge: self.account.charge(span.bytes()),
+        });
+
+        let (disk, dir) = (self.disk.clone(), self.wal_dir.clone());
+        Box::new(move || {
+            let read = span.read(&disk, &dir, *indexes.end());
+            let result = read.map_err(|error| error.to_string()).and_then(|mut entries| {
+                entries.retain(|entry| indexes.contains(&entry.index));
+                match entries.iter().find(|entry| is_legacy(entry)) {
+                    Some(entry) => Err(format!("entry {} is in a format of etcd 3.5 or older", entry.index)),
+                    None => Ok(entries),
+                }
+            });
+            let indexes = indexes.clone();
+            BlockReport { indexes, result }
+        })
     }
 
-    fn position_of(&self, index: u64) -> Option<usize> {
-        let at = self.blocks.partition_point(|block| block.last < index);
-        self.blocks.get(at).filter(|block| block.first <= index).map(|_| at)
+    /// # Errors
+    /// Why the entries could not be read. They are discarded.
+    pub fn finish_reading(&mut self, BlockReport { indexes, result }: BlockReport) -> Result<(), String> {
+        let Some(at) = self.blocks.iter().position(|block| block.indexes == indexes) else {
+            return Ok(());
+        };
+        self.blocks[at].entries = result.inspect_err(|_| {
+            self.blocks.swap_remove(at);
+            self.stored.discard(*indexes.end());
+        })?;
+        Ok(())
     }
+}
+
+/// Whether the entry may stop a follower, which can be a later release of etcd.
+fn is_legacy(entry: &Entry) -> bool {
+    let has_request = entry.r#type() == EntryType::EntryNormal && !entry.data.is_empty();
+    has_request
+        && (v2::is_request(&entry.data) || stops_new_members(&entry.data))
+        && !mutant::planted(Bug::ServeV2Requests)
 }
 
 impl<D: Disk> Storage for Log<D> {
@@ -245,36 +213,25 @@ impl<D: Disk> Storage for Log<D> {
         self.recent.initial_state()
     }
 
-    /// A block is no larger than a message, so `max_size` does not concern it.
     fn entries(&self, lo: u64, hi: u64, max_size: u64) -> Result<Vec<Entry>, StorageError> {
-        let Some(at) = self.position_of(lo) else {
+        if lo > self.recent_base() || lo < self.first_index() {
             return self.recent.entries(lo, hi, max_size);
-        };
-        let entries = self
-            .open
-            .get(&self.blocks[at].first)
-            .into_iter()
-            .flat_map(|open| &open.entries);
-        Ok(entries
-            .filter(|entry| (lo..hi).contains(&entry.index))
-            .cloned()
-            .collect())
+        }
+        let block = self.blocks.iter().find(|block| block.indexes.contains(&lo));
+        let entries = block.and_then(|block| block.entries.get((lo - block.indexes.start()) as usize..));
+        let entries = entries.unwrap_or_default().iter();
+        Ok(raft::limit_size(entries.take_while(|entry| entry.index < hi), max_size))
     }
 
     fn term(&self, index: u64) -> Result<u64, StorageError> {
-        match self.blocks.front() {
-            None => self.recent.term(index),
-            Some(oldest) if index + 1 == oldest.first => Ok(oldest.previous_term),
-            Some(_) => self
-                .position_of(index)
-                .map_or_else(|| self.recent.term(index), |at| Ok(self.blocks[at].term)),
+        if index >= self.recent_base() {
+            return self.recent.term(index);
         }
+        self.stored.term(index).ok_or(StorageError::Compacted)
     }
 
     fn first_index(&self) -> u64 {
-        self.blocks
-            .front()
-            .map_or_else(|| self.recent.first_index(), |block| block.first)
+        self.stored.base().min(self.recent_base()) + 1
     }
 
     fn last_index(&self) -> u64 {

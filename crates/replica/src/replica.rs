@@ -67,11 +67,11 @@ use crate::forwarding::{self, MSG_BOUND_PROPOSAL};
 use crate::ids::RequestIds;
 use crate::io::{Input, Output};
 use crate::lease_entries::LeaseEntries;
-use crate::log::{Files, Log};
+use crate::log::Log;
 use crate::proposals::{Proposals, Scope};
 use crate::reads::Reads;
 use crate::transfers::Transfers;
-use crate::writer::{LogWriter, PersistJob};
+use crate::writer::{Hold, LogWriter, PersistJob};
 
 pub struct Replica<D: Disk> {
     disk: D,
@@ -106,6 +106,8 @@ pub struct Replica<D: Disk> {
     stalls: Stalls,
     handover: Handover,
     transfers: Transfers,
+    /// What the log writer must keep for followers.
+    hold: Option<Hold>,
     apply_queue: VecDeque<ApplyTask>,
     /// Jobs given to the log writer, and those it has reported.
     jobs_created: u64,
@@ -145,6 +147,7 @@ impl<D: Disk> Replica<D> {
             snapshotter,
             state,
             log,
+            catalog,
             applied,
             members,
             incarnation,
@@ -179,7 +182,9 @@ impl<D: Disk> Replica<D> {
 
         let log = Log::new(
             log,
-            Files::new(disk.clone(), snapshotter.dir()),
+            catalog,
+            disk.clone(),
+            config.wal_dir(),
             config.state.account.clone(),
         );
         let raft = RawNode::new(raft_config, log)?;
@@ -199,7 +204,7 @@ impl<D: Disk> Replica<D> {
             space: Space::default(),
             quota_compaction: QuotaCompaction::default(),
             defragmentation: Defragmentation::default(),
-            nospace: NoSpace::default(),
+            nospace: NoSpace::new(stored.commit),
             reads: Reads::default(),
             proposals: Proposals::default(),
             proposals_blocked: false,
@@ -212,6 +217,7 @@ impl<D: Disk> Replica<D> {
             stalls: Stalls::default(),
             handover: Handover::default(),
             transfers: Transfers::default(),
+            hold: None,
             apply_queue: VecDeque::new(),
             jobs_created: 0,
             jobs_persisted: 0,
@@ -325,6 +331,7 @@ impl<D: Disk> Replica<D> {
         self.acks.tick(self.raft.term(), &mut self.messages);
         self.proposals_blocked = false;
         self.time_out_proposals(now);
+        self.hold_segments(now);
         if self.deferred_commit.is_some() {
             self.create_job(PersistJob::default());
         }
@@ -349,6 +356,7 @@ impl<D: Disk> Replica<D> {
             self.binding_term = self.binding_term.max(message.term);
         }
         self.record_response(&message, now);
+        self.nospace.observe_backlog(&message);
         if self.ignores(&message) {
             Ok(())
         } else {

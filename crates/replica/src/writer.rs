@@ -16,7 +16,7 @@ use mutant::Bug;
 use mutant::failpoint::{self, Point};
 use proto::raftpb::{Entry, HardState, Message, Snapshot};
 use proto::walpb;
-use wal::{Snapshotter, Wal};
+use wal::{Change, Snapshotter, Wal};
 
 use crate::Fatal;
 use crate::config::Config;
@@ -37,6 +37,17 @@ pub struct PersistJob {
     pub(crate) must_sync: bool,
     /// Messages to raft and to peers that must wait until the job is durable.
     pub(crate) responses: Vec<Message>,
+    /// Replaces that of earlier jobs.
+    pub(crate) hold: Option<Hold>,
+}
+
+/// Obsolete segments that followers need.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Hold {
+    /// The sequence number of the first one.
+    pub segment: u64,
+    /// They are removed anyway if the volume has less room than this.
+    pub reserve_bytes: u64,
 }
 
 impl PersistJob {
@@ -55,6 +66,7 @@ impl PersistJob {
 #[derive(Debug)]
 pub struct PersistReport {
     pub(crate) jobs: Vec<PersistJob>,
+    pub(crate) changes: Vec<Change>,
 }
 
 #[derive(Debug)]
@@ -64,6 +76,9 @@ pub struct LogWriter<D: Disk> {
     segments_max: usize,
     /// As of the last sync.
     segments_in_use: usize,
+    hold: Option<Hold>,
+    /// The first held segment at the last purge.
+    purged_for: Option<u64>,
     snapshots_max: usize,
     observer: Option<Arc<dyn Observer>>,
     /// Index of the newest snapshot that was recorded.
@@ -82,6 +97,8 @@ impl<D: Disk> LogWriter<D> {
             wal,
             snapshotter,
             segments_max: all_if_zero(config.log_segments_max),
+            hold: None,
+            purged_for: None,
             snapshots_max: all_if_zero(config.snapshots_max),
             observer: config.observer.clone(),
             recorded: 0,
@@ -115,6 +132,7 @@ impl<D: Disk> LogWriter<D> {
         // After a full disk, the same batch is retried. Its first jobs may be in the log already.
         for job in jobs.iter().skip(self.written) {
             let mut due = self.sync_due || job.must_sync;
+            self.hold = job.hold;
             if let Some(snapshot) = &job.received {
                 if mutant::planted(Bug::StoreHardStateBeforeSnapshot) {
                     self.wal.append(&job.hard_state, &[])?;
@@ -173,17 +191,30 @@ impl<D: Disk> LogWriter<D> {
         }
 
         // A new segment takes the place of an obsolete one at once, so that the log has a fixed size.
-        if std::mem::replace(&mut self.segments_in_use, self.wal.segments_in_use()) < self.segments_in_use {
-            self.wal.purge(self.segments_max)?;
+        let has_grown = std::mem::replace(&mut self.segments_in_use, self.wal.segments_in_use()) < self.segments_in_use;
+        if has_grown || self.purged_for != self.hold.map(|hold| hold.segment) {
+            self.purge_segments()?;
         }
 
         self.written = 0;
         Ok(PersistReport {
             jobs: std::mem::take(jobs),
+            changes: self.wal.take_changes(),
         })
     }
 
-    /// If the disk is full, removes the log before the last snapshot, which is kept for people only.
+    fn purge_segments(&mut self) -> Result<(), Fatal> {
+        let has_room = |hold: &Hold| {
+            self.wal.free_bytes().is_ok_and(|bytes| bytes >= hold.reserve_bytes)
+                || mutant::planted(Bug::HoldLogWithoutRoom)
+        };
+        let held = self.hold.filter(has_room).map_or(u64::MAX, |hold| hold.segment);
+        self.wal.purge_before(held, self.segments_max)?;
+        self.purged_for = self.hold.map(|hold| hold.segment);
+        Ok(())
+    }
+
+    /// If the disk is full, removes the log before the last snapshot, which is kept only for followers and people.
     fn make_space<T>(&mut self, result: &Result<T, Fatal>) -> Result<(), Fatal> {
         let is_full = matches!(result, Err(fatal) if fatal.is_no_space());
         if is_full && self.segments_max != usize::MAX {
@@ -217,7 +248,7 @@ impl<D: Disk> LogWriter<D> {
 
     fn release_before(&mut self, snapshot: &Snapshot) -> Result<(), Fatal> {
         self.wal.release_to(index_of(snapshot));
-        self.wal.purge(self.segments_max)?;
+        self.purge_segments()?;
         self.snapshotter.purge(self.snapshots_max)?;
         Ok(())
     }

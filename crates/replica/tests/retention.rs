@@ -1,98 +1,306 @@
-//! The log that is kept for followers, while the account has no room for it.
+//! Followers catch up from the write-ahead log.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use disk::Disk;
+use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest};
+use proto::raftpb::{Entry, MessageType};
 use replica::state_machine::account::Account;
-use replica::{Config, Input};
+use replica::{Config, Input, Proposal, Start};
 
 use crate::world::{Transfers, World};
 
-fn no_room(config: &mut Config) {
-    config.state.account = Arc::new(Account::new(0));
-    config.catch_up_bytes_min = 10_000;
-    config.backlog_bytes = 100_000;
+/// About 20 entries of these tests.
+const SEGMENT_BYTES: u64 = 24_000;
+
+/// Memory has about five entries, and the log keeps its default of five segments.
+fn small(config: &mut Config) {
+    config.catch_up_bytes_min = 6_000;
+    config.segment_bytes = SEGMENT_BYTES;
+    config.snapshot_count = 10;
 }
 
-/// A cluster, its leader, and a follower that is cut off.
-fn cluster(configure: fn(&mut Config)) -> (World, u64, u64) {
+fn one_segment(config: &mut Config) {
+    small(config);
+    config.log_segments_max = 1;
+}
+
+/// A cluster and its members: the leader, a follower that is cut off, and the other one.
+fn cluster(configure: fn(&mut Config)) -> (World, [u64; 3]) {
     let mut world = World::new(3, 1, configure);
     let leader = world.elect();
-    let behind = world.ids().into_iter().find(|id| *id != leader).unwrap();
+    let mut ids = world.ids();
+    ids.sort_by_key(|id| *id != leader);
     world.must_put(leader, "k", "seen by all");
-    // The leader keeps entries only for followers that have responded to its heartbeats.
-    world.ticks(2);
-    world.cut.insert(behind);
-    (world, leader, behind)
-}
-
-/// Writes entries of 1 kB, and checks the leader's memory after each.
-fn write(world: &mut World, leader: u64, entries: usize) {
-    for n in 0..entries {
-        world.must_put(leader, "k", &format!("{n:01000}"));
-        let replica = &world.node(leader).replica;
-        assert!(replica.log_bytes_until(u64::MAX) < 15_000);
-        assert!(replica.config().state.account.used() < 25_000);
-    }
-}
-
-#[test]
-fn a_slow_follower_gets_its_entries_from_the_disk_up_to_a_limit() {
-    for (entries, snapshots) in [(5, 0), (70, 0), (200, 1)] {
-        let (mut world, leader, behind) = cluster(no_room);
-        write(&mut world, leader, entries);
-
-        world.cut.clear();
-        world.ticks(3);
-        assert_eq!(world.node(behind).restored, snapshots, "{entries} entries");
-        world.assert_same();
-    }
-}
-
-#[test]
-fn nothing_goes_to_the_disk_for_an_unreachable_follower() {
-    let (mut world, leader, behind) = cluster(no_room);
-    world.feed(leader, Input::Unreachable(behind));
+    world.cut.insert(ids[1]);
+    world.must_put(leader, "k", "missed");
+    // By now, the leader no longer counts it as responding.
     world.ticks(11);
-    write(&mut world, leader, 20);
+    (world, ids.try_into().unwrap())
+}
 
+/// Writes entries of 1 kB.
+fn write(world: &mut World, leader: u64, numbers: Range<usize>) {
+    for n in numbers {
+        world.must_put(leader, &format!("k{}", n % 3), &format!("{n:01000}"));
+        if n % 5 == 0 {
+            world.tick();
+        }
+    }
+}
+
+/// Writes entries of 1 kB that leave nothing in the database.
+fn fill_only_the_log(world: &mut World, leader: u64, entries: usize) {
+    let request = InternalRaftRequest {
+        delete_range: Some(DeleteRangeRequest {
+            key: "x".repeat(1000).into(),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    for _ in 0..entries {
+        world.propose(leader, request.clone());
+        world.pump();
+    }
+}
+
+/// Lets all members catch up, and returns the snapshots that this one has received.
+fn snapshots_after_return(world: &mut World, id: u64) -> usize {
     world.cut.clear();
-    world.ticks(3);
-    assert_eq!(world.node(behind).restored, 1);
+    world.ticks(15);
     world.assert_same();
+    world.node(id).restored
+}
+
+fn segments(world: &World, id: u64) -> Vec<std::path::PathBuf> {
+    let dir = world.config(id, Start::Resume).wal_dir();
+    let names = world.nodes[&id].disk.list(&dir).unwrap();
+    let segments = names.iter().filter(|name| name.ends_with(".wal"));
+    segments.map(|name| dir.join(name)).collect()
+}
+
+/// Makes another member the leader, while the cut ones stay away.
+fn transfer(world: &mut World, from: u64, to: u64) {
+    world.feed(from, Input::TransferLeader(to));
+    world.ticks(3);
+    assert_eq!(world.leader(), Some(to));
 }
 
 #[test]
-fn the_log_gives_way_when_other_work_waits() {
-    let (mut world, leader, behind) = cluster(|config| config.catch_up_bytes_min = 10_000);
+fn follower_gets_what_the_segments_have() {
+    let (mut world, [leader, behind, _]) = cluster(small);
+    write(&mut world, leader, 0..80);
+    assert!(world.node(leader).replica.log_bytes_until(u64::MAX) < 7_000);
+    assert_eq!(snapshots_after_return(&mut world, behind), 0);
+
+    // The blocks are released.
+    let account = &world.node(leader).replica.config().state.account;
+    assert!(account.used() < 15_000, "{}", account.used());
+}
+
+#[test]
+fn follower_gets_more_than_the_default_number_of_entries() {
+    let (mut world, [leader, behind, _]) = cluster(|_| {});
+    for _ in 0..5300 {
+        world.must_put(leader, "k", "v");
+    }
+    assert_eq!(snapshots_after_return(&mut world, behind), 0);
+}
+
+#[test]
+fn new_and_restarted_leaders_have_the_entries() {
+    for restarts in [false, true] {
+        let (mut world, [leader, behind, other]) = cluster(small);
+        write(&mut world, leader, 0..60);
+        transfer(&mut world, leader, other);
+        if restarts {
+            for id in [leader, other] {
+                world.crash(id);
+                world.restart(id);
+            }
+            world.elect();
+        }
+        assert_eq!(snapshots_after_return(&mut world, behind), 0);
+    }
+}
+
+#[test]
+fn overwritten_entries_are_not_sent() {
+    for restarts in [false, true] {
+        let mut world = World::new(5, 2, small);
+        let old = world.elect();
+        let behind = world.ids().into_iter().find(|id| *id != old).unwrap();
+
+        // These entries fill more than a segment, and never commit.
+        world.cut.extend([old, behind]);
+        for _ in 0..30 {
+            world.put(old, "stranded", &"s".repeat(1000));
+        }
+        let new = world.elect();
+        write(&mut world, new, 0..20);
+        world.cut.remove(&old);
+        world.ticks(5);
+        write(&mut world, new, 20..40);
+
+        if restarts {
+            world.crash(old);
+            world.restart(old);
+            world.ticks(5);
+        }
+        transfer(&mut world, new, old);
+        assert_eq!(snapshots_after_return(&mut world, behind), 0);
+    }
+}
+
+#[test]
+fn damaged_or_missing_segment_causes_a_snapshot() {
+    for is_removed in [false, true] {
+        let (mut world, [leader, behind, _]) = cluster(small);
+        write(&mut world, leader, 0..70);
+        let (disk, path) = (&world.nodes[&leader].disk, &segments(&world, leader)[1]);
+        if is_removed {
+            disk.remove(path).unwrap();
+        } else {
+            disk.flip_bits(path, 5_000, 1).unwrap();
+        }
+        assert_eq!(snapshots_after_return(&mut world, behind), 1);
+    }
+}
+
+#[test]
+fn v2_request_causes_a_snapshot() {
+    let (mut world, [leader, behind, _]) = cluster(small);
+    let sync = Bytes::from_static(b"\x08\x05\x12\x04SYNC");
+    world.feed(leader, Input::Propose(Proposal::new(5, sync)));
+    write(&mut world, leader, 0..20);
+    assert_eq!(snapshots_after_return(&mut world, behind), 1);
+}
+
+#[test]
+fn new_member_never_gets_the_first_entries_from_the_disk() {
+    // A log does not show whether a restore has put data before them.
+    let mut world = World::new(1, 3, small);
+    let leader = world.elect();
+    write(&mut world, leader, 0..20);
+    world.drops = |message| {
+        let is_first = |entry: &Entry| entry.index == 1;
+        assert!(message.r#type() != MessageType::MsgApp || !message.entries.iter().any(is_first));
+        false
+    };
+    let learner = world.add_member(leader, "learner", true);
+    assert_eq!(snapshots_after_return(&mut world, learner), 1);
+}
+
+#[test]
+fn snapshot_is_sent_if_it_is_much_smaller() {
+    fn configure(config: &mut Config) {
+        small(config);
+        (config.catch_up_bytes, config.log_segments_max) = (50_000, 0);
+        config.state.backend.file.growth_bytes = 4096;
+    }
+    for (entries, snapshots) in [(30, 0), (200, 1)] {
+        let (mut world, [leader, behind, _]) = cluster(configure);
+        fill_only_the_log(&mut world, leader, entries);
+        assert_eq!(snapshots_after_return(&mut world, behind), snapshots, "{entries}");
+    }
+}
+
+#[test]
+fn setting_below_the_default_is_a_limit() {
+    fn configure(config: &mut Config) {
+        small(config);
+        (config.catch_up_entries, config.memory_interval) = (30, 5);
+    }
+    for (entries, snapshots) in [(25, 0), (45, 1)] {
+        let (mut world, [leader, behind, _]) = cluster(configure);
+        write(&mut world, leader, 0..entries);
+        assert_eq!(snapshots_after_return(&mut world, behind), snapshots, "{entries}");
+    }
+}
+
+#[test]
+fn entries_within_the_setting_outlast_the_limit_of_segments() {
+    for (entries, changes_leader) in [(200, false), (50, true)] {
+        let (mut world, [leader, behind, other]) = cluster(one_segment);
+        write(&mut world, leader, 0..entries);
+        if changes_leader {
+            transfer(&mut world, leader, other);
+        }
+        assert_eq!(snapshots_after_return(&mut world, behind), 0);
+        assert!(segments(&world, leader).len() <= 4);
+    }
+}
+
+#[test]
+fn single_member_holds_nothing_back() {
+    let mut world = World::new(1, 4, one_segment);
+    let leader = world.elect();
+    write(&mut world, leader, 0..100);
+    assert!(segments(&world, leader).len() <= 2);
+}
+
+/// A cluster whose second member is receiving a snapshot.
+fn slow_transfer() -> (World, [u64; 3]) {
+    let (mut world, ids) = cluster(|config| {
+        one_segment(config);
+        (config.catch_up_entries, config.memory_interval) = (5, 5);
+        config.state.account = Arc::new(Account::new(0));
+    });
+    // The first two segments have the default size.
+    write(&mut world, ids[0], 0..60);
+    world.transfers = Transfers::Hang;
+    world.cut.clear();
+    world.ticks(2);
+    assert_eq!(world.snapshots_sent, 1);
+    (world, ids)
+}
+
+#[test]
+fn segments_are_held_for_the_receiver_of_a_snapshot() {
+    let (mut world, [leader, behind, other]) = slow_transfer();
+    write(&mut world, leader, 0..180);
+    assert!(segments(&world, leader).len() > 7 && segments(&world, other).len() <= 2);
+
+    world.finish_hung_transfers();
+    assert_eq!(snapshots_after_return(&mut world, behind), 1);
+    write(&mut world, leader, 0..10);
+    assert!(segments(&world, leader).len() <= 2);
+}
+
+#[test]
+fn held_segments_leave_room_on_the_volume() {
+    let (mut world, [leader, behind, _]) = slow_transfer();
+    let disk = world.nodes[&leader].disk.clone();
+    let database_bytes = world.node(leader).replica.state().backend().size();
+    disk.set_capacity(Some(disk.used() + database_bytes + 7 * SEGMENT_BYTES));
+    for _ in 0..40 {
+        fill_only_the_log(&mut world, leader, 10);
+        world.tick();
+        assert!(disk.free_bytes("/data".as_ref()).unwrap() >= database_bytes);
+    }
+
+    world.finish_hung_transfers();
+    assert_eq!(snapshots_after_return(&mut world, behind), 2);
+}
+
+#[test]
+fn memory_keeps_entries_for_a_late_follower_until_other_work_waits() {
+    let mut world = World::new(3, 1, small);
+    let leader = world.elect();
+    let late = world.ids().into_iter().find(|id| *id != leader).unwrap();
+    world.hung.insert(late);
     for _ in 0..50 {
         world.must_put(leader, "k", &"v".repeat(1000));
     }
-    let account = world.node(leader).replica.config().state.account.clone();
-    assert!(account.used() > 50_000);
+    assert!(world.node(leader).replica.log_bytes_until(u64::MAX) > 50_000);
 
+    let account = world.node(leader).replica.config().state.account.clone();
     let _waiting = account.wait();
     world.ticks(1);
-    assert!(account.used() < 20_000, "{}", account.used());
+    assert!(world.node(leader).replica.log_bytes_until(u64::MAX) < 7_000);
 
-    world.cut.clear();
-    world.ticks(3);
-    assert_eq!(world.node(behind).restored, 0);
-    world.assert_same();
-}
-
-#[test]
-fn the_entries_after_a_slow_snapshot_wait_on_the_disk() {
-    let (mut world, leader, behind) = cluster(no_room);
-    world.feed(leader, Input::Unreachable(behind));
-    world.ticks(11);
-    write(&mut world, leader, 20);
-    world.cut.clear();
-    world.transfers = Transfers::Hang;
-    world.ticks(2);
-
-    write(&mut world, leader, 70);
-    world.finish_hung_transfers();
-    world.ticks(5);
-    assert_eq!((world.snapshots_sent, world.node(behind).restored), (1, 1));
-    world.assert_same();
+    world.hung.clear();
+    assert_eq!(snapshots_after_return(&mut world, late), 0);
 }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use prost::Message as _;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest};
+use proto::raftpb::{Entry, MessageType};
 use replica::state_machine::quota::Quota;
 use replica::{AutoCompaction, AutoDefrag, Config, Input, Room, SpaceEvent};
 
@@ -455,4 +457,45 @@ fn alarm_stays_without_a_cause_or_consent() {
     cluster.compact_all();
     cluster.world.ticks(60 * SECOND);
     assert!(cluster.has_alarm() && cluster.percent_of_file() < 20);
+}
+
+#[test]
+fn member_that_catches_up_repeats_no_old_alarm() {
+    let mut cluster = Cluster::new(3, |config| {
+        quota_only(config);
+        config.append_bytes = 1;
+    });
+    let (leader, behind) = (cluster.leader, cluster.follower());
+    cluster.world.cut.insert(behind);
+    for n in 0.. {
+        if cluster
+            .world
+            .put(leader, &format!("live/{n}"), &"v".repeat(50_000))
+            .unwrap()
+            .is_err()
+        {
+            break;
+        }
+        cluster.tick();
+    }
+    cluster.delete("live/");
+    cluster.compact_all();
+    cluster.world.ticks(20 * SECOND);
+    assert!(!cluster.has_alarm());
+
+    // The member stays at the entry that has filled the quota.
+    cluster.world.drops = |message| {
+        let is_alarm = |entry: &Entry| InternalRaftRequest::decode(entry.data.clone()).is_ok_and(|r| r.alarm.is_some());
+        message.r#type() == MessageType::MsgApp && message.entries.iter().any(is_alarm)
+    };
+    cluster.world.cut.clear();
+    cluster.world.ticks(5 * SECOND);
+    assert!(cluster.sizes(behind).1 >= QUOTA - 50_000);
+    let leader = &cluster.world.node(leader).replica;
+    assert!(leader.last_index() == leader.applied() && !cluster.has_alarm());
+
+    cluster.world.drops = |_| false;
+    cluster.world.ticks(5 * SECOND);
+    cluster.world.assert_same();
+    assert!(!cluster.has_alarm());
 }

@@ -108,21 +108,3 @@ fn failed_snapshots_are_retried_with_backoff() {
     world.ticks(150);
     world.assert_same();
 }
-
-#[test]
-fn log_is_kept_for_a_transfer_only_up_to_a_limit() {
-    let (mut world, [leader, behind, _]) = cluster();
-    leave_behind(&mut world, leader, behind);
-    world.transfers = Transfers::Hang;
-    world.ticks(2);
-    assert_eq!(world.snapshots_sent, 1);
-    // Without ticks nothing is committed, so the database does not grow.
-    let mut log_bytes_after = |puts| {
-        for _ in 0..puts {
-            world.must_put(leader, "k", &"v".repeat(1000));
-        }
-        world.node(leader).replica.log_bytes_until(u64::MAX)
-    };
-    assert!(log_bytes_after(100) > 100_000);
-    assert!(log_bytes_after(150) < 20_000);
-}

@@ -5,6 +5,7 @@ mod fixture;
 mod auth;
 mod behind;
 mod cancellation;
+mod catching_up;
 mod clients;
 mod cold_reads;
 mod coordination;

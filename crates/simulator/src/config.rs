@@ -169,7 +169,7 @@ impl WorldConfig {
             sync: *random.pick(&[100, 2 * MS, 15 * MS]),
             drift: *random.pick(&[0, 0, 20, 100]),
             snapshot_count: *random.pick(&[10, 10, 50, 300]),
-            catch_up_entries: *random.pick(&[5, 20, 200]),
+            catch_up_entries: *random.pick(&[5, 20, 200, 5000, 5000]),
             segment_bytes: *random.pick(&[4 << 10, 16 << 10, 64 << 10]),
             commit_interval: *random.pick(&[10 * MS, 400 * MS, 5000 * MS]),
             batch_ops: *random.pick(&[3, 50, 10_000]),

@@ -17,7 +17,6 @@ use crate::world;
 const LIVENESS_BUGS: &[Bug] = &[
     Bug::LeadUnlessOthersCommit,
     Bug::LeadWhileSnapshotHangs,
-    Bug::KeepLogForStalledTransfer,
     Bug::QueueResponsesForHungLog,
 ];
 

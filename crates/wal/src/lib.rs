@@ -7,6 +7,7 @@
 //! - After a failed write or sync the log rejects all operations: only a restart shows what is durable.
 //! - A snapshot is valid only if it has a record in the log *and* the persisted commit index has reached it.
 
+mod catalog;
 mod error;
 mod locked;
 mod log;
@@ -18,6 +19,7 @@ pub mod salvage;
 mod snapshotter;
 mod sync_mark;
 
+pub use catalog::{Catalog, Change, Span};
 pub use error::Error;
 pub use locked::LockedLog;
 pub use log::{SEGMENT_BYTES, Wal, exists};

@@ -18,9 +18,10 @@ use prost::Message as _;
 use proto::raftpb::{Entry, HardState};
 use proto::walpb;
 
+use crate::catalog::{Change, Span};
 use crate::error::is_full;
 use crate::locked::LockedLog;
-use crate::names::{pair_name, parse_pair, segments};
+use crate::names::{pair_name, segments};
 use crate::read::Contents;
 use crate::record::{Encoder, Kind, Segment};
 use crate::repair::lock;
@@ -75,6 +76,9 @@ pub struct Wal<D: Disk> {
     last_snapshot: u64,
     /// Locked segments, oldest first. The last one is written to.
     segments: Vec<Segment<D::File>>,
+    /// The numbers in the name of the last segment.
+    tail_numbers: (u64, u64),
+    changes: Vec<Change>,
     /// The preallocated next segment, with a `.tmp` name.
     next_segment: Option<Segment<D::File>>,
     preallocated: u64,
@@ -146,6 +150,8 @@ impl<D: Disk> Wal<D> {
             last_entry: 0,
             last_snapshot: 0,
             segments: vec![new_segment(disk, temporary.join(&name), segment_bytes)?],
+            tail_numbers: (0, 0),
+            changes: Vec::new(),
             next_segment: None,
             preallocated: 0,
             segment_bytes,
@@ -155,10 +161,7 @@ impl<D: Disk> Wal<D> {
         wal.write_header();
         // A log is always opened at a recorded snapshot, so a new one needs a record for index 0.
         wal.encoder.message(&mut wal.pending, Kind::Snapshot, &zero_snapshot());
-        for entry in entries {
-            wal.encoder.message(&mut wal.pending, Kind::Entry, entry);
-            wal.last_entry = entry.index;
-        }
+        entries.iter().for_each(|entry| wal.encode_entry(entry));
         // An empty hard state has no term, and would be read as a corrupt record.
         if *hard_state != HardState::default() {
             wal.encoder.message(&mut wal.pending, Kind::State, hard_state);
@@ -240,6 +243,8 @@ impl<D: Disk> Wal<D> {
             first_crc: scan.first_crc,
             last_entry: scan.last_entry,
             last_snapshot: scan.snapshots.iter().map(walpb::Snapshot::index).max().unwrap_or(0),
+            tail_numbers: tail.numbers(),
+            changes: Vec::new(),
             segments,
             next_segment: None,
             preallocated: 0,
@@ -273,10 +278,7 @@ impl<D: Disk> Wal<D> {
         self.check_poisoned()?;
         let sizes = entries.iter().map(|entry| entry.encoded_len() + RECORD_BYTES);
         self.make_room(sizes.sum::<usize>() + STATE_BYTES)?;
-        for entry in entries {
-            self.encoder.message(&mut self.pending, Kind::Entry, entry);
-            self.last_entry = entry.index;
-        }
+        entries.iter().for_each(|entry| self.encode_entry(entry));
         let mut must_sync = !entries.is_empty();
         if *hard_state != HardState::default() {
             must_sync |= hard_state.term != self.state.term || hard_state.vote != self.state.vote;
@@ -293,6 +295,30 @@ impl<D: Disk> Wal<D> {
             self.write_pending()?;
         }
         Ok(must_sync)
+    }
+
+    fn encode_entry(&mut self, entry: &Entry) {
+        let (start, crc) = (self.end(), self.encoder.checksum());
+        self.encoder.message(&mut self.pending, Kind::Entry, entry);
+        self.last_entry = entry.index;
+
+        let span = Span::of(entry, self.tail_numbers, start..self.end(), crc);
+        if let Some(Change::Entries(newest)) = self.changes.last_mut()
+            && newest.extend(&span)
+        {
+            return;
+        }
+        self.changes.push(Change::Entries(span));
+    }
+
+    /// The offset of the next record in the last segment.
+    fn end(&self) -> u64 {
+        self.offset + self.pending.len() as u64
+    }
+
+    /// What has changed since the last call, for a [`crate::Catalog`]. Entries can be read once they are synced.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
     }
 
     /// Writes the appended records without a sync, so that they survive the end of the process. On a full disk, they
@@ -319,7 +345,7 @@ impl<D: Disk> Wal<D> {
             self.poisoned = true;
             Error::io("syncing", &tail.path)(error)
         })?;
-        // Only a restart reads the log, so its pages would displace those of the database for nothing.
+        // The log is rarely read, so its pages would displace those of the database for nothing.
         let end = self.offset - self.offset % EVICTION_BYTES;
         if end > self.evicted {
             tail.file.evict(self.evicted, end - self.evicted);
@@ -356,21 +382,14 @@ impl<D: Disk> Wal<D> {
         self.make_room(snapshot.encoded_len() + RECORD_BYTES)?;
         self.encoder.message(&mut self.pending, Kind::Snapshot, snapshot);
         self.last_snapshot = self.last_snapshot.max(snapshot.index());
+        self.changes.push(Change::snapshot(snapshot));
         self.sync()
     }
 
     /// Releases the segments that a start at `index` does not need, except the newest of them. [`Wal::purge`] may then
     /// remove them.
     pub fn release_to(&mut self, index: u64) {
-        let first = |segment: &Segment<D::File>| {
-            let name = segment
-                .path
-                .file_name()
-                .and_then(|name| name.to_str())
-                .unwrap_or_default();
-            parse_pair(name, ".wal").map_or(0, |(_, first)| first)
-        };
-        let reached = self.segments.iter().position(|segment| first(segment) >= index);
+        let reached = self.segments.iter().position(|segment| segment.numbers().1 >= index);
         let mut keep_from = reached.unwrap_or(self.segments.len()).saturating_sub(1);
         if mutant::planted(Bug::ReleaseOneSegmentTooMany) {
             keep_from = (keep_from + 1).min(self.segments.len() - 1);
@@ -380,6 +399,11 @@ impl<D: Disk> Wal<D> {
 
     /// Removes the oldest released segments until at most `keep` segments remain. Returns the removed file names.
     pub fn purge(&mut self, keep: usize) -> Result<Vec<String>, Error> {
+        self.purge_before(u64::MAX, keep)
+    }
+
+    /// Like [`Wal::purge`], but also keeps the segments from the sequence number `held` on.
+    pub fn purge_before(&mut self, held: u64, keep: usize) -> Result<Vec<String>, Error> {
         let all = segments(&self.disk, &self.dir)?;
         let mut removed = Vec::new();
         // Until the directory is synced, a crash may restore a removed file. If its space was reused by then (possible
@@ -388,11 +412,12 @@ impl<D: Disk> Wal<D> {
         for &(sequence, first) in all.iter().take(all.len().saturating_sub(keep)) {
             let name = pair_name(sequence, first, ".wal");
             let path = self.dir.join(&name);
-            if self.segments.iter().any(|segment| segment.path == path) {
+            if sequence >= held || self.segments.iter().any(|segment| segment.path == path) {
                 break;
             }
             open.push(self.disk.open(&path, Open::Read).map_err(Error::io("opening", &path))?);
             self.disk.remove(&path).map_err(Error::io("removing", &path))?;
+            self.changes.push(Change::Purged(sequence));
             removed.push(name);
         }
         if !removed.is_empty() {
@@ -400,6 +425,11 @@ impl<D: Disk> Wal<D> {
             self.disk.close_removed(open);
         }
         Ok(removed)
+    }
+
+    /// The space that is left on the log's volume.
+    pub fn free_bytes(&self) -> io::Result<u64> {
+        self.disk.free_bytes(&self.dir)
     }
 
     /// The number of segments that have not been released.
@@ -475,7 +505,7 @@ impl<D: Disk> Wal<D> {
 
     /// Starts a new segment if records of this size do not fit into the current one.
     fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
-        let end = self.offset + self.pending.len() as u64;
+        let end = self.end();
         if end <= self.header_end || end + bytes as u64 <= self.segment_bytes {
             return Ok(());
         }
@@ -520,14 +550,12 @@ impl<D: Disk> Wal<D> {
         tail.file
             .set_len(self.offset)
             .map_err(Error::io("truncating", &tail.path))?;
-        let name = tail.path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        let sequence = parse_pair(name, ".wal").map_or(0, |(sequence, _)| sequence);
-        let first = self.last_entry.max(self.last_snapshot) + 1;
-        let path = self.dir.join(pair_name(sequence + 1, first, ".wal"));
+        let (sequence, first) = (self.tail_numbers.0 + 1, self.last_entry.max(self.last_snapshot) + 1);
+        let path = self.dir.join(pair_name(sequence, first, ".wal"));
         self.sync()?;
         self.segments.push(next);
         (self.offset, self.header_end, self.evicted, self.zeroed) = (header_len, header_len, 0, 0);
-        self.first_crc = first_crc;
+        (self.first_crc, self.tail_numbers) = (first_crc, (sequence, first));
         self.sync()?;
         let next = self.segments.last_mut().expect("pushed above");
         self.disk

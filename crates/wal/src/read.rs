@@ -16,6 +16,7 @@ use proto::raftpb::{Entry, EntryType, HardState};
 use proto::walpb;
 
 use crate::Error;
+use crate::catalog::{Catalog, Change, Span};
 use crate::names::{consecutive, pair_name, segments, segments_from};
 use crate::record::{Decoder, Kind, Segment};
 use crate::repair::lock;
@@ -36,6 +37,7 @@ pub struct Contents {
 pub(crate) struct Scan {
     pub contents: Contents,
     pub last_entry: u64,
+    pub catalog: Catalog,
     /// All snapshot records, in order.
     pub snapshots: Vec<walpb::Snapshot>,
     /// End of the records in the last segment, and the running checksum there.
@@ -101,6 +103,7 @@ fn scan<F: File>(segments: &[Segment<F>], snapshot: &walpb::Snapshot) -> Result<
     let mut decoder = Decoder::new(segments)?;
     let mut scan = Scan::default();
     let mut metadata: Option<Bytes> = None;
+    let numbers: Vec<_> = segments.iter().map(Segment::numbers).collect();
     let entries = &mut scan.contents.entries;
     loop {
         let record = match decoder.next() {
@@ -128,6 +131,9 @@ fn scan<F: File>(segments: &[Segment<F>], snapshot: &walpb::Snapshot) -> Result<
                     return Err(decoder.corrupt(record.offset, "invalid entry"));
                 }
                 scan.last_entry = entry.index;
+                let bytes = record.offset..decoder.offset();
+                let span = Span::of(&entry, numbers[decoder.current()], bytes, record.previous_crc);
+                scan.catalog.apply(Change::Entries(span));
                 replacement.entry(&entry, snapshot);
                 if entry.index > start {
                     let position = entry.index - start - 1;
@@ -163,6 +169,7 @@ fn scan<F: File>(segments: &[Segment<F>], snapshot: &walpb::Snapshot) -> Result<
                 let recorded =
                     walpb::Snapshot::decode(record.data.clone()).map_err(|error| undecodable(&decoder, error))?;
                 replacement.snapshot(&recorded, snapshot);
+                scan.catalog.apply(Change::snapshot(&recorded));
                 scan.snapshots.push(recorded);
             }
             Kind::Crc => unreachable!("the decoder does not return checksum records"),
@@ -266,6 +273,8 @@ pub struct SnapshotRecords {
     pub valid: Vec<walpb::Snapshot>,
     /// Snapshots from a leader whose commit index a crash has lost.
     pub uncommitted: Vec<walpb::Snapshot>,
+    /// The entries that were found on the way.
+    pub catalog: Catalog,
 }
 
 /// The snapshot records up to the persisted commit index, oldest first.
@@ -289,5 +298,9 @@ pub fn snapshot_records<D: Disk>(disk: &D, dir: &Path) -> Result<SnapshotRecords
     // A snapshot from the leader can be recorded before an older one of the member itself.
     records.sort_by_key(walpb::Snapshot::index);
     let (valid, uncommitted) = records.into_iter().partition(|record| record.index() <= commit);
-    Ok(SnapshotRecords { valid, uncommitted })
+    Ok(SnapshotRecords {
+        valid,
+        uncommitted,
+        catalog: scan.catalog,
+    })
 }

@@ -5,6 +5,7 @@
 //!   at all.
 //! - The checksum of a record covers the data of all preceding records, across segments.
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
@@ -13,6 +14,7 @@ use mutant::Bug;
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
 
+use crate::names::parse_pair;
 use crate::{Error, sync_mark};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,6 +131,14 @@ pub(crate) struct Segment<F> {
     pub file: F,
 }
 
+impl<F> Segment<F> {
+    /// The sequence number and the index in its name; zeros for a temporary name.
+    pub fn numbers(&self) -> (u64, u64) {
+        let name = self.path.file_name().and_then(|name| name.to_str());
+        name.and_then(|name| parse_pair(name, ".wal")).unwrap_or_default()
+    }
+}
+
 /// A record with a valid checksum.
 #[derive(Debug)]
 pub(crate) struct Record {
@@ -136,6 +146,8 @@ pub(crate) struct Record {
     pub data: Bytes,
     /// Start of the record in its segment.
     pub offset: u64,
+    /// The running checksum before it.
+    pub previous_crc: u32,
     /// Whether this is the first record of its segment after the checksum record.
     pub first: bool,
 }
@@ -160,19 +172,29 @@ const WINDOW: usize = 256 * 1024;
 
 impl<'a, F: File> Decoder<'a, F> {
     pub fn new(segments: &'a [Segment<F>]) -> Result<Self, Error> {
-        let mut decoder = Decoder {
-            segments,
-            current: 0,
-            len: 0,
-            offset: 0,
-            crc: 0,
-            first_crc: 0,
-            at_start: true,
-            window: Vec::new(),
-            window_offset: 0,
-        };
+        let mut decoder = Decoder::within(segments, 0..0, 0);
         decoder.start_segment(0)?;
         Ok(decoder)
+    }
+
+    /// For [`Decoder::decode`]: reads only a part of the first segment, whose records continue the checksum `crc`.
+    pub fn within(segments: &'a [Segment<F>], part: Range<u64>, crc: u32) -> Self {
+        Decoder {
+            segments,
+            current: 0,
+            len: part.end,
+            offset: part.start,
+            crc,
+            first_crc: 0,
+            at_start: false,
+            window: Vec::new(),
+            window_offset: 0,
+        }
+    }
+
+    /// The position of the current segment among all.
+    pub fn current(&self) -> usize {
+        self.current
     }
 
     /// End of the last valid record in the current segment.
@@ -246,7 +268,7 @@ impl<'a, F: File> Decoder<'a, F> {
     }
 
     /// Like [`Decoder::next`], but takes a hole for the end of the log.
-    fn decode(&mut self) -> Result<Option<Record>, Error> {
+    pub fn decode(&mut self) -> Result<Option<Record>, Error> {
         loop {
             let start = self.offset;
             let Some((body, padding)) = self.frame_header()? else {
@@ -302,12 +324,13 @@ impl<'a, F: File> Decoder<'a, F> {
                         let data = record.data.unwrap_or_default();
                         let crc = disk::crc::append(self.crc, &data);
                         if crc == record.crc || mutant::planted(Bug::IgnoreWalChecksum) {
-                            self.crc = crc;
+                            let previous_crc = std::mem::replace(&mut self.crc, crc);
                             self.offset = start + FRAME_HEADER + size;
                             return Ok(Some(Record {
                                 kind,
                                 data,
                                 offset: start,
+                                previous_crc,
                                 first: std::mem::take(&mut self.at_start),
                             }));
                         }

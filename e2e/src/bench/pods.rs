@@ -69,6 +69,26 @@ impl Rows<'_> {
         self.add(&format!("{work}, s"), cost.seconds, true);
         self.add(&format!("{work}, CPU s"), cost.cpu_seconds, true);
     }
+
+    fn add_catch_up(&mut self, who: &str, catch_up: &member::CatchUp, grows: bool) {
+        self.add(&format!("{who}, s"), catch_up.cost.seconds, grows);
+        self.add(&format!("{who}, CPU s"), catch_up.cost.cpu_seconds, grows);
+        self.add(
+            &format!("{who}, CPU s of the leader"),
+            catch_up.leader_cpu_seconds,
+            grows,
+        );
+        self.add(
+            &format!("{who}, p99 of a write, ms"),
+            catch_up.writes.write_p99_ms,
+            false,
+        );
+        self.add(
+            &format!("{who}, failed writes"),
+            catch_up.writes.failed_writes as f64,
+            false,
+        );
+    }
 }
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
@@ -116,11 +136,15 @@ async fn measure(program: &Path, options: &Options, mut rows: Rows<'_>) -> anyho
     rows.add_cost("HashKV", member.read(passes, Member::hash).await?);
     rows.add_cost("restart", member.restart().await?);
 
-    let (cost, writes) = member.add_learner().await?;
-    rows.add_cost("new member", cost);
-    rows.add("p99 of a write meanwhile, ms", writes.write_p99_ms, false);
-    rows.add("failed writes meanwhile", writes.failed_writes as f64, false);
-    Ok(())
+    rows.add_catch_up("new member", &member.add_learner().await?, true);
+    let (returned, missed_bytes) = member.restart_learner().await?;
+    rows.add_catch_up("returning member", &returned, false);
+    rows.add(
+        "returning member, bytes received per byte missed",
+        returned.received_bytes / missed_bytes,
+        false,
+    );
+    member.check_learner().await
 }
 
 fn report_medians(report: &mut Report, all: &[Row], [small, large]: [usize; 2]) {

@@ -3,13 +3,16 @@
 //! Invariants:
 //! - While room is being made, such writes exceed the quota by no more than [`EXCESS_BYTES_MAX`]. Beyond that, entries
 //!   wait for a compaction or briefly for readers, and otherwise the alarm is raised.
+//! - A member that catches up raises none: later entries may free the space, or have disarmed that alarm long ago.
 //! - The alarm is disarmed only if this process has seen its cause come and go. A user may have raised it by hand.
 
 use std::time::Duration;
 
 use disk::Disk;
+use mutant::Bug;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, InternalRaftRequest};
+use proto::raftpb::{Message, MessageType};
 use state_machine::Uptime;
 
 use super::Replica;
@@ -33,6 +36,25 @@ pub(super) struct NoSpace {
     evicting_since: Option<Uptime>,
     pub delays_entries: bool,
     cause: Cause,
+    /// The member is catching up until it has applied this entry.
+    backlog_end: u64,
+}
+
+impl NoSpace {
+    pub fn new(committed: u64) -> NoSpace {
+        NoSpace {
+            backlog_end: committed,
+            ..NoSpace::default()
+        }
+    }
+
+    /// A leader that has committed more than it sends has gone on without this member.
+    pub fn observe_backlog(&mut self, message: &Message) {
+        let last_sent = message.index.saturating_add(message.entries.len() as u64);
+        if message.r#type() == MessageType::MsgApp && message.commit > last_sent {
+            self.backlog_end = message.commit;
+        }
+    }
 }
 
 /// What this process has seen of the file under its current alarm.
@@ -98,6 +120,9 @@ impl<D: Disk> Replica<D> {
             .is_some_and(|since| now < since + EVICTION_TIME);
         if can_wait && (!is_settled || is_evicting) {
             self.nospace.delays_entries = true;
+            return self.keep_overdraft(cost_bytes);
+        }
+        if self.applied() < self.nospace.backlog_end && !mutant::planted(Bug::RaiseAlarmWhileCatchingUp) {
             return self.keep_overdraft(cost_bytes);
         }
         // If the proposal is lost with a leader, the next write repeats it.

@@ -46,13 +46,11 @@ impl<D: Disk> Replica<D> {
         }
 
         self.create_job(PersistJob {
-            number: 0,
             received,
             hard_state,
             entries,
-            own: None,
-            must_sync: false,
             responses,
+            ..PersistJob::default()
         });
         Ok(())
     }
@@ -67,7 +65,7 @@ impl<D: Disk> Replica<D> {
 
     pub(super) fn create_job(&mut self, mut job: PersistJob) {
         self.jobs_created += 1;
-        job.number = self.jobs_created;
+        (job.number, job.hold) = (self.jobs_created, self.hold);
         self.overload.unpersisted += job.size() as u64;
         let deferred = self.deferred_commit.take();
         if job.hard_state == HardState::default() {
@@ -94,6 +92,9 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(super) fn persisted(&mut self, report: PersistReport, now: Uptime) -> Result<(), Fatal> {
+        for change in report.changes {
+            self.raft.storage_mut().stored.apply(change);
+        }
         for job in report.jobs {
             if job.number != self.jobs_persisted + 1 {
                 return Err(Fatal::OutOfOrder {

@@ -1,28 +1,36 @@
 //! Decides which applied entries are kept for followers, and where.
 //!
 //! Invariants:
-//! - The log keeps the last `catch_up_entries`, and those after a snapshot until its receiver has caught up.
-//! - In memory, they take at most a quarter of the account, and give way first when it is short. Those that a follower
-//!   needs then move to the disk, and the others are discarded.
-//! - The files take no more than the database, for whose second copy a volume must have room anyway.
+//! - A follower gets whatever entries the write-ahead log has, unless a snapshot is much smaller, or `catch_up_entries` is
+//!   below its default and so sets a limit.
+//! - Memory has the last few megabytes, and what a follower that is close behind lacks. That takes at most a quarter of
+//!   the account, and gives way first when the account is short.
+//! - The log holds back segments for the last `catch_up_entries`, and for members that receive a snapshot or entries.
+//!   It does so only while the volume has room for the database's growth.
 
 use bytes::Bytes;
 use disk::Disk;
 use mutant::Bug;
 use proto::raftpb::{Entry, EntryType};
-use raft::tracker::ProgressState;
+use raft::tracker::{Progress, ProgressState};
 use raft::{Storage as _, StorageError};
 use state_machine::Uptime;
 use state_machine::account::Fraction;
 use state_machine::apply::stops_new_members;
 
 use super::Replica;
+use crate::config::CATCH_UP_ENTRIES;
 use crate::error::Fatal;
-use crate::io::JobKind;
+use crate::io::{JobKind, Output};
 use crate::log::BlockReport;
+use crate::writer::{Hold, PersistJob};
 
 /// The share of the account for the entries in memory.
 const LOG_SHARE: Fraction = Fraction(1, 4);
+/// For a member that may fall behind later, no more is held back than the default of `--max-wals` keeps anyway.
+const PRECAUTION_SEGMENTS: u64 = 3;
+/// The room is checked with each new segment. Until then, the log and the database each grow by about that much.
+const RESERVE_SEGMENTS: u64 = 4;
 
 impl<D: Disk> Replica<D> {
     /// Runs after entries were applied.
@@ -35,14 +43,14 @@ impl<D: Disk> Replica<D> {
             .config
             .memory_interval
             .min(self.config.snapshot_count.saturating_add(1));
-        let (log, memory_max) = (self.raft.storage(), self.log_memory_max());
-        if applied < self.snapshots.memory_index + interval && log.recent_bytes() <= memory_max && !log.has_blocks() {
+        let is_small = self.raft.storage().recent_bytes() <= self.config.catch_up_bytes_min;
+        if applied < self.snapshots.memory_index + interval && is_small {
             return Ok(());
         }
 
         self.offer_snapshot()?;
         self.discard_old_entries(now).map_err(raft::Error::from)?;
-        Ok(self.limit_log_memory(memory_max, now).map_err(raft::Error::from)?)
+        Ok(self.limit_log_memory(now).map_err(raft::Error::from)?)
     }
 
     /// Raft offers this snapshot to followers whose entries are discarded.
@@ -73,103 +81,129 @@ impl<D: Disk> Replica<D> {
         Ok(log.discard(last.index)?)
     }
 
-    fn log_memory_max(&self) -> u64 {
-        let account = &self.config.state.account;
-        let share = if account.is_short() || !account.has_room(0) {
-            0
-        } else {
-            LOG_SHARE.of(account.size())
-        };
-        share.max(self.config.catch_up_bytes_min)
+    /// The last entry that is not among the last `catch_up_entries`.
+    fn last_old_entry(&self) -> u64 {
+        self.applied().saturating_sub(self.config.catch_up_entries)
     }
 
     fn discard_old_entries(&mut self, now: Uptime) -> Result<(), StorageError> {
-        let last_old = self.applied().saturating_sub(self.config.catch_up_entries);
+        let last_old = self.last_old_entry();
         for (id, progress) in self.raft.progress() {
             let until = now + self.config.release_delay;
             self.transfers.acknowledged(id, progress.matched, last_old, until);
         }
-        self.transfers.release(|_, until| until <= now);
+        let log = self.raft.storage();
+        self.transfers
+            .release(|index, until| until <= now || index + 1 < log.first_index());
 
-        // Beyond this size, another snapshot is cheaper than the entries.
-        let bytes_max = self.config.backlog_bytes.max(2 * self.state.backend().size());
-        loop {
-            let retained = self.transfers.retained().min().unwrap_or(u64::MAX);
-            // Before it campaigns, raft reads the entries that it does not know to be applied.
-            let last = last_old.min(retained).min(self.raft.applied());
-            let log = self.raft.storage_mut();
-            log.discard(last)?;
-
-            let is_too_large = retained < last_old && log.recent_bytes() + log.blocks_bytes() > bytes_max;
-            if !is_too_large || mutant::planted(Bug::KeepLogForStalledTransfer) {
-                return Ok(());
-            }
-            self.transfers.release(|index, _| index == retained);
+        // Beyond this size, a snapshot is cheaper than the entries.
+        let bytes_max = self.config.catch_up_bytes.max(2 * self.state.backend().size());
+        let mut last = log.stored.base_within(bytes_max).min(log.recent_base());
+        if mutant::planted(Bug::KeepLogForStalledTransfer) {
+            last = 0;
         }
+
+        // Users and etcd's tests force snapshots with a low setting.
+        if self.config.catch_up_entries < CATCH_UP_ENTRIES && !mutant::planted(Bug::ServeBeyondCatchUpSetting) {
+            last = last.max(self.transfers.retained().fold(last_old, u64::min));
+        }
+
+        // Before it campaigns, raft reads the entries that it does not know to be applied.
+        let last = last.min(self.raft.applied());
+        self.raft.storage_mut().discard(last)
     }
 
-    fn limit_log_memory(&mut self, memory_max: u64, now: Uptime) -> Result<(), StorageError> {
-        let block_bytes = self.config.append_bytes.min(memory_max / 4);
-        let disk_max = self.config.backlog_bytes.max(self.state.backend().size());
-        loop {
-            let (unneeded, applied) = (self.last_unneeded_entry(now), self.raft.applied());
-            let log = self.raft.storage_mut();
-            log.discard_blocks(unneeded);
-            if log.recent_bytes() <= memory_max {
-                return Ok(());
-            }
+    fn limit_log_memory(&mut self, now: Uptime) -> Result<(), StorageError> {
+        let account = &self.config.state.account;
+        let is_short = account.is_short() || !account.has_room(0);
+        let share = if is_short { 0 } else { LOG_SHARE.of(account.size()) };
+        let (bytes_min, last_old) = (self.config.catch_up_bytes_min, self.last_old_entry());
 
-            let entries = log.next_block(applied, block_bytes)?;
-            let Some(last) = entries.last().map(|entry| entry.index) else {
-                return Ok(());
-            };
-            if last <= unneeded {
-                log.discard(last)?;
-            } else if log.blocks_bytes() >= disk_max {
-                // The follower that is furthest behind gets a snapshot instead.
-                log.discard_blocks(u64::MAX);
-                log.discard(unneeded + 1)?;
-            } else {
-                let job = log.write_block(entries)?;
-                self.start_database_job(JobKind::LogBlock(job));
-            }
-        }
+        // A follower that is only a little late would cause reads from a disk that is busy with writes.
+        let (base, applied) = (self.raft.storage().recent_base(), self.raft.applied());
+        let followers = self.receiving_followers(now).map(|progress| progress.matched);
+        let unneeded = followers.filter(|matched| *matched >= base).fold(applied, u64::min);
+
+        let log = self.raft.storage_mut();
+        log.unload(last_old.min(unneeded))?;
+        // With some distance to the limit, so that this does not run after every entry.
+        log.shrink(bytes_min - bytes_min / 4, unneeded)?;
+        log.shrink(share.max(bytes_min), applied)
     }
 
-    /// The last entry that no follower needs, among those that respond and can still be served from the log.
-    fn last_unneeded_entry(&self, now: Uptime) -> u64 {
-        // A follower that has lost messages is probed for a moment, and still needs its entries.
-        let has_responded = |id| {
-            let responded_at = self.evidence.responded_at.get(&id);
-            responded_at.is_some_and(|at| now < *at + self.config.election_timeout())
+    /// The followers of this leader that respond, and do not wait for a snapshot.
+    fn receiving_followers(&self, now: Uptime) -> impl Iterator<Item = &Progress> {
+        let is_receiving = move |id, progress: &Progress| match progress.state {
+            ProgressState::Replicate => true,
+            // A follower that has lost messages is probed for a moment, and still needs its entries.
+            ProgressState::Probe => {
+                let responded_at = self.evidence.responded_at.get(&id);
+                responded_at.is_some_and(|at| now < *at + self.config.election_timeout())
+            }
+            ProgressState::Snapshot => false,
         };
-        let followers = self.raft.progress().filter(|(id, progress)| {
-            let is_active = progress.state == ProgressState::Replicate || has_responded(*id);
-            self.is_leader() && *id != self.identity.member_id && is_active
-        });
+        self.follower_progress()
+            .filter_map(move |(id, progress)| is_receiving(id, progress).then_some(progress))
+    }
 
-        let first = self.raft.storage().first_index();
-        followers
-            .map(|(_, progress)| progress.matched)
-            .chain(self.transfers.retained())
-            .filter(|index| index + 1 >= first)
-            .min()
-            .unwrap_or(u64::MAX)
+    fn follower_progress(&self) -> impl Iterator<Item = (u64, &Progress)> {
+        let all = self.raft.progress();
+        all.filter(|(id, _)| self.is_leader() && *id != self.identity.member_id)
+    }
+
+    /// Tells the log writer which segments to hold back. Runs on every tick.
+    pub(super) fn hold_segments(&mut self, now: Uptime) {
+        let size = self.state.backend().size();
+        let until_quota = self.quota_bytes().map_or(u64::MAX, |quota| quota.saturating_sub(size));
+        // A snapshot pins its pages, so the file can double while it is sent.
+        let reserve_bytes = until_quota.min(size) + RESERVE_SEGMENTS * self.config.segment_bytes;
+
+        let held = self.first_held_segment(now).filter(|_| !self.space.is_disk_full);
+        let has_changed = held != self.hold.map(|hold| hold.segment);
+        self.hold = held.map(|segment| Hold { segment, reserve_bytes });
+        if has_changed {
+            self.create_job(PersistJob::default());
+        }
+    }
+
+    fn first_held_segment(&self, now: Uptime) -> Option<u64> {
+        let (stored, last_old) = (&self.raft.storage().stored, self.last_old_entry());
+        let has_peers = self.state.membership().members().count() > 1;
+        let precaution = stored.base_within(PRECAUTION_SEGMENTS * self.config.segment_bytes);
+        let absent = self.follower_progress().map(|(_, progress)| progress.matched);
+        let within_setting = absent
+            .filter(|matched| *matched >= last_old)
+            .chain(has_peers.then_some(precaution.max(last_old)))
+            .filter(|_| !mutant::planted(Bug::PurgeWithinCatchUpSetting));
+
+        let receiving = self.receiving_followers(now).map(last_known_entry);
+        let needed = within_setting.chain(receiving).chain(self.transfers.retained());
+        let after = needed.filter(|index| *index >= stored.base()).min()?;
+        Some(stored.span(after + 1)?.segment())
     }
 
     /// Reads the blocks that followers need next.
-    pub(super) fn read_log_blocks(&mut self) {
-        if !self.raft.storage().has_blocks() {
-            return;
-        }
-        let next: Vec<u64> = self.raft.progress().map(|(_, progress)| progress.next).collect();
-        for job in self.raft.storage_mut().open_blocks(&next) {
+    pub(super) fn read_log_blocks(&mut self, now: Uptime) {
+        let base = self.raft.storage().recent_base();
+        let known = self.receiving_followers(now).map(last_known_entry);
+        let next: Vec<u64> = known.filter(|last| *last < base).map(|last| last + 1).collect();
+        for job in self.raft.storage_mut().load_blocks(next) {
             self.start_database_job(JobKind::LogBlock(job));
         }
     }
 
-    pub(super) fn log_block_done(&mut self, report: BlockReport<D>) -> Result<(), Fatal> {
-        self.raft.storage_mut().finish_job(report);
+    pub(super) fn log_block_done(&mut self, report: BlockReport) -> Result<(), Fatal> {
+        if let Err(reason) = self.raft.storage_mut().finish_reading(report) {
+            self.outputs.push_back(Output::EntriesUnavailable(reason));
+        }
         Ok(self.raft.send_entries()?)
+    }
+}
+
+/// The entry after which a follower may still need the log.
+fn last_known_entry(progress: &Progress) -> u64 {
+    match progress.state {
+        ProgressState::Replicate => progress.matched,
+        ProgressState::Probe | ProgressState::Snapshot => progress.next - 1,
     }
 }

@@ -93,7 +93,7 @@ impl<D: Disk> Replica<D> {
         if self.raft.has_ready() {
             self.handle_ready()?;
         }
-        self.read_log_blocks();
+        self.read_log_blocks(now);
         self.update_leader(now);
         self.update_evidence(now);
         self.send_messages();

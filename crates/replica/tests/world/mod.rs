@@ -280,6 +280,7 @@ impl World {
             | Output::LeadershipConfirmed(_)
             | Output::Leader { .. }
             | Output::ClusterChanged
+            | Output::EntriesUnavailable(_)
             | Output::Compacted(_) => {}
         }
     }

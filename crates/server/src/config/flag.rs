@@ -371,7 +371,7 @@ pub(super) static FLAGS: &[Flag] = flags! {
     "raft-write-timeout" Duration "No effect: messages that a peer does not read in time are dropped."
         => |c, v| duration(&mut c.raft_write_timeout, v);
     "feature-gates" Text "Feature gates as Name=true,Name=false." => |c, v| c.features.apply(v);
-    "snapshot-catchup-entries" Number "Number of entries to keep for slow followers after a snapshot."
+    "snapshot-catchup-entries" Number "Number of entries to keep for slow followers. Below the default, they get no more."
         => |c, v| number(&mut c.snapshot_catchup_entries, v);
 
     "initial-advertise-peer-urls" List "Peer URLs of this member to advertise to the other members."

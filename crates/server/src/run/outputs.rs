@@ -81,6 +81,12 @@ impl RunLoop {
             Output::ClusterChanged => self.publish_membership(),
             Output::Compacted(revision) => self.waiters.compacted(revision),
             Output::Space(event) => self.report_space_event(event),
+            Output::EntriesUnavailable(reason) => {
+                tracing::warn!(
+                    reason,
+                    "cannot send entries from the log; the member that lacks them gets a snapshot"
+                );
+            }
             Output::Published => self.shared.status.published.store(true, Ordering::Release),
             Output::Restored => {
                 // No output follows for a compaction that is already complete in the received database.

@@ -233,9 +233,10 @@ impl World {
         config.state.lease.retry_interval = uptime(1500 * MS);
 
         config.backlog_bytes = world.backlog_bytes;
-        // Some members keep nearly all of the log for slow followers on their disks.
-        if seed.is_multiple_of(5) {
-            config.catch_up_bytes_min = 500;
+        // Most members read nearly all entries for slow followers from their disks, and some soon prefer a snapshot.
+        config.catch_up_bytes_min = [500, 500, 500, 20_000, config.catch_up_bytes_min][(seed % 5) as usize];
+        if seed.is_multiple_of(7) {
+            config.catch_up_bytes = 2_000;
         }
         config.state.backend.batch_bytes_max = world.batch_bytes as usize;
         config.state.backend.batch_ops_max = world.batch_ops;

@@ -131,6 +131,7 @@ impl World {
             | Output::LeadershipConfirmed(_)
             | Output::Published
             | Output::Space(_)
+            | Output::EntriesUnavailable(_)
             | Output::Compacted(_) => {}
             Output::Defragmented(Err(reason)) => {
                 let name = self.name(id);

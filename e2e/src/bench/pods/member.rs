@@ -17,6 +17,8 @@ const POD_BYTES: usize = 15_000;
 const WRITE_TIME: Duration = Duration::from_secs(18);
 /// The load while a new member catches up. 5,000 nodes renew their Leases at this rate.
 const WRITES_PER_SECOND: u32 = 500;
+/// What a member misses while it is away.
+const MISSED_BYTES: f64 = 200e6;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -25,6 +27,14 @@ pub struct Cost {
     pub seconds: f64,
     /// Of the members, without the client.
     pub cpu_seconds: f64,
+}
+
+/// How a member has caught up under load.
+pub struct CatchUp {
+    pub cost: Cost,
+    pub leader_cpu_seconds: f64,
+    pub received_bytes: f64,
+    pub writes: Figures,
 }
 
 pub struct Member {
@@ -145,28 +155,70 @@ impl Member {
         })
     }
 
-    /// Adds an empty member under load, and waits until it has caught up. The cost includes both members, and the writes.
-    pub async fn add_learner(&mut self) -> anyhow::Result<(Cost, Figures)> {
-        let mut leader = self.client().await?;
+    /// Adds an empty member.
+    pub async fn add_learner(&mut self) -> anyhow::Result<CatchUp> {
         let learner = self.learner.take().context("the learner was added already")?;
-        let (options, endpoint) = (MemberAddOptions::new().with_is_learner(), learner.client_url.clone());
+        let options = MemberAddOptions::new().with_is_learner();
+        let mut leader = self.client().await?;
         leader.member_add([learner.peer_url.as_str()], Some(options)).await?;
         std::fs::create_dir_all(&learner.data)?;
         self.servers.members.push(learner);
-        let mut learner = self.servers.access().client_for(&[endpoint], TIMEOUT).await?;
+        self.catch_up(|servers| servers.start_empty(1)).await
+    }
 
+    /// Stops the learner for a while. Also returns the bytes that it has missed.
+    pub async fn restart_learner(&mut self) -> anyhow::Result<(CatchUp, f64)> {
+        self.servers.stop(1, Signal::SIGTERM).await?;
+        let leader = &self.servers.members[0];
+        let written = || sum(leader, "etcd_disk_wal_write_bytes_total");
+        let before = written().await?;
+        let work = async {
+            while written().await? < before + MISSED_BYTES {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        let pace = Pace {
+            writes_per_second: None,
+            compacts: false,
+        };
+        self.api_servers.write_during(Vec::new(), None, pace, work).await?;
+
+        let missed_bytes = written().await? - before;
+        Ok((self.catch_up(|servers| servers.start(1)).await?, missed_bytes))
+    }
+
+    /// Starts the learner under load, and waits until it has caught up. The cost includes both members, and the writes.
+    async fn catch_up(&mut self, start: impl FnOnce(&mut Servers) -> anyhow::Result<()>) -> anyhow::Result<CatchUp> {
+        let (mut leader, mut learner) = (self.client().await?, self.learner_client().await?);
         let (started, cpu_before) = (Instant::now(), self.cpu_seconds());
-        self.servers.start_empty(1)?;
+        start(&mut self.servers)?;
         let pace = Pace {
             writes_per_second: Some(WRITES_PER_SECOND),
             compacts: false,
         };
         let work = wait_until_caught_up(&mut leader, &mut learner);
         let writes = self.api_servers.write_during(Vec::new(), None, pace, work).await?;
-        let cost = Cost {
-            seconds: started.elapsed().as_secs_f64(),
-            cpu_seconds: self.cpu_seconds() - cpu_before,
-        };
+
+        Ok(CatchUp {
+            cost: Cost {
+                seconds: started.elapsed().as_secs_f64(),
+                cpu_seconds: self.cpu_seconds() - cpu_before,
+            },
+            leader_cpu_seconds: self.servers.pid(0).and_then(cpu_seconds).unwrap_or_default() - cpu_before,
+            received_bytes: sum(&self.servers.members[1], "etcd_network_peer_received_bytes_total").await?,
+            writes,
+        })
+    }
+
+    async fn learner_client(&self) -> anyhow::Result<Client> {
+        let access = self.servers.access();
+        access.client_for(&access.endpoints[1..], TIMEOUT).await
+    }
+
+    pub async fn check_learner(&self) -> anyhow::Result<()> {
+        let (mut leader, mut learner) = (self.client().await?, self.learner_client().await?);
+        let started = Instant::now();
 
         // etcd's learners do not serve HashKV.
         wait_until_caught_up(&mut leader, &mut learner).await?;
@@ -187,8 +239,16 @@ impl Member {
         }
         let (expected, found) = tokio::try_join!(leader.hash_kv(0), learner.hash_kv(0))?;
         ensure!(found.hash() == expected.hash(), "the new member has another hash");
-        Ok((cost, writes))
+        Ok(())
     }
+}
+
+/// The sum of a metric over all its labels.
+async fn sum(member: &servers::Member, name: &str) -> anyhow::Result<f64> {
+    let metrics = member.metrics().await?;
+    let series = metrics.lines().filter(|line| line.starts_with(name));
+    let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    values.reduce(|a, b| a + b).with_context(|| format!("no metric {name}"))
 }
 
 /// Waits until the learner is less than one poll behind the leader.
