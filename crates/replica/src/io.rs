@@ -145,7 +145,7 @@ pub enum Output<D: Disk> {
     Removed,
 }
 
-/// What a member has done by itself to free space.
+/// What a member does, or leaves to its user, to free space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SpaceEvent {
     /// The cluster has accepted its compaction.
@@ -154,6 +154,8 @@ pub enum SpaceEvent {
     },
     DefragmentationStarted,
     DefragmentationEnded(Result<(), String>),
+    /// Its NOSPACE alarm is raised although its file has room. Only a user can know whether that is intended.
+    AlarmWithoutCause,
 }
 
 /// Work on the database file.

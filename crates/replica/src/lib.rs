@@ -10,6 +10,7 @@
 //! lease_entries  unapplied entries for which lease renewals wait
 //! legacy     examines the data of etcd 3.5 or older before it is opened
 //! log        the entries that raft reads: in memory, and older ones from the write-ahead log
+//! rest       pauses between background jobs, which leave the disk to the log
 //! transfers  snapshots that are being sent: their backoff, and the log that is kept for them
 //!
 //! replica    Replica::feed and Replica::poll
@@ -19,6 +20,7 @@
 //!   stalls      detects disks and quorums that hang          handover   a stalled leader yields
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
 //!   retention   which applied entries are kept for followers, and where
+//!   catch_up    reads older entries for followers
 //!   leadership  the evidence that a leader still leads  membership applies and confirms changes of the members
 //! ```
 
@@ -38,6 +40,7 @@ mod observer;
 mod proposals;
 mod reads;
 mod replica;
+mod rest;
 mod transfers;
 mod versions;
 mod writer;

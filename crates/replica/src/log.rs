@@ -23,10 +23,6 @@ use wal::{Catalog, Span};
 
 use crate::writer::index_of;
 
-/// The blocks that are in memory for one follower, from its first unacknowledged entry on. This also limits what is on
-/// its way, which the follower may have to ignore while it applies earlier entries.
-const BLOCKS_AHEAD: usize = 8;
-
 #[derive(Debug)]
 pub(crate) struct Log<D: Disk> {
     pub recent: MemoryStorage,
@@ -48,6 +44,17 @@ struct Block {
     /// Empty until they are read.
     entries: Vec<Entry>,
     _charge: Charge,
+}
+
+pub(crate) struct MissingBlock {
+    span: Span,
+    indexes: RangeInclusive<u64>,
+}
+
+impl MissingBlock {
+    pub fn bytes(&self) -> u64 {
+        self.span.bytes()
+    }
 }
 
 /// Reads a block.
@@ -136,35 +143,34 @@ impl<D: Disk> Log<D> {
         self.unload(base)
     }
 
-    /// Keeps the blocks in memory at which followers continue, and no others. Returns the jobs for the missing ones.
-    pub fn load_blocks(&mut self, next_indexes: Vec<u64>) -> Vec<BlockJob> {
-        let (mut wanted, mut jobs) = (Vec::new(), Vec::new());
+    /// Keeps the blocks in memory at which followers continue, about `ahead_bytes` for each, and no others. Returns the
+    /// missing one that is needed soonest, unless one is being read.
+    pub fn keep_blocks(&mut self, next_indexes: Vec<u64>, ahead_bytes: u64) -> Option<MissingBlock> {
+        let (mut wanted, mut missing) = (Vec::new(), Vec::new());
         for mut next in next_indexes {
-            for _ in 0..BLOCKS_AHEAD {
-                let Some(&span) = self.stored.span(next).filter(|_| next <= self.recent_base()) else {
+            let mut distance = 0;
+            while distance <= ahead_bytes
+                && next <= self.recent_base()
+                && let Some(&span) = self.stored.span(next)
+            {
+                let Some(block) = self.blocks.iter().find(|block| block.indexes.contains(&next)) else {
+                    let indexes = next..=span.last().min(self.recent_base());
+                    missing.push((distance, MissingBlock { span, indexes }));
                     break;
                 };
-                let known = self.blocks.iter().find(|block| block.indexes.contains(&next));
-                let indexes = match known {
-                    Some(block) => block.indexes.clone(),
-                    None => {
-                        let indexes = next..=span.last().min(self.recent_base());
-                        jobs.push(self.start_reading(span, indexes.clone()));
-                        indexes
-                    }
-                };
-                next = indexes.end() + 1;
-                wanted.push(indexes);
+                (next, distance) = (block.indexes.end() + 1, distance + span.bytes());
+                wanted.push(block.indexes.clone());
             }
         }
 
-        // A block stays until it is read, so that a slow disk does not collect more jobs for it.
+        let is_being_read = |block: &Block| block.entries.is_empty();
         self.blocks
-            .retain(|block| block.entries.is_empty() || wanted.contains(&block.indexes));
-        jobs
+            .retain(|block| is_being_read(block) || wanted.contains(&block.indexes));
+        let (_, soonest) = missing.into_iter().min_by_key(|(distance, _)| *distance)?;
+        (!self.blocks.iter().any(is_being_read)).then_some(soonest)
     }
 
-    fn start_reading(&mut self, span: Span, indexes: RangeInclusive<u64>) -> BlockJob {
+    pub fn start_reading(&mut self, MissingBlock { span, indexes }: MissingBlock) -> BlockJob {
         self.blocks.push(Block {
             indexes: indexes.clone(),
             entries: Vec::new(),

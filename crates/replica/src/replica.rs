@@ -11,6 +11,7 @@
 
 mod apply;
 mod background;
+mod catch_up;
 mod close;
 mod commits;
 mod compaction;
@@ -43,6 +44,7 @@ use wal::Snapshotter;
 
 use self::apply::ApplyTask;
 use self::background::{BackgroundTasks, InternalProposal};
+use self::catch_up::CatchUp;
 use self::commits::CommitSchedule;
 use self::compaction::CompactionPace;
 use self::defragmentation::Defragmentation;
@@ -106,6 +108,7 @@ pub struct Replica<D: Disk> {
     stalls: Stalls,
     handover: Handover,
     transfers: Transfers,
+    catch_up: CatchUp,
     /// What the log writer must keep for followers.
     hold: Option<Hold>,
     apply_queue: VecDeque<ApplyTask>,
@@ -217,6 +220,7 @@ impl<D: Disk> Replica<D> {
             stalls: Stalls::default(),
             handover: Handover::default(),
             transfers: Transfers::default(),
+            catch_up: CatchUp::default(),
             hold: None,
             apply_queue: VecDeque::new(),
             jobs_created: 0,
@@ -272,7 +276,7 @@ impl<D: Disk> Replica<D> {
                 self.snapshots.requested = true;
                 self.commit_if_due(now)?;
             }
-            Input::Defragment => self.defragment(),
+            Input::Defragment => self.defragment(now),
             Input::DiskFull(is_full) => self.space.is_disk_full = is_full,
             Input::TransferLeader(id) => self.raft.transfer_leader(id)?,
             Input::Versions(servers) => self.propose_cluster_version(&servers, now),
@@ -356,6 +360,7 @@ impl<D: Disk> Replica<D> {
             self.binding_term = self.binding_term.max(message.term);
         }
         self.record_response(&message, now);
+        self.record_announcement(&message);
         self.nospace.observe_backlog(&message);
         if self.ignores(&message) {
             Ok(())

@@ -80,6 +80,10 @@ impl Transfers {
         self.retained.values().map(|log| log.index)
     }
 
+    pub fn is_retained_for(&self, id: u64) -> bool {
+        self.retained.contains_key(&id)
+    }
+
     /// Stops keeping the log for the receivers that are selected by their index and their deadline.
     pub fn release(&mut self, selects: impl Fn(u64, Uptime) -> bool) {
         self.retained.retain(|_, log| !selects(log.index, log.until));

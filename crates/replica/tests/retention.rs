@@ -8,6 +8,7 @@ use disk::Disk;
 use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest};
 use proto::raftpb::{Entry, MessageType};
 use replica::state_machine::account::Account;
+use replica::state_machine::quota::Quota;
 use replica::{Config, Input, Proposal, Start};
 
 use crate::world::{Transfers, World};
@@ -98,15 +99,6 @@ fn follower_gets_what_the_segments_have() {
     // The blocks are released.
     let account = &world.node(leader).replica.config().state.account;
     assert!(account.used() < 15_000, "{}", account.used());
-}
-
-#[test]
-fn follower_gets_more_than_the_default_number_of_entries() {
-    let (mut world, [leader, behind, _]) = cluster(|_| {});
-    for _ in 0..5300 {
-        world.must_put(leader, "k", "v");
-    }
-    assert_eq!(snapshots_after_return(&mut world, behind), 0);
 }
 
 #[test]
@@ -303,4 +295,26 @@ fn memory_keeps_entries_for_a_late_follower_until_other_work_waits() {
 
     world.hung.clear();
     assert_eq!(snapshots_after_return(&mut world, late), 0);
+}
+
+#[test]
+fn etcd_gets_a_long_backlog_only_if_it_fits_into_the_quota() {
+    let tight: fn(&mut Config) = |config| {
+        config.catch_up_bytes_min = 6_000;
+        config.state.quota = Quota::Bytes(400_000);
+    };
+    let ample: fn(&mut Config) = |config| config.catch_up_bytes_min = 6_000;
+    for (configure, is_etcd, entries, snapshots) in [
+        (tight, true, 5300, 1),
+        (tight, true, 4500, 0),
+        (tight, false, 5300, 0),
+        (ample, true, 5300, 0),
+    ] {
+        let (mut world, [leader, behind, _]) = cluster(configure);
+        if is_etcd {
+            world.rewrites = |message| message.vote = 0;
+        }
+        fill_only_the_log(&mut world, leader, entries);
+        assert_eq!(snapshots_after_return(&mut world, behind), snapshots, "{entries}");
+    }
 }

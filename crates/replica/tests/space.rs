@@ -261,6 +261,22 @@ fn reader_that_pins_too_much_is_evicted_before_the_alarm() {
 }
 
 #[test]
+fn small_writes_do_not_wait_for_a_backup() {
+    let mut cluster = Cluster::new(3, disposable);
+    let (source, keys) = (cluster.follower(), cluster.fill("live/", 70, 7000));
+    let _backup = cluster.world.node(source).replica.state().snapshot().stream(4096);
+
+    let mut large_writes_waited = false;
+    for n in 0..keys * 6 / 10 {
+        assert!(cluster.write(cluster.leader, &format!("live/{n}"), 7000));
+        let replica = &mut cluster.world.node(source).replica;
+        assert_eq!(replica.admit(600), Room::Available);
+        large_writes_waited |= replica.admit(20_000) == Room::Pending;
+    }
+    assert!(large_writes_waited && cluster.sizes(source).0 > QUOTA && !cluster.has_alarm());
+}
+
+#[test]
 fn larger_writes_wait_first() {
     let mut cluster = Cluster::new(1, disposable);
     let id = cluster.leader;
@@ -447,6 +463,10 @@ fn alarm_stays_without_a_cause_or_consent() {
     cluster.raise_alarm();
     cluster.world.ticks(60 * SECOND);
     assert!(cluster.has_alarm());
+    assert_eq!(
+        cluster.world.node(cluster.leader).space_events,
+        [SpaceEvent::AlarmWithoutCause]
+    );
 
     let mut cluster = Cluster::new(1, |config| {
         disposable(config);
@@ -498,4 +518,30 @@ fn member_that_catches_up_repeats_no_old_alarm() {
     cluster.world.ticks(5 * SECOND);
     cluster.world.assert_same();
     assert!(!cluster.has_alarm());
+}
+
+#[test]
+fn only_background_defragmentation_rests() {
+    // Returns the ticks until the file has shrunk, on a disk on which every job takes one.
+    let duration = |is_for_client: bool| {
+        let mut cluster = mostly_free(|config| {
+            quota_only(config);
+            config.defragment_pages = 1;
+        });
+        let id = cluster.leader;
+        cluster.world.ticks(59 * SECOND);
+        cluster.world.slow.insert(id);
+        if is_for_client {
+            cluster.world.feed(id, Input::Defragment);
+        }
+        (0..60 * SECOND).position(|_| {
+            cluster.world.tick();
+            for job in std::mem::take(&mut cluster.world.node(id).commits) {
+                cluster.world.feed(id, Input::Database(job.run().unwrap()));
+            }
+            cluster.percent_of_file() < 15
+        })
+    };
+    let (own, requested) = (duration(false).unwrap(), duration(true).unwrap());
+    assert!(own > 2 * requested, "{own} and {requested}");
 }

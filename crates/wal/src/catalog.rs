@@ -87,7 +87,9 @@ impl Span {
     /// The segment was removed, or is damaged.
     pub fn read<D: Disk>(&self, disk: &D, dir: &Path, last: u64) -> Result<Vec<Entry>, Error> {
         let path = dir.join(pair_name(self.segment.0, self.segment.1, ".wal"));
-        let file = disk.open(&path, Open::Read).map_err(Error::io("opening", &path))?;
+        let mut file = disk.open(&path, Open::Read).map_err(Error::io("opening", &path))?;
+        // The log's writes would wait behind all requests that the system adds.
+        file.limit_read_ahead();
         let segments = [Segment { path, file }];
         let mut decoder = Decoder::within(&segments, self.offset..self.end, self.crc);
 

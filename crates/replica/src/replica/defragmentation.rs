@@ -4,7 +4,7 @@
 //! - It starts behind a commit, so that it reclaims what was deleted before the request.
 //! - It takes one step at a time, so commits that are waiting come before the next one.
 //! - The member's own one takes no step while a snapshot is being sent, whose pages it would only copy, or while the disk
-//!   is full.
+//!   is full. Unless writes or an alarm depend on it, it leaves most of the disk's time to the log.
 
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use super::room::{SHORT_PERCENT, Usage, share};
 use crate::config::AutoDefrag;
 use crate::error::Fatal;
 use crate::io::{JobKind, Output, SpaceEvent};
+use crate::rest::Rest;
 
 /// Above this share of the quota, the usual alerts fire.
 const NEAR_QUOTA_PERCENT: u64 = 80;
@@ -33,6 +34,8 @@ const DENSE_PERCENT: u64 = 90;
 const SPARSE_PERCENT_MIN: u64 = 3;
 /// The size of merged pages relative to their records, until a defragmentation has shown it.
 const PAGES_PERCENT: u64 = 115;
+/// One that can wait takes steps that are so many times smaller.
+const SMALL_STEPS_PER_STEP: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Defragmentation {
@@ -41,6 +44,9 @@ pub(super) struct Defragmentation {
     is_for_client: bool,
     /// A client has asked during the member's own one, which may have passed the pages that are free by now.
     has_waiting_client: bool,
+    /// Writes or the end of an alarm depend on the member's own one.
+    is_urgent: bool,
+    rest: Rest,
     half_free_since: Option<Uptime>,
     last: Option<Last>,
     /// Another one would have the same result as the last.
@@ -72,6 +78,18 @@ impl Defragmentation {
         self.stage == Stage::AwaitingCommit
     }
 
+    fn is_awaited(&self) -> bool {
+        self.is_for_client || self.has_waiting_client
+    }
+
+    fn can_wait(&self) -> bool {
+        !self.is_urgent && !self.is_awaited()
+    }
+
+    fn rests(&self, now: Uptime) -> bool {
+        self.can_wait() && self.rest.is_due(now)
+    }
+
     pub fn has_done_its_best(&self) -> bool {
         self.stage == Stage::Idle && self.is_last_current
     }
@@ -79,7 +97,7 @@ impl Defragmentation {
 
 impl<D: Disk> Replica<D> {
     /// A client requests one.
-    pub(super) fn defragment(&mut self) {
+    pub(super) fn defragment(&mut self, now: Uptime) {
         let defragmentation = &mut self.defragmentation;
         match defragmentation.stage {
             Stage::Idle => self.request_defragmentation(true),
@@ -87,7 +105,7 @@ impl<D: Disk> Replica<D> {
             Stage::AwaitingCommit | Stage::Running => defragmentation.has_waiting_client = true,
             Stage::Paused => {
                 defragmentation.has_waiting_client = true;
-                self.start_defragment_step();
+                self.start_defragment_step(now);
             }
         }
     }
@@ -105,14 +123,18 @@ impl<D: Disk> Replica<D> {
         if self.config.auto_defrag == AutoDefrag::Off || self.must_pause_defragmentation() {
             return;
         }
+        let is_needed = self.needs_defragmentation();
+        let defragmentation = &mut self.defragmentation;
+        defragmentation.is_urgent = is_needed || (defragmentation.is_urgent && defragmentation.stage != Stage::Idle);
+
         match self.defragmentation.stage {
-            Stage::Paused => self.start_defragment_step(),
-            Stage::Idle if self.has_long_been_half_free(now) || self.needs_defragmentation() => {
+            Stage::Paused if !self.defragmentation.rests(now) => self.start_defragment_step(now),
+            Stage::Idle if is_needed || self.has_long_been_half_free(now) => {
                 self.request_defragmentation(false);
                 self.outputs
                     .push_back(Output::Space(SpaceEvent::DefragmentationStarted));
             }
-            Stage::Idle | Stage::AwaitingCommit | Stage::Running => {}
+            Stage::Idle | Stage::AwaitingCommit | Stage::Running | Stage::Paused => {}
         }
     }
 
@@ -189,9 +211,13 @@ impl<D: Disk> Replica<D> {
         defragmentation.half_free_since = None;
     }
 
-    pub(super) fn start_defragment_step(&mut self) {
+    pub(super) fn start_defragment_step(&mut self, now: Uptime) {
         self.defragmentation.stage = Stage::Running;
-        let (db, pages) = (self.state.backend().db().clone(), self.config.defragment_pages);
+        self.defragmentation.rest.start_job(now);
+        let (db, mut pages) = (self.state.backend().db().clone(), self.config.defragment_pages);
+        if self.defragmentation.can_wait() {
+            pages = pages.div_ceil(SMALL_STEPS_PER_STEP);
+        }
         self.start_database_job(JobKind::Defragment(Box::new(move || {
             failpoint::reach(Point::BeforeDefragmentStep);
             let progress = db.compact_step(pages).map_err(|error| error.to_string())?;
@@ -202,10 +228,11 @@ impl<D: Disk> Replica<D> {
 
     pub(super) fn defragment_step_done(&mut self, result: Result<bool, String>, now: Uptime) -> Result<(), Fatal> {
         self.refresh_database()?;
-        let is_awaited = self.defragmentation.is_for_client || self.defragmentation.has_waiting_client;
+        self.defragmentation.rest.finish_job(now);
+        let pauses = self.must_pause_defragmentation() || self.defragmentation.rests(now);
         match result {
-            Ok(false) if !is_awaited && self.must_pause_defragmentation() => self.defragmentation.stage = Stage::Paused,
-            Ok(false) => self.start_defragment_step(),
+            Ok(false) if pauses && !self.defragmentation.is_awaited() => self.defragmentation.stage = Stage::Paused,
+            Ok(false) => self.start_defragment_step(now),
             result => self.end_defragmentation(result.map(drop), now),
         }
         Ok(())

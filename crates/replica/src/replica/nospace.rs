@@ -1,9 +1,10 @@
 //! Raises this member's NOSPACE alarm for writes that came through other members, and disarms it when its cause is gone.
 //!
 //! Invariants:
-//! - While room is being made, such writes exceed the quota by no more than [`EXCESS_BYTES_MAX`]. Beyond that, entries
+//! - While room is being made, such writes exceed the quota by no more than one commit. Beyond that, entries
 //!   wait for a compaction or briefly for readers, and otherwise the alarm is raised.
-//! - A member that catches up raises none: later entries may free the space, or have disarmed that alarm long ago.
+//! - A member that catches up waits for its compactions at the quota. It raises no alarm, because later entries may free
+//!   the space, or have disarmed that alarm long ago.
 //! - The alarm is disarmed only if this process has seen its cause come and go. A user may have raised it by hand.
 
 use std::time::Duration;
@@ -18,10 +19,8 @@ use state_machine::Uptime;
 use super::Replica;
 use super::background::InternalProposal;
 use super::room::{SHORT_PERCENT, share};
+use crate::io::{Output, SpaceEvent};
 
-/// The size of one commit, by which the file can exceed the quota in any case.
-const EXCESS_BYTES_MAX: u64 = 64 << 20;
-const EXCESS_PERCENT_MAX: u64 = 25;
 /// The time that readers get to release their pages. See [`Replica::evicts_readers`].
 const EVICTION_TIME: Duration = Duration::from_secs(2);
 /// A user who frees the space by hand still finds the alarm that they want to disarm.
@@ -62,6 +61,8 @@ impl NoSpace {
 enum Cause {
     #[default]
     Unknown,
+    /// The file has had room whenever this process has looked.
+    NotSeen,
     Present,
     GoneSince(Uptime),
 }
@@ -101,16 +102,17 @@ impl<D: Disk> Replica<D> {
             return;
         }
 
-        let excess_bytes = EXCESS_BYTES_MAX.min(usage.percent(EXCESS_PERCENT_MAX));
-        let is_within_excess = usage.used_bytes < usage.quota_bytes + excess_bytes;
         let can_make_room = self.can_make_room(&usage, cost_bytes);
-        if can_make_room && is_within_excess {
+        // A backlog would use up the excess at once, which a small volume needs for the log.
+        let is_catching_up = self.applied() < self.nospace.backlog_end;
+        let waits_for_compaction = is_catching_up && !usage.is_settled;
+        if can_make_room && usage.is_within_excess() && !waits_for_compaction {
             return self.keep_overdraft(cost_bytes);
         }
 
         // Entries must not wait for a disk that makes no progress: reads would wait with them.
         let can_wait = can_make_room && !self.space.is_disk_full && !self.is_database_commit_overdue();
-        let (is_settled, is_pinned) = (usage.is_settled, usage.pinned_bytes >= excess_bytes / 2);
+        let (is_settled, is_pinned) = (usage.is_settled, usage.pinned_bytes >= usage.excess_bytes() / 2);
         if can_wait && is_settled && is_pinned {
             self.nospace.evicting_since = Some(evicting_since.unwrap_or(now));
         }
@@ -122,7 +124,7 @@ impl<D: Disk> Replica<D> {
             self.nospace.delays_entries = true;
             return self.keep_overdraft(cost_bytes);
         }
-        if self.applied() < self.nospace.backlog_end && !mutant::planted(Bug::RaiseAlarmWhileCatchingUp) {
+        if is_catching_up && !mutant::planted(Bug::RaiseAlarmWhileCatchingUp) {
             return self.keep_overdraft(cost_bytes);
         }
         // If the proposal is lost with a leader, the next write repeats it.
@@ -142,6 +144,10 @@ impl<D: Disk> Replica<D> {
             _ if !has_alarm => Cause::Unknown,
             _ if self.quota_bytes().is_some_and(is_full) => Cause::Present,
             Cause::Present => Cause::GoneSince(now),
+            Cause::Unknown => {
+                self.outputs.push_back(Output::Space(SpaceEvent::AlarmWithoutCause));
+                Cause::NotSeen
+            }
             cause => cause,
         };
     }

@@ -21,8 +21,6 @@ use state_machine::apply::stops_new_members;
 use super::Replica;
 use crate::config::CATCH_UP_ENTRIES;
 use crate::error::Fatal;
-use crate::io::{JobKind, Output};
-use crate::log::BlockReport;
 use crate::writer::{Hold, PersistJob};
 
 /// The share of the account for the entries in memory.
@@ -82,7 +80,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// The last entry that is not among the last `catch_up_entries`.
-    fn last_old_entry(&self) -> u64 {
+    pub(super) fn last_old_entry(&self) -> u64 {
         self.applied().saturating_sub(self.config.catch_up_entries)
     }
 
@@ -121,7 +119,7 @@ impl<D: Disk> Replica<D> {
 
         // A follower that is only a little late would cause reads from a disk that is busy with writes.
         let (base, applied) = (self.raft.storage().recent_base(), self.raft.applied());
-        let followers = self.receiving_followers(now).map(|progress| progress.matched);
+        let followers = self.receiving_followers(now).map(|(_, progress)| progress.matched);
         let unneeded = followers.filter(|matched| *matched >= base).fold(applied, u64::min);
 
         let log = self.raft.storage_mut();
@@ -132,7 +130,7 @@ impl<D: Disk> Replica<D> {
     }
 
     /// The followers of this leader that respond, and do not wait for a snapshot.
-    fn receiving_followers(&self, now: Uptime) -> impl Iterator<Item = &Progress> {
+    pub(super) fn receiving_followers(&self, now: Uptime) -> impl Iterator<Item = (u64, &Progress)> {
         let is_receiving = move |id, progress: &Progress| match progress.state {
             ProgressState::Replicate => true,
             // A follower that has lost messages is probed for a moment, and still needs its entries.
@@ -143,7 +141,7 @@ impl<D: Disk> Replica<D> {
             ProgressState::Snapshot => false,
         };
         self.follower_progress()
-            .filter_map(move |(id, progress)| is_receiving(id, progress).then_some(progress))
+            .filter(move |(id, progress)| is_receiving(*id, progress))
     }
 
     fn follower_progress(&self) -> impl Iterator<Item = (u64, &Progress)> {
@@ -153,10 +151,9 @@ impl<D: Disk> Replica<D> {
 
     /// Tells the log writer which segments to hold back. Runs on every tick.
     pub(super) fn hold_segments(&mut self, now: Uptime) {
-        let size = self.state.backend().size();
-        let until_quota = self.quota_bytes().map_or(u64::MAX, |quota| quota.saturating_sub(size));
         // A snapshot pins its pages, so the file can double while it is sent.
-        let reserve_bytes = until_quota.min(size) + RESERVE_SEGMENTS * self.config.segment_bytes;
+        let growth_bytes = self.room_below_quota().min(self.state.backend().size());
+        let reserve_bytes = growth_bytes + RESERVE_SEGMENTS * self.config.segment_bytes;
 
         let held = self.first_held_segment(now).filter(|_| !self.space.is_disk_full);
         let has_changed = held != self.hold.map(|hold| hold.segment);
@@ -176,32 +173,17 @@ impl<D: Disk> Replica<D> {
             .chain(has_peers.then_some(precaution.max(last_old)))
             .filter(|_| !mutant::planted(Bug::PurgeWithinCatchUpSetting));
 
-        let receiving = self.receiving_followers(now).map(last_known_entry);
+        let receiving = self
+            .receiving_followers(now)
+            .map(|(_, progress)| last_known_entry(progress));
         let needed = within_setting.chain(receiving).chain(self.transfers.retained());
         let after = needed.filter(|index| *index >= stored.base()).min()?;
         Some(stored.span(after + 1)?.segment())
     }
-
-    /// Reads the blocks that followers need next.
-    pub(super) fn read_log_blocks(&mut self, now: Uptime) {
-        let base = self.raft.storage().recent_base();
-        let known = self.receiving_followers(now).map(last_known_entry);
-        let next: Vec<u64> = known.filter(|last| *last < base).map(|last| last + 1).collect();
-        for job in self.raft.storage_mut().load_blocks(next) {
-            self.start_database_job(JobKind::LogBlock(job));
-        }
-    }
-
-    pub(super) fn log_block_done(&mut self, report: BlockReport) -> Result<(), Fatal> {
-        if let Err(reason) = self.raft.storage_mut().finish_reading(report) {
-            self.outputs.push_back(Output::EntriesUnavailable(reason));
-        }
-        Ok(self.raft.send_entries()?)
-    }
 }
 
 /// The entry after which a follower may still need the log.
-fn last_known_entry(progress: &Progress) -> u64 {
+pub(super) fn last_known_entry(progress: &Progress) -> u64 {
     match progress.state {
         ProgressState::Replicate => progress.matched,
         ProgressState::Probe | ProgressState::Snapshot => progress.next - 1,

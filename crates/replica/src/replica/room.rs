@@ -22,6 +22,10 @@ const MEASURED_PERCENT: u64 = 80;
 const RESERVE_PERCENT: u64 = 5;
 const SMALLEST_WRITE_BYTES: u64 = 1 << 8;
 const LARGEST_WRITE_BYTES: u64 = 1 << 20;
+const SMALL_WRITE_BYTES: u64 = 4 << 10;
+/// The size of one commit, by which the file can exceed the quota in any case.
+const EXCESS_BYTES_MAX: u64 = 64 << 20;
+const EXCESS_PERCENT_MAX: u64 = 25;
 
 /// The result of [`Replica::admit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +101,15 @@ impl Usage<'_> {
         self.used_bytes >= self.percent(SHORT_PERCENT)
     }
 
+    /// How far the quota may be exceeded while room is being made.
+    pub fn excess_bytes(&self) -> u64 {
+        EXCESS_BYTES_MAX.min(self.percent(EXCESS_PERCENT_MAX))
+    }
+
+    pub fn is_within_excess(&self) -> bool {
+        self.used_bytes < self.quota_bytes + self.excess_bytes()
+    }
+
     pub fn room(&self) -> u64 {
         self.quota_bytes.saturating_sub(self.used_bytes)
     }
@@ -140,6 +153,7 @@ impl<D: Disk> Replica<D> {
             // The log rejects the write, and its client should learn why.
             _ if self.state.alarms().is_active(AlarmType::Nospace) => Room::Available,
             None if !fits => Room::Pending,
+            Some(usage) if self.passes_snapshot(&usage, cost_bytes) => Room::Available,
             Some(usage) if !fits || self.must_leave_room(&usage, cost_bytes) => Room::Pending,
             _ => Room::Available,
         };
@@ -154,6 +168,12 @@ impl<D: Disk> Replica<D> {
             Some(usage) => cost_bytes < usage.room_for(cost_bytes),
             None => self.state.config().quota.fits(self.unmeasured_size(), cost_bytes),
         }
+    }
+
+    /// Whether a small write, such as the renewal of a Lease, need not wait for the pages that a snapshot pins. It may
+    /// exceed the quota as far as those through other members do, which would otherwise take all room.
+    fn passes_snapshot(&self, usage: &Usage<'_>, cost_bytes: u64) -> bool {
+        cost_bytes <= SMALL_WRITE_BYTES && self.state.backend().db().has_open_stream() && usage.is_within_excess()
     }
 
     /// Whether a write that fits must leave its room to those on their way, or to smaller ones.
@@ -195,6 +215,12 @@ impl<D: Disk> Replica<D> {
             Quota::Bytes(bytes) => Some(bytes),
             Quota::Unlimited => None,
         }
+    }
+
+    /// By how much the file may still grow.
+    pub(super) fn room_below_quota(&self) -> u64 {
+        let size = self.state.backend().size();
+        self.quota_bytes().map_or(u64::MAX, |quota| quota.saturating_sub(size))
     }
 
     /// `None` far below the quota, and until the first measurement has finished.

@@ -147,7 +147,7 @@ impl<D: Disk> Replica<D> {
         }
 
         if defragments {
-            self.start_defragment_step();
+            self.start_defragment_step(now);
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ impl<D: Disk> Replica<D> {
             report.generation == self.snapshots.generation || mutant::planted(Bug::AcceptCommitOfReplacedDatabase);
         match report.result {
             JobResult::Defragmented(result) => self.defragment_step_done(result, now),
-            JobResult::LogBlock(report) => self.log_block_done(report),
+            JobResult::LogBlock(report) => self.log_block_done(report, now),
             JobResult::Committed(committed) if is_current => {
                 self.state.finish(committed);
                 self.stalls.database_committed();

@@ -143,6 +143,11 @@ impl RunLoop {
                     "starting background defragmentation"
                 );
             }
+            SpaceEvent::AlarmWithoutCause => tracing::warn!(
+                current_db_size_bytes,
+                "this member's NOSPACE alarm is raised, but its database has room; to accept writes again, run: etcdctl \
+                 alarm disarm"
+            ),
             SpaceEvent::DefragmentationEnded(Ok(())) => {
                 tracing::info!(current_db_size_bytes, "finished background defragmentation");
             }

@@ -1,0 +1,113 @@
+//! Reads the entries that followers lack from the write-ahead log.
+//!
+//! Invariants:
+//! - One block is read at a time.
+//! - While clients write, the reads leave most of the disk's time to the log. But they stay about twice as fast as the
+//!   writes, or the follower would never catch up.
+//! - etcd and earlier releases apply a long backlog faster than its compactions, and then raise NOSPACE for the whole
+//!   cluster. They get more than `catch_up_entries` only if those would fit into the quota without any compaction.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use disk::Disk;
+use proto::raftpb::{Message, MessageType};
+use state_machine::Uptime;
+use state_machine::account::Fraction;
+
+use super::Replica;
+use super::retention::last_known_entry;
+use crate::error::Fatal;
+use crate::io::{JobKind, Output};
+use crate::log::BlockReport;
+use crate::rest::Rest;
+
+/// Without a write for this long, nobody needs the disk, or the quorum needs this follower.
+const IDLE_TIME: Duration = Duration::from_secs(1);
+/// Entries take at most about this many times their size in a database.
+const FILE_BYTES_PER_ENTRY_BYTE: u64 = 2;
+/// The share of `backlog_bytes` that is read ahead for a follower. It covers the round trip of a distant one, and limits
+/// what is sent again if the follower has to ignore entries while it applies earlier ones.
+const AHEAD_SHARE: Fraction = Fraction(1, 4);
+
+#[derive(Debug, Default)]
+pub(super) struct CatchUp {
+    rest: Rest,
+    /// The value of `Backend::written_bytes` when the last read has started, and when it was last seen to change.
+    written_bytes: u64,
+    written_at: Uptime,
+    /// Whether each follower waits for its compactions, as of its last response to a heartbeat.
+    waits_for_compactions: BTreeMap<u64, bool>,
+}
+
+/// Marks a response to a heartbeat: this member waits for its compactions. etcd ignores the field `vote` there.
+pub(super) fn announce_waiting(message: &mut Message) {
+    if message.r#type() == MessageType::MsgHeartbeatResp {
+        message.vote = message.from;
+    }
+}
+
+impl<D: Disk> Replica<D> {
+    pub(super) fn record_announcement(&mut self, message: &Message) {
+        if message.r#type() == MessageType::MsgHeartbeatResp && self.match_index(message.from).is_some() {
+            let waits = message.vote == message.from;
+            self.catch_up.waits_for_compactions.insert(message.from, waits);
+        }
+    }
+
+    /// The stored entries at which followers continue. Discards those that a follower must not get.
+    fn next_stored_entries(&mut self, now: Uptime) -> Vec<u64> {
+        let base = self.raft.storage().recent_base();
+        let (mut next, mut refused) = (Vec::new(), 0);
+        for (id, progress) in self.receiving_followers(now) {
+            let last = last_known_entry(progress);
+            match self.catch_up.waits_for_compactions.get(&id).filter(|_| last < base) {
+                Some(false) if self.may_exceed_quota(id, last) => refused = refused.max(last + 1),
+                Some(_) => next.push(last + 1),
+                None => {}
+            }
+        }
+        self.raft.storage_mut().stored.discard(refused);
+        next
+    }
+
+    /// Whether the entries after `last` may fill the quota of a follower that does not wait for its compactions.
+    fn may_exceed_quota(&self, id: u64, last: u64) -> bool {
+        // A snapshot is no remedy for the entries that follow one.
+        let is_avoidable = last < self.last_old_entry() && !self.transfers.is_retained_for(id);
+        let fitting_bytes = self.room_below_quota() / FILE_BYTES_PER_ENTRY_BYTE;
+        is_avoidable && last < self.raft.storage().stored.base_within(fitting_bytes)
+    }
+
+    /// Runs in every round.
+    pub(super) fn read_log_blocks(&mut self, now: Uptime) {
+        let (next, ahead_bytes) = (self.next_stored_entries(now), AHEAD_SHARE.of(self.config.backlog_bytes));
+        let Some(missing) = self.raft.storage_mut().keep_blocks(next, ahead_bytes) else {
+            return;
+        };
+
+        let (catch_up, written_bytes) = (&mut self.catch_up, self.state.backend().written_bytes());
+        let written_since = written_bytes.saturating_sub(catch_up.written_bytes);
+        if written_since > 0 {
+            catch_up.written_at = now;
+        }
+        let can_wait = now < catch_up.written_at + IDLE_TIME && written_since < missing.bytes() / 2;
+        if can_wait && catch_up.rest.is_due(now) {
+            return;
+        }
+
+        catch_up.written_bytes = written_bytes;
+        catch_up.rest.start_job(now);
+        let job = self.raft.storage_mut().start_reading(missing);
+        self.start_database_job(JobKind::LogBlock(job));
+    }
+
+    pub(super) fn log_block_done(&mut self, report: BlockReport, now: Uptime) -> Result<(), Fatal> {
+        self.catch_up.rest.finish_job(now);
+        if let Err(reason) = self.raft.storage_mut().finish_reading(report) {
+            self.outputs.push_back(Output::EntriesUnavailable(reason));
+        }
+        self.read_log_blocks(now);
+        Ok(self.raft.send_entries()?)
+    }
+}
