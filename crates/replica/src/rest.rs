@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use state_machine::Uptime;
 
-/// The jobs run for one part in so many of the time.
-const TIME_PER_WORK: u32 = 5;
 /// Shorter rests add up until they are worth waiting for a tick.
 const REST_MIN: Duration = Duration::from_millis(20);
 
@@ -25,8 +23,9 @@ impl Rest {
         (self.job_started, self.until) = (now, self.until.clamp(now, now + REST_MIN));
     }
 
-    pub fn finish_job(&mut self, now: Uptime) {
-        self.until += now.saturating_sub(self.job_started) * TIME_PER_WORK;
+    /// The jobs may run for one part in `time_per_work` of the time.
+    pub fn finish_job(&mut self, now: Uptime, time_per_work: u32) {
+        self.until += now.saturating_sub(self.job_started) * time_per_work;
     }
 
     pub fn is_due(&self, now: Uptime) -> bool {

@@ -22,6 +22,8 @@ use crate::io::{JobKind, Output};
 use crate::log::BlockReport;
 use crate::rest::Rest;
 
+/// The reads take one part in so many of the time, if they can wait.
+const TIME_PER_WORK: u32 = 5;
 /// Without a write for this long, nobody needs the disk, or the quorum needs this follower.
 const IDLE_TIME: Duration = Duration::from_secs(1);
 /// Entries take at most about this many times their size in a database.
@@ -103,7 +105,7 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(super) fn log_block_done(&mut self, report: BlockReport, now: Uptime) -> Result<(), Fatal> {
-        self.catch_up.rest.finish_job(now);
+        self.catch_up.rest.finish_job(now, TIME_PER_WORK);
         if let Err(reason) = self.raft.storage_mut().finish_reading(report) {
             self.outputs.push_back(Output::EntriesUnavailable(reason));
         }

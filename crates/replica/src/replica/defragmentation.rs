@@ -34,8 +34,9 @@ const DENSE_PERCENT: u64 = 90;
 const SPARSE_PERCENT_MIN: u64 = 3;
 /// The size of merged pages relative to their records, until a defragmentation has shown it.
 const PAGES_PERCENT: u64 = 115;
-/// One that can wait takes steps that are so many times smaller.
+/// One that can wait takes steps that are so many times smaller, and works for one part in so many of the time.
 const SMALL_STEPS_PER_STEP: u64 = 4;
+const TIME_PER_WORK: u32 = 25;
 
 #[derive(Debug, Default)]
 pub(super) struct Defragmentation {
@@ -228,7 +229,7 @@ impl<D: Disk> Replica<D> {
 
     pub(super) fn defragment_step_done(&mut self, result: Result<bool, String>, now: Uptime) -> Result<(), Fatal> {
         self.refresh_database()?;
-        self.defragmentation.rest.finish_job(now);
+        self.defragmentation.rest.finish_job(now, TIME_PER_WORK);
         let pauses = self.must_pause_defragmentation() || self.defragmentation.rests(now);
         match result {
             Ok(false) if pauses && !self.defragmentation.is_awaited() => self.defragmentation.stage = Stage::Paused,
