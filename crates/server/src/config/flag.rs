@@ -247,8 +247,8 @@ pub(super) const DEPRECATED: &[(&str, &str)] = &[
     ),
     (
         "v2-deprecation",
-        "--v2-deprecation is deprecated and scheduled for removal in v3.8. It only decides whether v2 keys are \
-         refused or dropped.",
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
+         user input, except for the choice whether v2 keys are refused or dropped.",
     ),
 ];
 
