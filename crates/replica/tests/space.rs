@@ -503,14 +503,18 @@ fn member_that_catches_up_repeats_no_old_alarm() {
     cluster.world.ticks(20 * SECOND);
     assert!(!cluster.has_alarm());
 
-    // The member stays at the entry that has filled the quota.
+    // A member notices the quota only once its file has grown, so it gets the last writes after a commit.
+    cluster.world.drops = |message| message.entries.iter().any(|entry| entry.index > 84);
+    cluster.world.cut.clear();
+    cluster.world.ticks(SECOND);
+
+    // It then stays at the entry that has filled the quota.
     cluster.world.drops = |message| {
         let is_alarm = |entry: &Entry| InternalRaftRequest::decode(entry.data.clone()).is_ok_and(|r| r.alarm.is_some());
         message.r#type() == MessageType::MsgApp && message.entries.iter().any(is_alarm)
     };
-    cluster.world.cut.clear();
     cluster.world.ticks(5 * SECOND);
-    assert!(cluster.sizes(behind).1 >= QUOTA - 50_000);
+    assert!(cluster.sizes(behind).1 >= QUOTA);
     let leader = &cluster.world.node(leader).replica;
     assert!(leader.last_index() == leader.applied() && !cluster.has_alarm());
 
