@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// While the quota is exceeded, reads succeed and all members stay in the clients' Service. The operator makes the cluster
-/// writable again.
+/// writable again, because these members do not free space themselves.
 pub async fn no_space(k8s: &Kubernetes) -> anyhow::Result<String> {
     let manifest = "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {name: full}\nspec:\n  replicas: 3\n  \
-                    options: {quotaBackendBytes: 32Mi, autoCompactionMode: 'off'}\n  storage: {size: 1Gi}\n";
+                    options: {quotaBackendBytes: 32Mi, autoCompactionMode: 'off'}\n  storage: {size: 1Gi}\n  \
+                    extraArgs: {auto-defrag: 'off'}\n";
     let cluster = Cluster::create(k8s, "e2e-space", "full", manifest, 3).await?;
     let access = cluster.access().await?;
     let load = Load::start(

@@ -277,10 +277,10 @@ async fn scale(programs: &Programs, report: &mut Report) {
     report.check("replicas: 4 is rejected, and the cluster keeps serving", rejected.await);
 }
 
-/// Without automatic compaction, the members keep the history, and the operator frees the space.
+/// These members keep their history and their free pages, as etcd does, so the operator frees the space.
 async fn space(programs: &Programs) -> anyhow::Result<String> {
     let spec = "replicas: 3\nstorage:\n  size: 1Gi\noptions:\n  quotaBackendBytes: 16Mi\n  \
-                autoCompactionMode: 'off'\nmaintenance:\n  defrag:\n    settle: 1s";
+                autoCompactionMode: 'off'\nextraArgs: {auto-defrag: 'off'}\nmaintenance:\n  defrag:\n    settle: 1s";
     let local = LocalCluster::create(programs, spec, 3).await?;
     let mut client = local.access()?.client().await?;
     let value = vec![b'v'; 512 << 10];
