@@ -4,13 +4,14 @@
 
 mod file;
 mod identity;
+pub mod new_cluster;
 mod restore;
 mod status;
 
 pub(crate) use file::{layout, verify};
-pub(crate) use restore::Metadata;
+pub(crate) use new_cluster::Metadata;
 
 pub use file::FileError;
-pub use identity::FlagError;
+pub use identity::{FlagError, Identity};
 pub use restore::{RestoreConfig, RestoreError, RestoreSummary, replay_log, restore, restore_verified};
 pub use status::{Status, status};

@@ -112,6 +112,9 @@ pub struct WorldConfig {
     /// Probability that an image of a disk is started with `--force-new-cluster`, at each start and received snapshot.
     #[serde(default)]
     pub forced_starts: u64,
+    /// The number of keys in the snapshot from which the cluster is restored. With 0, it starts empty.
+    #[serde(default)]
+    pub restored_keys: u64,
     #[serde(default)]
     pub mode: Mode,
 }
@@ -200,11 +203,13 @@ impl WorldConfig {
             fast_renewals: random.chance(500),
             impatience: *random.pick(&[0, 100, 500]),
             forced_starts: *random.pick(&[0, 0, 500]),
+            restored_keys: 0,
             mode,
         };
         if members > 1 && random.chance(200) {
             config.favor_combined_fault(random);
         }
+        config.restored_keys = *random.pick(&[0, 0, 0, 5]);
         config
     }
 

@@ -72,6 +72,21 @@ impl Oracle {
         }
     }
 
+    /// Starts the log with the entries of a restore, which add the members. The model already has the restored keys.
+    pub fn restore(&mut self, members: u64) {
+        for index in 1..=members {
+            // No member may apply them: it would lack the keys. So they match no real entry.
+            self.log.push(Audit {
+                index,
+                term: 1,
+                kind: 0,
+                data: "restored".into(),
+                writes: 0,
+            });
+            self.revisions.push(self.model.revision);
+        }
+    }
+
     /// The last index that any member has applied.
     pub fn last_index(&self) -> u64 {
         self.log.len() as u64

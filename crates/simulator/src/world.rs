@@ -20,6 +20,7 @@ mod memory;
 mod network;
 mod replacement;
 mod replica_thread;
+mod restored;
 mod snapshots;
 mod threads;
 
@@ -60,6 +61,9 @@ pub const SECOND: Time = 1_000_000;
 /// The shortest and the longest TTL of a lease, in seconds.
 pub const TTL_MIN: i64 = 1;
 pub const TTL_MAX: i64 = 4;
+
+/// `--initial-cluster-token`.
+const TOKEN: &str = "world";
 
 /// Time in which a cluster must recover after the last fault.
 const RECOVERY_TIMEOUT: Time = 60 * SECOND;
@@ -236,13 +240,17 @@ impl World {
             .collect();
         let start = Start::New {
             members: members.clone(),
-            token: "world".into(),
+            token: TOKEN.into(),
         };
-        self.membership.1 = replica::new_cluster(&members, "world").1;
+        self.membership.1 = replica::new_cluster(&members, TOKEN).1;
         for member in self.membership.1.clone() {
             self.add_member(member.id, &member.name, start.clone());
             let delay = self.random.within(0, 300 * MS);
             self.schedule(delay, Event::Start(member.id));
+        }
+        if self.config.restored_keys > 0 {
+            let restored = self.restore_members(&members);
+            self.check(restored.map_err(|error| format!("the restore: {error}")));
         }
         for client in 0..self.clients.len() {
             let delay = SECOND + self.random.within(0, SECOND);

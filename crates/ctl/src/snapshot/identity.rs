@@ -27,7 +27,7 @@ pub enum FlagError {
 
 /// The ids and members of a new cluster.
 #[derive(Debug)]
-pub(super) struct Identity {
+pub struct Identity {
     pub member_id: u64,
     pub cluster_id: u64,
     pub members: Membership,

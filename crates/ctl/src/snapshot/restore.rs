@@ -6,8 +6,6 @@
 //! - Keys, leases, alarms, users and roles are preserved. The members are those of the new cluster and have new ids.
 //! - The data of a cluster with several members depends only on the file and the flags. A database is refused for such
 //!   a cluster if the log beside it has further committed entries. A single member gets those entries.
-//! - The log starts with committed entries that add the N members at indexes 1 to N in term 1. The consistent index of
-//!   the database is N.
 //! - A bumped revision leaves a gap that clients see as a compaction, so watchers cannot confuse the new history with
 //!   the old one.
 
@@ -17,28 +15,19 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use bolt::{Db, Options, WriteTx};
-use bytes::Bytes;
 use disk::{Disk, RealDisk};
-use prost::Message;
-use proto::raftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Snapshot, SnapshotMetadata};
-use proto::walpb;
-use state_machine::conf_state::conf_state_to_json;
-use state_machine::membership::{Member, member_key};
+use state_machine::membership::Member;
 use state_machine::mvcc::Revision;
 use state_machine::schema::{self, Bucket};
-use state_machine::v2;
-use wal::{Snapshotter, Wal};
 
 use super::file::{FileError, copy_verified, layout};
 use super::identity::{FlagError, Identity};
+use super::new_cluster::{replace_members, write_log};
 use crate::salvage::{self, CatchUp, Lag};
 
 /// The directory in which a restore is prepared; it is then renamed to `member`. Leftovers of an interrupted restore
 /// are removed.
 const TEMPORARY_DIR: &str = "member.restoring";
-
-/// The term of the restored log.
-const TERM: u64 = 1;
 
 #[derive(Debug, Clone)]
 pub struct RestoreConfig {
@@ -121,16 +110,7 @@ pub enum RestoreError {
     },
 }
 
-/// The metadata at the start of each etcd log file (etcdserverpb.Metadata).
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Metadata {
-    #[prost(uint64, tag = "1")]
-    pub(crate) node_id: u64,
-    #[prost(uint64, tag = "2")]
-    pub(crate) cluster_id: u64,
-}
-
-fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
+pub(super) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> RestoreError {
     move |source| RestoreError::Io {
         doing,
         path: path.to_owned(),
@@ -276,7 +256,7 @@ fn build(
 
     let revision = update_database(config, identity, &db_path)?;
     let wal_dir = wal_dir.map_or_else(|| temporary_dir.join("wal"), Path::to_owned);
-    write_log(identity, &snap_dir, &wal_dir)?;
+    write_log(&RealDisk, identity, &snap_dir, &wal_dir)?;
 
     RealDisk.sync_dir(&snap_dir).map_err(io_error("sync", &snap_dir))?;
     RealDisk
@@ -354,57 +334,15 @@ fn check_database(config: &RestoreConfig, db_path: &Path) -> Result<(), RestoreE
 fn update_database(config: &RestoreConfig, identity: &Identity, db_path: &Path) -> Result<i64, RestoreError> {
     let db = open_database(config, db_path)?;
     let mut write = db.write()?;
-    for bucket in [
-        Bucket::Members,
-        Bucket::MembersRemoved,
-        Bucket::Cluster,
-        Bucket::Key,
-        Bucket::Meta,
-    ] {
-        write.create_bucket(bucket.name())?;
-    }
-
-    for bucket in [Bucket::Members, Bucket::MembersRemoved] {
-        clear(&mut write, bucket.name())?;
-    }
-    for member in identity.members.members() {
-        write.put(
-            Bucket::Members.name(),
-            &member_key(member.id),
-            member.to_json().as_bytes(),
-        )?;
-    }
+    replace_members(&mut write, identity)?;
 
     let mut revision = latest_revision(&write)?.map_err(|error| corrupt(config, error))?;
     if config.bump_revision > 0 {
         revision = bump(&mut write, revision, config.bump_revision)?;
     }
 
-    // The new log starts with one entry for each member, and the database already contains their effect.
-    let meta = Bucket::Meta.name();
-    let members = identity.members.members().count() as u64;
-    write.put(meta, schema::CONSISTENT_INDEX, &schema::encode_u64(members))?;
-    write.put(meta, schema::TERM, &schema::encode_u64(TERM))?;
-    write.put(
-        meta,
-        schema::CONF_STATE,
-        conf_state_to_json(&conf_state(identity)).as_bytes(),
-    )?;
     write.commit()?;
     Ok(revision)
-}
-
-fn clear(write: &mut WriteTx<'_, RealDisk>, bucket: &[u8]) -> Result<(), bolt::Error> {
-    let mut keys: Vec<Bytes> = Vec::new();
-    if let Some(bucket) = write.bucket(bucket)? {
-        let mut cursor = bucket.cursor();
-        let mut pair = cursor.first()?;
-        while let Some((key, _)) = pair {
-            keys.push(key);
-            pair = cursor.next()?;
-        }
-    }
-    keys.iter().try_for_each(|key| write.delete(bucket, key))
 }
 
 fn latest_revision(write: &WriteTx<'_, RealDisk>) -> Result<Result<i64, state_machine::Error>, bolt::Error> {
@@ -426,74 +364,4 @@ fn bump(write: &mut WriteTx<'_, RealDisk>, revision: i64, by: u64) -> Result<i64
     write.put(Bucket::Key.name(), &encoded, &[])?;
     write.put(Bucket::Meta.name(), schema::SCHEDULED_COMPACT, &encoded)?;
     Ok(raised)
-}
-
-fn conf_state(identity: &Identity) -> ConfState {
-    ConfState {
-        voters: identity.members.members().map(|member| member.id).collect(),
-        ..ConfState::default()
-    }
-}
-
-/// Writes the initial Raft state: a log with one committed entry that adds each member, and a `.snap` file at the last
-/// of those entries.
-fn write_log(identity: &Identity, snap_dir: &Path, wal_dir: &Path) -> Result<(), RestoreError> {
-    if let Some(parent) = wal_dir.parent() {
-        RealDisk.create_dir_all(parent).map_err(io_error("create", parent))?;
-    }
-    let metadata = Metadata {
-        node_id: identity.member_id,
-        cluster_id: identity.cluster_id,
-    };
-    let mut wal = Wal::create(&RealDisk, wal_dir, &metadata.encode_to_vec())?;
-
-    let mut entries = Vec::new();
-    for (member, index) in identity.members.members().zip(1..) {
-        let change = ConfChange {
-            r#type: ConfChangeType::ConfChangeAddNode as i32,
-            node_id: member.id,
-            context: member.to_json().into(),
-            id: 0,
-        };
-        let data = change.encode_to_vec().into();
-        entries.push(Entry {
-            r#type: EntryType::EntryConfChange as i32,
-            term: TERM,
-            index,
-            data,
-        });
-    }
-
-    let commit = entries.len() as u64;
-    let vote = identity.members.members().next().map_or(0, |member| member.id);
-    wal.save(
-        &HardState {
-            term: TERM,
-            vote,
-            commit,
-        },
-        &entries,
-    )?;
-
-    let conf_state = conf_state(identity);
-    let metadata = SnapshotMetadata {
-        conf_state: Some(conf_state.clone()),
-        index: commit,
-        term: TERM,
-    };
-    let data = v2::membership_json(&identity.members).into();
-    Snapshotter::new(RealDisk, snap_dir).save(&Snapshot {
-        data,
-        metadata: Some(metadata),
-    })?;
-
-    // A member starts only from a snapshot that has a record in the log.
-    let record = walpb::Snapshot {
-        index: Some(commit),
-        term: Some(TERM),
-        conf_state: Some(conf_state),
-    };
-    wal.save_snapshot(&record)?;
-    wal.close()?;
-    Ok(())
 }

@@ -106,7 +106,7 @@ fn run_until_leader(opened: Result<(Replica<MemoryDisk>, LogWriter<MemoryDisk>),
 }
 
 /// Feeds a tick, and does all work that follows from it.
-fn tick(replica: &mut Replica<MemoryDisk>, writer: &mut LogWriter<MemoryDisk>) -> Result<(), Fatal> {
+pub(super) fn tick(replica: &mut Replica<MemoryDisk>, writer: &mut LogWriter<MemoryDisk>) -> Result<(), Fatal> {
     let now = uptime(0);
     replica.feed(Input::Tick, now)?;
     while replica.has_work() {

@@ -1,0 +1,91 @@
+//! Starts a world from the database of a former cluster, as `etcdutl snapshot restore` does.
+//!
+//! Its keys are in no log, so a member that gets the log from its start instead of a snapshot lacks them.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::path::Path;
+
+use ctl::snapshot::{Identity, new_cluster};
+use disk::{Disk, File, MemoryDisk, Open};
+use prost::Message as _;
+use proto::etcdserverpb::{InternalRaftRequest, PutRequest};
+use replica::{Config, Input, Proposal, Replica, Start, state_machine};
+
+use super::forced::tick;
+use super::{TOKEN, World, uptime};
+
+const SNAP_DIR: &str = "/data/member/snap";
+const DATABASE: &str = "/data/member/snap/db";
+const WAL_DIR: &str = "/data/member/wal";
+
+impl World {
+    /// Fills the empty disks of the first members, whose peer URLs are given by name.
+    pub(super) fn restore_members(&mut self, urls: &BTreeMap<String, Vec<String>>) -> Result<(), Box<dyn Error>> {
+        let config = self.replica_config(self.membership.1[0].id).ok_or("no member")?;
+        let database = self.former_database(&config)?;
+        self.oracle.restore(urls.len() as u64);
+        self.stats.count_fault("restored cluster");
+
+        let cluster: Vec<String> = urls.iter().map(|(name, urls)| format!("{name}={}", urls[0])).collect();
+        for member in self.members.values() {
+            let identity = Identity::from_flags(&member.name, &cluster.join(","), TOKEN, &urls[&member.name][0])?;
+            restore(&member.disk, &database, &identity, &config)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the keys to a single member and to the model. Returns that member's database.
+    fn former_database(&mut self, like: &Config) -> Result<Vec<u8>, Box<dyn Error>> {
+        let members = BTreeMap::from([(like.name.clone(), vec!["http://former:2380".to_owned()])]);
+        let token = TOKEN.to_owned();
+        let config = Config {
+            start: Start::New { members, token },
+            ..like.clone()
+        };
+        let disk = MemoryDisk::new(self.random.any());
+        let (mut replica, mut writer) = Replica::open(disk.clone(), config, uptime(0))?;
+        for _ in 0..4 * like.election_ticks {
+            tick(&mut replica, &mut writer)?;
+        }
+
+        for n in 0..self.config.restored_keys {
+            let request = InternalRaftRequest {
+                id: replica.ids().next(),
+                put: Some(PutRequest {
+                    key: format!("restored/{n}").into(),
+                    value: "value".into(),
+                    ..PutRequest::default()
+                }),
+                ..InternalRaftRequest::default()
+            };
+            let proposal = Proposal::new(request.id, request.encode_to_vec().into());
+            replica.feed(Input::Propose(proposal), uptime(0))?;
+            tick(&mut replica, &mut writer)?;
+            self.oracle.model.apply(&request);
+        }
+
+        // This commits the database.
+        replica.feed(Input::TakeSnapshot, uptime(0))?;
+        tick(&mut replica, &mut writer)?;
+        let file = disk.open(Path::new(DATABASE), Open::Read)?;
+        let mut database = vec![0; file.len()? as usize];
+        file.read_exact_at(&mut database, 0)?;
+        Ok(database)
+    }
+}
+
+fn restore(disk: &MemoryDisk, database: &[u8], identity: &Identity, config: &Config) -> Result<(), Box<dyn Error>> {
+    let (snap_dir, path) = (Path::new(SNAP_DIR), Path::new(DATABASE));
+    disk.create_dir_all(snap_dir)?;
+    disk.open(path, Open::CreateNew)?.write_all_at(database, 0)?;
+
+    let file = state_machine::File::open(disk.clone(), path, config.state.backend.file.clone())?;
+    let mut write = file.write()?;
+    new_cluster::replace_members(&mut write, identity)?;
+    write.commit()?;
+
+    new_cluster::write_log(disk, identity, snap_dir, Path::new(WAL_DIR))?;
+    snap_dir.ancestors().try_for_each(|dir| disk.sync_dir(dir))?;
+    Ok(())
+}
