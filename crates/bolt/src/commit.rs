@@ -98,7 +98,7 @@ impl<'a, D: Disk> CommitBuilder<'a, D> {
 
     /// Like [`CommitBuilder::page`], if the `following` pages are read next.
     pub fn page_before(&self, link: Link, following: impl Iterator<Item = Link>) -> Result<Page, Error> {
-        self.shared.page_before(link, following, self.base.high_water)
+        self.shared.paced_page_before(link, following, self.base.high_water)
     }
 
     /// Frees a page of the base snapshot and its overflow pages.

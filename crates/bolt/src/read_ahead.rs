@@ -45,8 +45,34 @@ impl<D: Disk> Shared<D> {
         following: impl Iterator<Item = Link>,
         high_water: u64,
     ) -> Result<Page, Error> {
+        self.scan_page(link, high_water, &mut self.upcoming(link, following, high_water))
+    }
+
+    /// Like [`Shared::page_before`], for the writer, whose reads the pacer limits.
+    pub fn paced_page_before(
+        &self,
+        link: Link,
+        following: impl Iterator<Item = Link>,
+        high_water: u64,
+    ) -> Result<Page, Error> {
+        let Some(pacer) = &self.options.pacer else {
+            return self.page_before(link, following, high_water);
+        };
+        let mut upcoming = self.upcoming(link, following, high_water).take(pacer.start_read());
+        let page = self.scan_page(link, high_water, &mut upcoming);
+        pacer.finish_read();
+        page
+    }
+
+    /// The requests that read a page and the `following` ones.
+    fn upcoming(
+        &self,
+        link: Link,
+        following: impl Iterator<Item = Link>,
+        high_water: u64,
+    ) -> impl Iterator<Item = Range<u64>> {
         let ranges = self.ranges(iter::once(link).chain(following), high_water, 1);
-        self.scan_page(link, high_water, &mut requests(ranges, Order::Key, REQUEST_BYTES))
+        requests(ranges, Order::Key, REQUEST_BYTES)
     }
 
     /// The bytes that pages occupy. Ends at a link that leaves the database.

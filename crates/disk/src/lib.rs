@@ -15,6 +15,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 pub use cached::without_waiting;
 pub use memory::{MemoryDisk, MemoryFile};
@@ -58,8 +59,18 @@ pub enum LockKind {
 pub trait Pacer: Debug + Send + Sync {
     /// Records a write. Returns whether the file must be synced before the next one.
     fn written(&self, offset: u64, len: u64) -> bool;
-    /// Records the end of a sync that has started right after the last write.
+    /// Records the end of a sync that has started right after the last write. It may let the writer pause.
     fn synced(&self);
+    /// Records the start of a read by the writer. Returns how many requests it may submit at once, if it has to wait.
+    fn start_read(&self) -> usize {
+        usize::MAX
+    }
+    /// Records the end of that read. It may let the writer pause.
+    fn finish_read(&self) {}
+    /// The sum of all pauses.
+    fn paused(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The file system operations that a member needs. Cheap to clone.

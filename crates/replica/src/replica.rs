@@ -360,7 +360,6 @@ impl<D: Disk> Replica<D> {
             self.binding_term = self.binding_term.max(message.term);
         }
         self.record_response(&message, now);
-        self.record_announcement(&message);
         self.nospace.observe_backlog(&message);
         if self.ignores(&message) {
             Ok(())

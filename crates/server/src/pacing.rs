@@ -4,7 +4,8 @@
 //! each keeps the disk busy for about an *allowance*. On a fast disk, a whole commit fits into the window.
 //!
 //! Invariants:
-//! - A writer never sleeps, so it has the whole disk while the log is idle.
+//! - A writer pauses after its syncs and reads only while nothing waits for the database. Otherwise it has the whole disk while
+//!   the log is idle.
 //! - The allowance grows with the changes that wait for the database, so they do not pile up.
 
 use std::time::{Duration, Instant};
@@ -22,6 +23,15 @@ const ALLOWANCE_MIN: Duration = Duration::from_millis(10);
 const ALLOWANCE_MAX: Duration = Duration::from_millis(250);
 /// The allowance doubles for each such amount of changes that wait for the next commit.
 const BACKLOG_STEP_BYTES: usize = 3 << 20;
+/// A volume serves a few operations at once, from those that it has saved up, so the time that a writer waits
+/// understates its cost. A writer that can wait therefore uses a part of the window, and then pauses for many
+/// times as long.
+const UNHURRIED_WINDOWS_PER_WINDOW: u64 = 4;
+const PAUSE_PER_WAIT: u32 = 24;
+/// A faster read has come from the page cache.
+const WAIT_MIN: Duration = Duration::from_micros(200);
+/// Work that becomes urgent waits at most this long.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub struct DiskPacer(Mutex<Window>);
@@ -30,12 +40,16 @@ pub struct DiskPacer(Mutex<Window>);
 struct Window {
     size: u64,
     allowance: Duration,
+    can_wait: bool,
+    /// The sum of all pauses.
+    paused: Duration,
     /// The duration of a sync with a single write. No window can be faster, however small.
     latency: Option<Duration>,
     unsynced: u64,
     next_offset: u64,
-    written_at: Instant,
-    /// When the last three syncs ended, oldest first.
+    /// When the last write ended, or the last read started.
+    waits_since: Instant,
+    /// When the last three syncs ended by [`DiskPacer::now`], oldest first.
     synced_at: [Instant; 3],
 }
 
@@ -46,10 +60,12 @@ impl DiskPacer {
         DiskPacer(Mutex::new(Window {
             size: WINDOW_MIN,
             allowance: ALLOWANCE_MAX,
+            can_wait: false,
+            paused: Duration::ZERO,
             latency: None,
             unsynced: 0,
             next_offset: 0,
-            written_at: now,
+            waits_since: now,
             synced_at: [now; 3],
         }))
     }
@@ -60,19 +76,57 @@ impl DiskPacer {
         self.0.lock().allowance = ALLOWANCE_MIN.saturating_mul(factor).min(ALLOWANCE_MAX);
     }
 
+    /// Lets the writer pause after each sync and read, as long as its backlog is small.
+    pub fn set_can_wait(&self, can_wait: bool) {
+        self.0.lock().can_wait = can_wait;
+    }
+
+    /// A clock that stands still during pauses, so that they do not count as latency of the disk.
+    pub fn now(&self) -> Instant {
+        Instant::now() - self.0.lock().paused
+    }
+
     /// When the commit that has just ended began to write its last window. That part has two syncs, as etcd's commits
     /// do.
     pub fn last_window_start(&self, commit_start: Instant) -> Instant {
         self.0.lock().synced_at[0].max(commit_start)
     }
+
+    fn pause_after(&self, wait: Duration) {
+        let pause = self.0.lock().pause_after(wait);
+        if !pause.is_zero() {
+            std::thread::sleep(pause);
+            self.0.lock().paused += pause;
+        }
+    }
 }
 
 impl Window {
+    fn is_unhurried(&self) -> bool {
+        self.can_wait && self.allowance == ALLOWANCE_MIN
+    }
+
+    fn limit(&self) -> u64 {
+        if self.is_unhurried() {
+            WINDOW_MIN.max(self.size / UNHURRIED_WINDOWS_PER_WINDOW)
+        } else {
+            self.size
+        }
+    }
+
+    fn pause_after(&self, wait: Duration) -> Duration {
+        if self.is_unhurried() && wait >= WAIT_MIN {
+            PAUSE_MAX.min(wait * PAUSE_PER_WAIT)
+        } else {
+            Duration::ZERO
+        }
+    }
+
     fn add(&mut self, offset: u64, len: u64) -> bool {
         let is_adjacent = self.unsynced > 0 && offset == self.next_offset;
         self.unsynced += if is_adjacent { len } else { len.max(OPERATION) };
         self.next_offset = offset + len;
-        self.unsynced >= self.size
+        self.unsynced >= self.limit()
     }
 
     fn adapt(&mut self, sync: Duration) {
@@ -97,15 +151,36 @@ impl Window {
 impl disk::Pacer for DiskPacer {
     fn written(&self, offset: u64, len: u64) -> bool {
         let mut window = self.0.lock();
-        window.written_at = Instant::now();
+        window.waits_since = Instant::now();
         window.add(offset, len)
     }
 
     fn synced(&self) {
         let (mut window, now) = (self.0.lock(), Instant::now());
-        let sync = now - window.written_at;
+        let sync = now - window.waits_since;
         window.adapt(sync);
-        window.synced_at = [window.synced_at[1], window.synced_at[2], now];
+        window.synced_at = [window.synced_at[1], window.synced_at[2], now - window.paused];
+        drop(window);
+        self.pause_after(sync);
+    }
+
+    fn start_read(&self) -> usize {
+        let mut window = self.0.lock();
+        window.waits_since = Instant::now();
+        if window.is_unhurried() {
+            (window.limit() / OPERATION) as usize
+        } else {
+            usize::MAX
+        }
+    }
+
+    fn finish_read(&self) {
+        let wait = self.0.lock().waits_since.elapsed();
+        self.pause_after(wait);
+    }
+
+    fn paused(&self) -> Duration {
+        self.0.lock().paused
     }
 }
 
@@ -153,6 +228,22 @@ mod tests {
     fn backlog_gives_the_database_more_of_the_disk() {
         assert!((4..=7).contains(&settled(2 * BACKLOG_STEP_BYTES, 2 * MS, 120)));
         assert!((25..=35).contains(&settled(usize::MAX, 2 * MS, 120)));
+    }
+
+    #[test]
+    fn writer_pauses_only_while_nothing_waits() {
+        let pace = |can_wait, backlog| {
+            let pacer = DiskPacer::generous();
+            pacer.set_can_wait(can_wait);
+            pacer.set_backlog(backlog);
+            commit(&pacer, MS, 100_000);
+            let writes = commit(&pacer, MS, 100_000);
+            (writes, pacer.0.lock().pause_after(2 * MS))
+        };
+        let (writes, pause) = pace(true, 0);
+        assert!(writes <= 16 && pause == 48 * MS, "{writes} writes, {pause:?}");
+        assert_eq!(pace(false, 0), (64, Duration::ZERO));
+        assert_eq!(pace(true, BACKLOG_STEP_BYTES), (64, Duration::ZERO));
     }
 
     #[test]

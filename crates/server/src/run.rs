@@ -370,9 +370,9 @@ impl RunLoop {
             self.waiters.remove_closed(2 * self.shared.limits.request_timeout);
         }
 
-        self.settings
-            .pacer
-            .set_backlog(self.replica.state().backend().pending_bytes());
+        let pacer = &self.settings.pacer;
+        pacer.set_backlog(self.replica.state().backend().pending_bytes());
+        pacer.set_can_wait(self.replica.leaves_disk_to_log());
         self.publish_database_size();
         self.publish_damage();
         Ok(())

@@ -34,6 +34,8 @@ const AHEAD_SHARE: Fraction = Fraction(1, 4);
 
 #[derive(Debug, Default)]
 pub(super) struct CatchUp {
+    /// Some followers need entries from the disk.
+    pub has_followers: bool,
     rest: Rest,
     /// The value of `Backend::written_bytes` when the last read has started, and when it was last seen to change.
     written_bytes: u64,
@@ -50,11 +52,9 @@ pub(super) fn announce_waiting(message: &mut Message) {
 }
 
 impl<D: Disk> Replica<D> {
-    pub(super) fn record_announcement(&mut self, message: &Message) {
-        if message.r#type() == MessageType::MsgHeartbeatResp && self.match_index(message.from).is_some() {
-            let waits = message.vote == message.from;
-            self.catch_up.waits_for_compactions.insert(message.from, waits);
-        }
+    pub(super) fn record_announcement(&mut self, response: &Message) {
+        let waits = response.vote == response.from;
+        self.catch_up.waits_for_compactions.insert(response.from, waits);
     }
 
     /// The stored entries at which followers continue. Discards those that a follower must not get.
@@ -84,6 +84,7 @@ impl<D: Disk> Replica<D> {
     /// Runs in every round.
     pub(super) fn read_log_blocks(&mut self, now: Uptime) {
         let (next, ahead_bytes) = (self.next_stored_entries(now), AHEAD_SHARE.of(self.config.backlog_bytes));
+        self.catch_up.has_followers = !next.is_empty();
         let Some(missing) = self.raft.storage_mut().keep_blocks(next, ahead_bytes) else {
             return;
         };

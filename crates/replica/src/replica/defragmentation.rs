@@ -48,6 +48,8 @@ pub(super) struct Defragmentation {
     /// Writes or the end of an alarm depend on the member's own one.
     is_urgent: bool,
     rest: Rest,
+    /// The sum of the pacer's pauses at the start of the step. Later ones are rest, not work.
+    paused_before: Duration,
     half_free_since: Option<Uptime>,
     last: Option<Last>,
     /// Another one would have the same result as the last.
@@ -109,6 +111,18 @@ impl<D: Disk> Replica<D> {
                 self.start_defragment_step(now);
             }
         }
+    }
+
+    /// Whether a defragmentation that can wait is under way, and nothing else waits for the database. Commits may then
+    /// be slow too: they fill the gaps of the file, and need as many operations as a step.
+    pub fn leaves_disk_to_log(&self) -> bool {
+        let is_database_awaited = || {
+            self.has_unfinished_compaction()
+                || self.snapshots.is_awaited()
+                || self.catch_up.has_followers
+                || self.is_short_of_room()
+        };
+        self.defragmentation.stage != Stage::Idle && self.defragmentation.can_wait() && !is_database_awaited()
     }
 
     /// Whether a defragmentation may make room for a write that does not fit.
@@ -215,6 +229,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn start_defragment_step(&mut self, now: Uptime) {
         self.defragmentation.stage = Stage::Running;
         self.defragmentation.rest.start_job(now);
+        self.defragmentation.paused_before = self.paused();
         let (db, mut pages) = (self.state.backend().db().clone(), self.config.defragment_pages);
         if self.defragmentation.can_wait() {
             pages = pages.div_ceil(SMALL_STEPS_PER_STEP);
@@ -229,7 +244,8 @@ impl<D: Disk> Replica<D> {
 
     pub(super) fn defragment_step_done(&mut self, result: Result<bool, String>, now: Uptime) -> Result<(), Fatal> {
         self.refresh_database()?;
-        self.defragmentation.rest.finish_job(now, TIME_PER_WORK);
+        let worked_until = now.saturating_sub(self.paused() - self.defragmentation.paused_before);
+        self.defragmentation.rest.finish_job(worked_until, TIME_PER_WORK);
         let pauses = self.must_pause_defragmentation() || self.defragmentation.rests(now);
         match result {
             Ok(false) if pauses && !self.defragmentation.is_awaited() => self.defragmentation.stage = Stage::Paused,
@@ -237,6 +253,11 @@ impl<D: Disk> Replica<D> {
             result => self.end_defragmentation(result.map(drop), now),
         }
         Ok(())
+    }
+
+    fn paused(&self) -> Duration {
+        let pacer = self.state.config().backend.file.pacer.as_ref();
+        pacer.map_or(Duration::ZERO, |pacer| pacer.paused())
     }
 
     fn end_defragmentation(&mut self, result: Result<(), String>, now: Uptime) {

@@ -132,6 +132,7 @@ impl<D: Disk> Replica<D> {
         let is_response = message.r#type() == MessageType::MsgHeartbeatResp && message.term == self.term();
         if is_response && self.match_index(message.from).is_some() {
             self.evidence.responded_at.insert(message.from, now);
+            self.record_announcement(message);
         }
     }
 

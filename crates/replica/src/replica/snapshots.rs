@@ -52,6 +52,13 @@ pub(super) struct Snapshots {
     pub loading: Option<Loading>,
 }
 
+impl Snapshots {
+    /// Whether a snapshot waits for the database's thread.
+    pub fn is_awaited(&self) -> bool {
+        self.requested || !self.to_send.is_empty() || self.pending.is_some() || self.loading.is_some()
+    }
+}
+
 /// A received database that is being read.
 #[derive(Debug)]
 pub(super) struct Loading {

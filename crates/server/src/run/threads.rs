@@ -190,7 +190,7 @@ pub(super) fn start_database_writer(
     let (metrics, pacer) = (settings.metrics.clone(), settings.pacer.clone());
     let thread = spawn("database", move || {
         while let Ok(job) = queue.recv() {
-            let (started, is_commit) = (Instant::now(), job.is_commit());
+            let (started, is_commit) = (pacer.now(), job.is_commit());
             let report = |fatal: &Fatal| {
                 commands.send(Command::DatabaseFull(fatal.to_string())).ok();
             };
@@ -201,10 +201,11 @@ pub(super) fn start_database_writer(
 
             if is_commit {
                 // Alerts take this metric for the latency of the disk, so it must not grow with the size of a commit.
+                let ended = pacer.now();
                 metrics
                     .backend_commit
-                    .observe_duration(pacer.last_window_start(started).elapsed());
-                metrics.database_commit.observe_duration(started.elapsed());
+                    .observe_duration(ended - pacer.last_window_start(started));
+                metrics.database_commit.observe_duration(ended - started);
             }
 
             // The job keeps the database file open.
