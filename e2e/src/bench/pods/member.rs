@@ -19,6 +19,8 @@ const WRITE_TIME: Duration = Duration::from_secs(18);
 const WRITES_PER_SECOND: u32 = 500;
 /// What a member misses while it is away.
 const MISSED_BYTES: f64 = 200e6;
+/// For this long after it has sent a snapshot, etcd keeps all entries in memory.
+const SNAPSHOT_GRACE: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -169,6 +171,8 @@ impl Member {
     /// Stops the learner for a while. Also returns the bytes that it has missed.
     pub async fn restart_learner(&mut self) -> anyhow::Result<(CatchUp, f64)> {
         self.servers.stop(1, Signal::SIGTERM).await?;
+        tokio::time::sleep(SNAPSHOT_GRACE).await;
+
         let leader = &self.servers.members[0];
         let written = || sum(leader, "etcd_disk_wal_write_bytes_total");
         let before = written().await?;
