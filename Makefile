@@ -21,12 +21,12 @@ FIRST_SEED = $(or $(SEED),$(shell date +%s))
 KUBE_SHORT = install quick-start network-policies volume-deleted scale acknowledged quorum-lost full-recovery continuous rbac
 SUITES ?= ci simulate-operator simulate-accidents simulate-obstacles simulate-updates schema-edits chart-values plugin-only store-contract mutants fuzz powercuts e2e-local e2e-stores e2e-kube \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 \
-  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-kubeadm e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days clients ageing conformance robustness
+  e2e-consumers e2e-gitops e2e-kubernetes-store e2e-kubeadm e2e-dockerfile e2e-install life life-kube life-model soak overload chaos bad-days clients ageing conformance robustness kubernetes-tests
 
 .PHONY: ci test-all list-suites schema-edits chart-values plugin-only store-contract e2e-dockerfile e2e-install \
   help site release explore images dist package tools kube-tools test-images simulate simulate-operator simulate-accidents simulate-obstacles simulate-updates simulate-fleet simulate-upgrade mutants fuzz powercuts \
   e2e-full e2e-zones e2e-ipv6 e2e-release e2e-upgrade e2e-arm64 quick-images demo quick test lint \
-  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store e2e-kubeadm life life-kube life-model soak overload costs chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness
+  e2e-local e2e-consumers e2e-stores e2e-kube e2e-kube-short e2e-gitops e2e-kubernetes-store e2e-kubeadm life life-kube life-model soak overload costs chaos bad-days clients ageing bench bench-volumes bench-size large conformance robustness kubernetes-tests
 
 EVERYDAY = demo|quick|test|lint|quick-images|images|ci
 TARGETS_HELP = grep -hE '^[a-z0-9-]+:.*\#\# ' $(MAKEFILE_LIST) | sed 's/^/  /; s/:[^\#]*\#\# /\t/' | expand -t 24
@@ -292,6 +292,11 @@ conformance: release tools ## run etcd's own tests against our server, with its 
 	$(E2E) conformance --package common --ctl ours
 	$(E2E) conformance --package e2e --ctl upstream $(if $(REFERENCE),--reference $(REFERENCE))
 	$(E2E) conformance --package e2e --ctl ours
+
+kubernetes-tests: release ## run Kubernetes' storage tests and three groups of its conformance tests on our server (needs root; PARTS= and FOCUS= select)
+	e2e/tools/packages.sh
+	e2e/tools/build.sh $(TOOLS) kubernetes-tests
+	e2e/kube/kubernetes-tests.sh $(PROGRAMS)/quorate-server $(TOOLS) $(PARTS)
 
 # Its own target directory keeps the failpoints out of every other build.
 robustness: release ## run etcd's robustness suite on our server with failpoints, alone and mixed with etcd (RUNS=60, ONLY= selects scenarios)

@@ -20,6 +20,9 @@
 #   stacked     for `e2e kubeadm`: a Kubernetes whose kubeadm ships etcd 3.6 in bin/stacked, and an earlier patch release of
 #               its control plane in bin/stacked/previous
 #   newest      the newest supported API server, as bin/kube-apiserver-newest
+#   kubernetes-tests
+#               the newest Kubernetes that builds, with its own tests, in DIR/kubernetes-tests. Go fetches a later toolchain for it,
+#               so it is not part of all
 #   clouds      fake-gcs-server and Azurite (needs Node.js 20, so it is not part of all)
 #   stores      MinIO and SeaweedFS (needs micromamba, so it is not part of all)
 #   helm4       Helm 4, as bin/helm-4
@@ -50,6 +53,8 @@ NEXT=v3.8.0-alpha.0
 BENCHMARK=$PREVIOUS # the module of the benchmark tool has no installable 3.7 release
 KUBE_OLDEST=1.30.3
 KUBE_NEWEST=1.37.2
+KUBE_TESTS=1.38.0-rc.0
+KUBE_TESTS_TOOLCHAIN=go1.27.3
 STACKED=1.34.3
 STACKED_PREVIOUS=1.34.0
 case ${KUBERNETES:-oldest} in
@@ -268,9 +273,12 @@ kubernetes_from_source() { # version output command...
       printf ')\n'
     } > go.mod
   fi
-  local version=k8s.io/component-base/version client=k8s.io/client-go/pkg/version minor=${release#1.}
-  go build -mod=mod -trimpath -buildvcs=false "$QUICK" -o "$output" -ldflags "-s -w -X $version.gitVersion=v$release \
-    -X $client.gitVersion=v$release -X $version.gitMajor=1 -X $version.gitMinor=${minor%%.*}" "${@/#/k8s.io/kubernetes/cmd/}"
+  go build -mod=mod -trimpath -buildvcs=false "$QUICK" -o "$output" -ldflags "$(kubernetes_ldflags "$release")" "${@/#/k8s.io/kubernetes/cmd/}"
+}
+
+kubernetes_ldflags() { # version
+  local version=k8s.io/component-base/version client=k8s.io/client-go/pkg/version minor=${1#1.}
+  echo "-s -w -X $version.gitVersion=v$1 -X $client.gitVersion=v$1 -X $version.gitMajor=1 -X $version.gitMinor=${minor%%.*}"
 }
 
 build_kube() {
@@ -280,6 +288,10 @@ build_kube() {
     finished kube "$KUBE"
   fi
   build_policy_controller
+  build_add_ons
+}
+
+build_add_ons() {
   up_to_date add-ons "$COREDNS $LOCAL_PATH" && return
   build_coredns
   program local-path-provisioner github.com/rancher/local-path-provisioner "$ADD_ON_MODULES" "$QUICK"
@@ -310,6 +322,33 @@ build_newest() {
   up_to_date newest "$KUBE_NEWEST" && return
   kubernetes_from_source "$KUBE_NEWEST" "$bin/kube-apiserver-newest" kube-apiserver
   finished newest "$KUBE_NEWEST"
+}
+
+build_kubernetes-tests() {
+  local versions package target=$dir/kubernetes-tests
+  build_etcd
+  build_add_ons
+  mkdir -p "$target/bin"
+  ln -sf "$bin"/{etcd,etcdctl,etcdutl,coredns,local-path-provisioner} "$target/bin"
+  versions="$KUBE_TESTS $(sha256sum < "$here/storage-tests/server.go")"
+  up_to_date kubernetes-tests "$versions" && return
+
+  local -x GOTOOLCHAIN=$KUBE_TESTS_TOOLCHAIN
+  local flags=(-mod=mod -trimpath -buildvcs=false "$QUICK" -ldflags '-s -w')
+  kubernetes_from_source "$KUBE_TESTS" "$target/bin/" kube-{apiserver,controller-manager,scheduler,proxy} kubelet kubectl
+  go build "${flags[@]}" -o "$target/bin/" k8s.io/kubernetes/test/images/agnhost k8s.io/sample-apiserver github.com/onsi/ginkgo/v2/ginkgo
+  go test -c -vet=off "${flags[@]}" -ldflags "$(kubernetes_ldflags "$KUBE_TESTS")" -o "$target/bin/e2e.test" k8s.io/kubernetes/test/e2e
+
+  # The storage tests embed etcd. In a copy of their module, our file takes over the function that starts it.
+  rm -rf "$target/apiserver"
+  cp -r --no-preserve=mode "$(go list -m -f '{{.Dir}}' k8s.io/apiserver)" "$target/apiserver"
+  cd "$target/apiserver"
+  sed -i 's/^func RunEtcd(/func runEmbeddedEtcd(/' pkg/storage/etcd3/testserver/test_server.go
+  cp "$here/storage-tests/server.go" pkg/storage/etcd3/testserver
+  for package in storage/etcd3 storage/cacher registry/generic/registry; do
+    go test -c -vet=off "${flags[@]}" -o "$target/bin/${package##*/}.test" "./pkg/$package"
+  done
+  finished kubernetes-tests "$versions"
 }
 
 # CoreDNS with the plugins that e2e/kube/services.yaml configures. The others need the clients of three clouds.

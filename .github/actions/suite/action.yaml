@@ -44,7 +44,7 @@ runs:
     shell: bash
     run: |
       mkdir -p target/ci-logs
-      for path in /tmp/quorate-kube/{log,failed-*.txt}; do
+      for path in /tmp/quorate-kube/{log,failed-*.txt} target/kubernetes-tests/*.log; do
         [ ! -e "$path" ] || sudo cp -r "$path" target/ci-logs
       done
       sudo chown -R "$USER" target/ci-logs
