@@ -75,7 +75,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "mutant",
         ],
     ),
-    ("simulator", &["replica", "disk", "proto", "mutant"]),
+    ("simulator", &["replica", "ctl", "disk", "proto", "mutant"]),
     ("simulator-operator", &["quorate", "archive", "proto", "mutant"]),
     ("storage-load", &["replica", "disk", "proto", "simulator"]),
     ("test-support", &[]),
