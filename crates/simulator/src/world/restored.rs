@@ -1,4 +1,4 @@
-//! Starts a world from the database of a former cluster, as `etcdutl snapshot restore` does.
+//! Starts a world from the database of a previous cluster, as `etcdutl snapshot restore` does.
 //!
 //! Its keys are in no log, so a member that gets the log from its start instead of a snapshot lacks them.
 
@@ -23,7 +23,7 @@ impl World {
     /// Fills the empty disks of the first members, whose peer URLs are given by name.
     pub(super) fn restore_members(&mut self, urls: &BTreeMap<String, Vec<String>>) -> Result<(), Box<dyn Error>> {
         let config = self.replica_config(self.membership.1[0].id).ok_or("no member")?;
-        let database = self.former_database(&config)?;
+        let database = self.previous_database(&config)?;
         self.oracle.restore(urls.len() as u64);
         self.stats.count_fault("restored cluster");
 
@@ -36,8 +36,8 @@ impl World {
     }
 
     /// Writes the keys to a single member and to the model. Returns that member's database.
-    fn former_database(&mut self, like: &Config) -> Result<Vec<u8>, Box<dyn Error>> {
-        let members = BTreeMap::from([(like.name.clone(), vec!["http://former:2380".to_owned()])]);
+    fn previous_database(&mut self, like: &Config) -> Result<Vec<u8>, Box<dyn Error>> {
+        let members = BTreeMap::from([(like.name.clone(), vec!["http://previous:2380".to_owned()])]);
         let token = TOKEN.to_owned();
         let config = Config {
             start: Start::New { members, token },
