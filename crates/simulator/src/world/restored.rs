@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::Path;
 
 use ctl::snapshot::{Identity, new_cluster};
 use disk::{Disk, File, MemoryDisk, Open};
@@ -14,10 +13,6 @@ use replica::{Config, Input, Proposal, Replica, Start, state_machine};
 
 use super::forced::tick;
 use super::{TOKEN, World, uptime};
-
-const SNAP_DIR: &str = "/data/member/snap";
-const DATABASE: &str = "/data/member/snap/db";
-const WAL_DIR: &str = "/data/member/wal";
 
 impl World {
     /// Fills the empty disks of the first members, whose peer URLs are given by name.
@@ -68,7 +63,7 @@ impl World {
         // This commits the database.
         replica.feed(Input::TakeSnapshot, uptime(0))?;
         tick(&mut replica, &mut writer)?;
-        let file = disk.open(Path::new(DATABASE), Open::Read)?;
+        let file = disk.open(&like.database(), Open::Read)?;
         let mut database = vec![0; file.len()? as usize];
         file.read_exact_at(&mut database, 0)?;
         Ok(database)
@@ -76,16 +71,16 @@ impl World {
 }
 
 fn restore(disk: &MemoryDisk, database: &[u8], identity: &Identity, config: &Config) -> Result<(), Box<dyn Error>> {
-    let (snap_dir, path) = (Path::new(SNAP_DIR), Path::new(DATABASE));
-    disk.create_dir_all(snap_dir)?;
-    disk.open(path, Open::CreateNew)?.write_all_at(database, 0)?;
+    let (snap_dir, path) = (config.snap_dir(), config.database());
+    disk.create_dir_all(&snap_dir)?;
+    disk.open(&path, Open::CreateNew)?.write_all_at(database, 0)?;
 
-    let file = state_machine::File::open(disk.clone(), path, config.state.backend.file.clone())?;
+    let file = state_machine::File::open(disk.clone(), &path, config.state.backend.file.clone())?;
     let mut write = file.write()?;
     new_cluster::replace_members(&mut write, identity)?;
     write.commit()?;
 
-    new_cluster::write_log(disk, identity, snap_dir, Path::new(WAL_DIR))?;
+    new_cluster::write_log(disk, identity, &snap_dir, &config.wal_dir())?;
     snap_dir.ancestors().try_for_each(|dir| disk.sync_dir(dir))?;
     Ok(())
 }
