@@ -29,7 +29,7 @@ storage() {
   for package in storage/etcd3 storage/cacher registry/generic/registry; do
     log=$RESULTS/${package##*/}.log
     echo "$package: running, see $log"
-    (cd "$tools/apiserver/pkg/$package" && "$BIN/${package##*/}.test" -test.v -test.timeout=30m -test.run="${FOCUS:-}") > "$log" 2>&1 ||
+    (cd "$tools/apiserver/pkg/$package" && "$BIN/${package##*/}.test" -test.v -test.timeout=15m -test.run="${FOCUS:-}") > "$log" 2>&1 ||
       status=1
     # A test logs its reason right before it is skipped.
     awk '/^=== (RUN|NAME|CONT)/ { test = $3; next }
@@ -37,6 +37,7 @@ storage() {
       $1 == "---" { count[$2]++; top[$2] += $3 !~ /\// }
       $2 == "SKIP:" { print "  skipped: " $3 ": " reason[$3] }
       $2 == "FAIL:" { print "  FAILED: " $3 }
+      /^panic: / { print "  FAILED: " $0 }
       END { printf "  %d tests passed (%d with subtests), %d skipped, %d failed\n", top["PASS:"], count["PASS:"], count["SKIP:"], count["FAIL:"] }
     ' "$log"
   done

@@ -36,6 +36,8 @@ func RunEtcd(t T, changes ...func(*embed.Config)) *kubernetes.Client {
 		fmt.Sprint("--quota-backend-bytes=", config.QuotaBackendBytes),
 		fmt.Sprint("--watch-progress-notify-interval=", config.WatchProgressNotifyInterval))
 	server.Stderr = os.Stderr
+	// After a panic or a timeout of the tests, no cleanup runs.
+	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
