@@ -139,6 +139,8 @@ bugs! {
         ServeOverwrittenEntries
         ServeEntriesReplacedBySnapshot
         ServeEntriesOfRestore
+        AcceptEntriesOfOtherOrigin
+        ElectOtherOrigin
         ServeV2Requests
         ServeBeyondCatchUpSetting
         PurgeWithinCatchUpSetting

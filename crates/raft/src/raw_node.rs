@@ -238,6 +238,12 @@ impl<S: Storage> RawNode<S> {
         self.raft.send_entries()
     }
 
+    /// Sends a follower the storage's snapshot, although the log has its entries. If the snapshot fails, replication
+    /// continues where it was. Returns whether one was sent.
+    pub fn send_snapshot(&mut self, to: u64) -> Result<bool, Error> {
+        self.raft.send_snapshot(to)
+    }
+
     /// Reports that messages to `id` were probably lost.
     pub fn report_unreachable(&mut self, id: u64) -> Result<(), Error> {
         fatal_only(self.raft.step(message_from(MessageType::MsgUnreachable, id)))

@@ -137,6 +137,9 @@ pub enum Output<D: Disk> {
     Space(SpaceEvent),
     /// For the log: why entries that a follower lacks cannot be read for it. It gets a snapshot instead.
     EntriesUnavailable(String),
+    /// For the log: this peer has started from other data, because only one of the two was restored, or from another
+    /// snapshot.
+    OtherOrigin(u64),
     /// The cluster knows this member's attributes: clients may be served.
     Published,
     /// The state was replaced by a snapshot from the leader.

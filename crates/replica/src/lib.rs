@@ -21,6 +21,7 @@
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
 //!   retention   which applied entries are kept for followers, and where
 //!   catch_up    reads older entries for followers
+//!   origin      keeps members apart that were restored from different data
 //!   leadership  the evidence that a leader still leads  membership applies and confirms changes of the members
 //! ```
 

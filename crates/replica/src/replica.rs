@@ -21,6 +21,7 @@ mod handover;
 mod leadership;
 mod membership;
 mod nospace;
+mod origin;
 mod overload;
 mod persist;
 mod propose;
@@ -52,6 +53,7 @@ use self::handover::Handover;
 use self::leadership::Evidence;
 use self::membership::Changes;
 use self::nospace::NoSpace;
+use self::origin::Origins;
 use self::overload::Overload;
 use self::quota_compaction::QuotaCompaction;
 pub use self::room::Room;
@@ -109,6 +111,7 @@ pub struct Replica<D: Disk> {
     handover: Handover,
     transfers: Transfers,
     catch_up: CatchUp,
+    origins: Origins,
     /// What the log writer must keep for followers.
     hold: Option<Hold>,
     apply_queue: VecDeque<ApplyTask>,
@@ -175,6 +178,11 @@ impl<D: Disk> Replica<D> {
             ..raft::Config::default()
         };
 
+        let origins = Origins::read(&state, &log).map_err(|source| OpenError::Database {
+            path: config.database(),
+            source: Box::new(source.into()),
+        })?;
+
         let snapshot_index = log.first_index() - 1;
         // Renewals wait for unapplied entries that concern their lease, including those from before the restart.
         let mut lease_entries = LeaseEntries::new(state.leases().clone());
@@ -221,6 +229,7 @@ impl<D: Disk> Replica<D> {
             handover: Handover::default(),
             transfers: Transfers::default(),
             catch_up: CatchUp::default(),
+            origins,
             hold: None,
             apply_queue: VecDeque::new(),
             jobs_created: 0,
@@ -360,8 +369,9 @@ impl<D: Disk> Replica<D> {
             self.binding_term = self.binding_term.max(message.term);
         }
         self.record_response(&message, now);
+        self.record_origin(&message);
         self.nospace.observe_backlog(&message);
-        if self.ignores(&message) {
+        if self.ignores(&message) || self.is_from_other_origin(&message) {
             Ok(())
         } else {
             self.step_raft(message)

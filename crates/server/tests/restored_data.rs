@@ -1,9 +1,11 @@
-//! Members that were restored separately raise the CORRUPT alarm if their snapshots differ, and only then.
+//! A member that starts from other data than the majority gets a snapshot. Without a majority, the CORRUPT alarm is
+//! raised.
 
 use std::path::{Path, PathBuf};
 
-use proto::etcdserverpb::AlarmType;
-use test_support::{eventually, initial_cluster};
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::{AlarmType, RangeRequest};
+use test_support::{eventually, initial_cluster, tool};
 
 use crate::fixture::cluster::{Cluster, restore_member};
 use crate::fixture::process::quorate;
@@ -15,6 +17,9 @@ enum Meanwhile {
     Write,
     /// At the current revision.
     Compact,
+    Restart,
+    /// Only the first member runs again, so it needs the third for a quorum.
+    RestartOne,
 }
 
 /// Creates a database in which a key has had these values.
@@ -32,13 +37,21 @@ async fn snapshot(dir: &Path, name: &str, values: &[&str]) -> PathBuf {
     file
 }
 
-/// Starts two members from one file, and later the third from another.
-async fn restore(first_two: &Path, third: &Path, meanwhile: Meanwhile) -> Cluster {
-    let mut cluster = Cluster::new([quorate(), quorate(), quorate()]);
-    for (n, file) in [first_two, first_two, third].into_iter().enumerate() {
-        restore_member(&cluster.members, n, &cluster.data_dir(n), file);
+/// A member without a file stays empty.
+fn prepare(programs: [PathBuf; 3], files: [Option<&PathBuf>; 3]) -> Cluster {
+    let cluster = Cluster::new(programs);
+    for (n, file) in files.into_iter().enumerate() {
+        if let Some(file) = file {
+            restore_member(&cluster.members, n, &cluster.data_dir(n), file);
+        }
     }
+    cluster
+}
 
+/// Starts two members from one file, and later the third from another.
+async fn restore(first_two: &PathBuf, third: Option<&PathBuf>, meanwhile: Meanwhile) -> Cluster {
+    let files = [Some(first_two), Some(first_two), third];
+    let mut cluster = prepare([quorate(), quorate(), quorate()], files);
     cluster.start(0, &[]);
     cluster.start(1, &[]);
     let revision = cluster.status(0).await.header.unwrap().revision;
@@ -46,16 +59,44 @@ async fn restore(first_two: &Path, third: &Path, meanwhile: Meanwhile) -> Cluste
         Meanwhile::Nothing => {}
         Meanwhile::Write => drop(cluster.put(0, "new", b"value").await.unwrap()),
         Meanwhile::Compact => cluster.compact(revision).await.unwrap(),
+        Meanwhile::Restart | Meanwhile::RestartOne => {
+            cluster.put(0, "new", b"value").await.unwrap();
+            cluster.stop(1);
+            cluster.stop(0);
+            cluster.start(0, &[]);
+            if matches!(meanwhile, Meanwhile::Restart) {
+                cluster.start(1, &[]);
+            }
+        }
     }
     cluster.start(2, &[]);
     cluster
+}
+
+/// The value in the first response of a member, which needs no quorum for it.
+async fn first_value(cluster: &Cluster, n: usize) -> Option<String> {
+    let request = RangeRequest {
+        key: "key".into(),
+        serializable: true,
+        ..RangeRequest::default()
+    };
+    let response = eventually("the member serves", async || {
+        KvClient::new(cluster.channel(n)).range(request.clone()).await.ok()
+    })
+    .await;
+    let kv = response.into_inner().kvs.pop()?;
+    Some(String::from_utf8(kv.value.to_vec()).unwrap())
+}
+
+fn has_received_snapshot(cluster: &Cluster, n: usize) -> bool {
+    cluster.log(n).contains("receiving database snapshot")
 }
 
 #[tokio::test]
 async fn one_snapshot_raises_no_alarm_after_a_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let file = snapshot(dir.path(), "db", &["a", "b", "c"]).await;
-    let cluster = restore(&file, &file, Meanwhile::Compact).await;
+    let cluster = restore(&file, Some(&file), Meanwhile::Compact).await;
 
     for n in 0..3 {
         eventually("the member has compared its data with both peers", async || {
@@ -65,10 +106,11 @@ async fn one_snapshot_raises_no_alarm_after_a_compaction() {
         .await;
     }
     cluster.put(2, "new", b"value").await.unwrap();
+    assert!((0..3).all(|n| !has_received_snapshot(&cluster, n)));
 }
 
 #[tokio::test]
-async fn different_snapshots_raise_an_alarm_for_the_minority() {
+async fn late_member_with_other_data_gets_a_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let (older, newer, forked) = tokio::join!(
         snapshot(dir.path(), "older", &["a", "b"]),
@@ -76,18 +118,87 @@ async fn different_snapshots_raise_an_alarm_for_the_minority() {
         snapshot(dir.path(), "forked", &["a", "b", "x"]),
     );
 
-    for (first_two, third) in [(&older, &newer), (&newer, &older), (&newer, &forked)] {
-        let raises_alarm = async |meanwhile| {
+    for (first_two, third, value) in [
+        (&older, Some(&newer), "b"),
+        (&newer, Some(&older), "c"),
+        (&newer, Some(&forked), "c"),
+        (&newer, None, "c"),
+    ] {
+        let is_repaired = async |meanwhile| {
             let cluster = restore(first_two, third, meanwhile).await;
-            let what = format!("{third:?} raises an alarm after {meanwhile:?}");
-            let alarm = eventually(&what, async || cluster.alarms(0).await.pop()).await;
-            let third_id = cluster.status(2).await.header.unwrap().member_id;
-            assert_eq!((alarm.alarm(), alarm.member_id), (AlarmType::Corrupt, third_id));
+            let found = first_value(&cluster, 2).await;
+            assert_eq!(found.as_deref(), Some(value), "{third:?} after {meanwhile:?}");
+            cluster.put(2, "last", b"value").await.unwrap();
+            assert_eq!(cluster.alarms(0).await, []);
         };
-        tokio::join!(
-            raises_alarm(Meanwhile::Nothing),
-            raises_alarm(Meanwhile::Write),
-            raises_alarm(Meanwhile::Compact),
-        );
+        tokio::join!(is_repaired(Meanwhile::Nothing), is_repaired(Meanwhile::Write));
+        tokio::join!(is_repaired(Meanwhile::Restart), is_repaired(Meanwhile::RestartOne));
     }
+}
+
+#[tokio::test]
+async fn first_member_with_other_data_waits_for_the_majority() {
+    let dir = tempfile::tempdir().unwrap();
+    let (older, newer) = tokio::join!(
+        snapshot(dir.path(), "older", &["a"]),
+        snapshot(dir.path(), "newer", &["a", "b"]),
+    );
+
+    for first in [None, Some(&older)] {
+        let mut cluster = prepare([quorate(), quorate(), quorate()], [first, Some(&newer), Some(&newer)]);
+        cluster.start(0, &[]);
+        // This member leaves the first campaign to the one with other data.
+        cluster.start(1, &["--election-timeout=5000", "--initial-election-tick-advance=false"]);
+        eventually("the second member reports the difference", async || {
+            cluster
+                .log(1)
+                .contains("a peer has started from other data")
+                .then_some(())
+        })
+        .await;
+
+        cluster.start(2, &[]);
+        for n in 0..3 {
+            assert_eq!(first_value(&cluster, n).await.as_deref(), Some("b"));
+            assert_eq!(has_received_snapshot(&cluster, n), n == 0);
+        }
+        cluster.put(0, "new", b"value").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn three_different_snapshots_raise_an_alarm_and_replace_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (a, b, c) = tokio::join!(
+        snapshot(dir.path(), "a", &["a"]),
+        snapshot(dir.path(), "b", &["b"]),
+        snapshot(dir.path(), "c", &["c"]),
+    );
+    let mut cluster = prepare([quorate(), quorate(), quorate()], [Some(&a), Some(&b), Some(&c)]);
+    (0..3).for_each(|n| cluster.start(n, &[]));
+
+    let alarm = eventually("an alarm is raised", async || cluster.alarms(0).await.pop()).await;
+    assert_eq!(alarm.alarm(), AlarmType::Corrupt);
+    for n in 0..3 {
+        cluster.status(n).await;
+        assert!(!has_received_snapshot(&cluster, n));
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn leader_that_only_etcd_has_elected_replaces_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = snapshot(dir.path(), "db", &["a"]).await;
+    let mut cluster = prepare([quorate(), tool("etcd"), quorate()], [None, Some(&file), Some(&file)]);
+    cluster.start(0, &[]);
+    cluster.start(1, &[]);
+    cluster.move_leader(0).await;
+    cluster.put(0, "new", b"value").await.unwrap();
+
+    cluster.start(2, &[]);
+    let alarm = eventually("an alarm is raised", async || cluster.alarms(0).await.pop()).await;
+    let empty_id = cluster.status(0).await.header.unwrap().member_id;
+    assert_eq!((alarm.alarm(), alarm.member_id), (AlarmType::Corrupt, empty_id));
+    assert_eq!(first_value(&cluster, 2).await.as_deref(), Some("a"));
 }

@@ -384,8 +384,8 @@ impl World {
             return self.schedule_at(at, Event::RequestArrives(client, turn, member, Box::new(request)));
         }
 
-        let pid = self.process_id(member);
-        let Some(process) = self.process(member) else {
+        let (pid, is_serving) = (self.process_id(member), self.serves_clients(member));
+        let Some(process) = self.process(member).filter(|_| is_serving) else {
             return self.reply(client, turn, Reply::Rejected);
         };
         match request {

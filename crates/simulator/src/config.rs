@@ -115,8 +115,20 @@ pub struct WorldConfig {
     /// The number of keys in the snapshot from which the cluster is restored. With 0, it starts empty.
     #[serde(default)]
     pub restored_keys: u64,
+    /// One member of a restored cluster starts from other data.
+    #[serde(default)]
+    pub outsider: Option<Outsider>,
     #[serde(default)]
     pub mode: Mode,
+}
+
+/// A member that was not restored from the same snapshot as the others.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Outsider {
+    /// The number of keys in its own snapshot. With 0, it starts empty.
+    pub keys: u64,
+    /// How long after the others it starts. With 0, it starts before them, and so campaigns first.
+    pub delay: Time,
 }
 
 fn unlimited() -> u64 {
@@ -204,12 +216,20 @@ impl WorldConfig {
             impatience: *random.pick(&[0, 100, 500]),
             forced_starts: *random.pick(&[0, 0, 500]),
             restored_keys: 0,
+            outsider: None,
             mode,
         };
         if members > 1 && random.chance(200) {
             config.favor_combined_fault(random);
         }
         config.restored_keys = *random.pick(&[0, 0, 0, 5]);
+        // An outsider is a faulty member until it is repaired, so a minority's permanent faults would be too many.
+        if config.restored_keys > 0 && members > 1 && mode == Mode::Recovery && random.chance(600) {
+            config.outsider = Some(Outsider {
+                keys: *random.pick(&[0, 0, 3, 5, 7]),
+                delay: *random.pick(&[0, 0, config.duration / 4, config.duration * 3 / 4]),
+            });
+        }
         config
     }
 

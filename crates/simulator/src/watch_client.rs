@@ -185,7 +185,8 @@ impl World {
             self.watchers[number].next = start;
         }
 
-        let Some(process) = self.process(id) else {
+        let is_serving = self.serves_clients(id);
+        let Some(process) = self.process(id).filter(|_| is_serving) else {
             return;
         };
         let options = StreamOptions {

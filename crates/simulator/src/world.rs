@@ -107,6 +107,8 @@ pub struct World {
     open_changes: BTreeSet<u64>,
     /// The next receiver of a snapshot loses power after this many disk calls.
     power_cut_at_snapshot: Option<u64>,
+    /// The member that has started from other data than the restored cluster.
+    outsider: Option<u64>,
     values_created: u64,
 }
 
@@ -204,6 +206,7 @@ impl World {
             membership: (0, Vec::new()),
             open_changes: BTreeSet::new(),
             power_cut_at_snapshot: None,
+            outsider: None,
             values_created: 0,
             config,
         }
@@ -243,9 +246,13 @@ impl World {
             token: TOKEN.into(),
         };
         self.membership.1 = replica::new_cluster(&members, TOKEN).1;
-        for member in self.membership.1.clone() {
+        for (n, member) in self.membership.1.clone().into_iter().enumerate() {
             self.add_member(member.id, &member.name, start.clone());
-            let delay = self.random.within(0, 300 * MS);
+            let delay = match self.config.outsider {
+                Some(outsider) if n == 0 => outsider.delay,
+                Some(_) => self.config.election_timeout() / 2 + self.random.within(0, 300 * MS),
+                None => self.random.within(0, 300 * MS),
+            };
             self.schedule(delay, Event::Start(member.id));
         }
         if self.config.restored_keys > 0 {

@@ -7,6 +7,7 @@
 //! - The state machine has no access to time, connections or randomness; it requests outside work with
 //!   [`Action`](crate::Action)s.
 
+mod fingerprint;
 mod preview;
 mod stored;
 

@@ -230,7 +230,7 @@ impl<S: Storage> Raft<S> {
             ProgressState::Probe => progress.become_replicate(),
             // The log still has the follower's next entry, so replication can resume, even if the follower has applied
             // a different snapshot than the pending one.
-            ProgressState::Snapshot if progress.matched + 1 >= first => {
+            ProgressState::Snapshot if progress.can_resume(first) => {
                 debug!(
                     self.logger,
                     "{:x} recovered from needing snapshot, resumed sending replication messages to {:x} [{progress}]",
@@ -292,13 +292,12 @@ impl<S: Storage> Raft<S> {
             return;
         }
         let outcome = if m.reject {
-            // The snapshot was lost: probe from the last matching index, not from the snapshot.
-            progress.pending_snapshot = 0;
+            progress.snapshot_failed();
             "failed"
         } else {
+            progress.become_probe();
             "succeeded"
         };
-        progress.become_probe();
         debug!(
             self.logger,
             "{:x} snapshot {outcome}, resumed sending replication messages to {:x} [{progress}]", self.id, m.from

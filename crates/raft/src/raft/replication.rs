@@ -90,6 +90,19 @@ impl<S: Storage> Raft<S> {
         Ok(true)
     }
 
+    pub(crate) fn send_snapshot(&mut self, to: u64) -> Result<bool, Error> {
+        let progress = self.tracker.progress.get(&to);
+        let next = progress.filter(|progress| progress.state != ProgressState::Snapshot);
+        let Some(next) = next.map(|progress| progress.next) else {
+            return Ok(false);
+        };
+        let is_sent = self.state == crate::StateType::Leader && to != self.id && self.maybe_send_snapshot(to)?;
+        if is_sent && let Some(progress) = self.tracker.progress.get_mut(&to) {
+            progress.fallback_next = Some(next);
+        }
+        Ok(is_sent)
+    }
+
     fn maybe_send_snapshot(&mut self, to: u64) -> Result<bool, Error> {
         let Some(progress) = self.tracker.progress.get_mut(&to) else {
             return Ok(false);

@@ -42,6 +42,8 @@ pub struct Progress {
     pub state: ProgressState,
     /// Index of the snapshot that was sent, in state `Snapshot`.
     pub pending_snapshot: u64,
+    /// In state `Snapshot`, if the log still has the follower's entries: the next index if the snapshot fails.
+    pub(crate) fallback_next: Option<u64>,
     /// Whether the follower was active since the last quorum check.
     pub recent_active: bool,
     /// Whether append messages are paused until the next heartbeat response.
@@ -54,6 +56,7 @@ impl Progress {
     fn reset_state(&mut self, state: ProgressState) {
         self.msg_app_flow_paused = false;
         self.pending_snapshot = 0;
+        self.fallback_next = None;
         self.state = state;
         self.inflights.reset();
     }
@@ -80,6 +83,18 @@ impl Progress {
         self.pending_snapshot = index;
         self.next = index + 1;
         self.sent_commit = index;
+    }
+
+    /// Returns to probing as if the snapshot had not been sent.
+    pub(crate) fn snapshot_failed(&mut self) {
+        self.pending_snapshot = self.fallback_next.map_or(0, |next| next - 1);
+        self.become_probe();
+    }
+
+    /// Whether an acknowledgement ends the wait for a snapshot, in a log that starts at `first`.
+    pub(crate) fn can_resume(&self, first: u64) -> bool {
+        // A snapshot that replaces available entries is still on its way when earlier messages are acknowledged.
+        self.matched + 1 >= first && (self.fallback_next.is_none() || self.matched >= self.pending_snapshot)
     }
 
     /// Records that `entries` entries with `bytes` payload bytes were sent, starting at `next`.

@@ -153,6 +153,7 @@ impl<D: Disk> Replica<D> {
     /// run.
     fn first_commit_in_term(&mut self, term: u64, now: Uptime) {
         self.reads.retry();
+        self.publish_if_needed(now);
         if self.is_leader() && term == self.raft.term() {
             self.state.promote(self.config.election_timeout(), now);
         }

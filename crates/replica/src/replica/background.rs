@@ -123,7 +123,8 @@ impl<D: Disk> Replica<D> {
     /// Publishes this member's name and client URLs until they are applied.
     pub(super) fn publish_if_needed(&mut self, now: Uptime) {
         let in_progress = self.in_progress(self.background.publish_proposed, now);
-        if self.background.published || in_progress || self.leader() == raft::NONE {
+        // Clients and the peers' comparison of restored data must not see data that a snapshot is about to replace.
+        if self.background.published || in_progress || self.leader() == raft::NONE || !self.is_established() {
             return;
         }
         self.background.publish_proposed = Some(now);
@@ -139,6 +140,12 @@ impl<D: Disk> Replica<D> {
             ..Default::default()
         };
         self.propose_internal(InternalProposal::Publish, request, now);
+    }
+
+    /// A received snapshot may contain the last attempt, whose result then never arrives.
+    pub(super) fn publish_again(&mut self, now: Uptime) {
+        self.background.publish_proposed = None;
+        self.publish_if_needed(now);
     }
 
     pub(super) fn propose_cluster_version(&mut self, servers: &[(u64, Option<String>)], now: Uptime) {

@@ -63,6 +63,12 @@ impl<D: Disk> Replica<D> {
         }
     }
 
+    /// Sends a follower the database, although the log has its entries. Returns whether raft has started to.
+    pub(super) fn send_snapshot(&mut self, to: u64) -> Result<bool, Fatal> {
+        self.offer_snapshot()?;
+        Ok(self.raft.send_snapshot(to)?)
+    }
+
     /// Runs at the start, with the entries of the log. An older etcd has applied some that would stop a new member, so
     /// such a member gets the database instead.
     pub(super) fn discard_legacy_entries(&mut self, entries: &[Entry]) -> Result<(), raft::Error> {

@@ -93,10 +93,11 @@ impl<D: Disk> Replica<D> {
         if self.raft.has_ready() {
             self.handle_ready()?;
         }
-        self.read_log_blocks(now);
         self.update_leader(now);
+        self.replace_other_origins(now)?;
+        self.read_log_blocks(now);
         self.update_evidence(now);
-        self.send_messages();
+        self.send_messages(now);
         Ok(())
     }
 
@@ -165,6 +166,7 @@ impl<D: Disk> Replica<D> {
                 self.publish_if_needed(now);
             }
             self.transfers = Transfers::default();
+            self.origins.leader_changed_at = now;
             self.stalls.quorum.ticks = 0;
             self.evidence.responded_at.clear();
             self.evidence.confirmations.retry();
@@ -174,12 +176,15 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn send_messages(&mut self) {
+    fn send_messages(&mut self, now: Uptime) {
         let cluster = self.state.membership();
         let mut messages = std::mem::take(&mut self.messages);
         messages.retain(|message| message.to != self.identity.member_id && !cluster.is_removed(message.to));
         messages.iter_mut().for_each(forwarding::announce_support);
         messages.iter_mut().for_each(catch_up::announce_waiting);
+        messages
+            .iter_mut()
+            .for_each(|message| self.announce_origin(message, now));
         self.withhold_commit(&mut messages);
         self.acks.apply(&mut messages);
         if !messages.is_empty() {

@@ -382,6 +382,8 @@ impl<D: Disk> Replica<D> {
         (snapshots.own_index, snapshots.memory_index) = (index, index);
         snapshots.applied_bytes = 0;
 
+        self.origins.inherit();
+        self.publish_again(now);
         self.outputs.push_back(Output::Restored);
         self.outputs.push_back(Output::ClusterChanged);
         self.respond(responses)?;

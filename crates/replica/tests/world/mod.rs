@@ -281,6 +281,7 @@ impl World {
             | Output::Leader { .. }
             | Output::ClusterChanged
             | Output::EntriesUnavailable(_)
+            | Output::OtherOrigin(_)
             | Output::Compacted(_) => {}
         }
     }

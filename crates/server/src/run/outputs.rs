@@ -87,6 +87,11 @@ impl RunLoop {
                     "cannot send entries from the log; the member that lacks them gets a snapshot"
                 );
             }
+            Output::OtherOrigin(peer) => tracing::warn!(
+                remote_peer_id = format!("{peer:x}"),
+                "a peer has started from other data, and the members wait for a majority with the same data: start the \
+                 remaining members, or restore all members from one snapshot"
+            ),
             Output::Published => self.shared.status.published.store(true, Ordering::Release),
             Output::Restored => {
                 // No output follows for a compaction that is already complete in the received database.

@@ -122,6 +122,9 @@ impl World {
         leases.sort_unstable();
         let applied = state.applied().index;
         drop(view);
+        if self.has_other_data(id, applied) {
+            return;
+        }
 
         self.stats.comparisons += 1;
         let name = self.name(id);

@@ -267,7 +267,8 @@ impl World {
         // A member that has not applied the last change counts votes in the old configuration.
         let all_up_to_date = members.iter().all(|member| {
             let process = self.members.get(&member.id).and_then(|member| member.process.as_ref());
-            process.is_some_and(|process| process.replica.applied() >= self.membership.0)
+            let applied = process.map(|process| process.replica.applied());
+            applied.is_some_and(|applied| applied >= self.membership.0 && !self.has_other_data(member.id, applied))
         });
         self.open_changes.is_empty()
             && all_up_to_date

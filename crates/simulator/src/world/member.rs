@@ -102,6 +102,7 @@ pub struct Process {
     _waiting: Waiting,
     pub(super) database_busy: bool,
     pub(super) round_scheduled: bool,
+    pub(super) is_published: bool,
     started: Time,
     drift: i64,
     /// The client and the turn of each proposal, by request id.
@@ -299,7 +300,7 @@ impl World {
         if let Some(expected) = self
             .oracle
             .revision_at(applied)
-            .filter(|expected| *expected != revision)
+            .filter(|expected| *expected != revision && !self.has_other_data(id, applied))
         {
             return self.fail(format!(
                 "{name} starts at revision {revision} with index {applied}, expected {expected}"
@@ -353,6 +354,7 @@ impl World {
             database_jobs: VecDeque::new(),
             database_busy: false,
             round_scheduled: false,
+            is_published: false,
             started: self.now,
             drift: member.drift,
             proposals: BTreeMap::new(),

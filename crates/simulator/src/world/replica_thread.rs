@@ -127,9 +127,14 @@ impl World {
                     "{name} has compacted at {revision}, although nobody has asked for compactions"
                 ));
             }
+            Output::Published => {
+                if let Some(process) = self.process(id) {
+                    process.is_published = true;
+                }
+            }
             Output::Defragmented(Ok(()))
             | Output::LeadershipConfirmed(_)
-            | Output::Published
+            | Output::OtherOrigin(_)
             | Output::Space(_)
             | Output::EntriesUnavailable(_)
             | Output::Compacted(_) => {}
@@ -244,7 +249,7 @@ impl World {
 
         let before = (process.last_revision, process.last_applied);
         (process.last_revision, process.last_applied) = (revision, applied);
-        if revision < before.0 || applied < before.1 {
+        if (revision < before.0 && !self.has_other_data(id, before.1)) || applied < before.1 {
             let name = self.name(id);
             return self.fail(format!(
                 "{name} went back from revision {} and index {} to {revision} and {applied}",
@@ -253,6 +258,9 @@ impl World {
         }
 
         for audit in audits {
+            if self.has_other_data(id, audit.index) {
+                continue;
+            }
             self.stats.entries += 1;
             if audit.kind != 0
                 && let Ok(change) = ConfChange::decode(audit.data.clone())
@@ -274,7 +282,7 @@ impl World {
         if let Some(expected) = self
             .oracle
             .revision_at(applied)
-            .filter(|expected| *expected != revision)
+            .filter(|expected| *expected != revision && !self.has_other_data(id, applied))
         {
             let name = self.name(id);
             self.fail(format!(
