@@ -239,8 +239,8 @@ impl<S: Storage> RawNode<S> {
     }
 
     /// Sends a follower the storage's snapshot, although the log has its entries. If the snapshot fails, replication
-    /// continues where it was. Returns whether one was sent.
-    pub fn send_snapshot(&mut self, to: u64) -> Result<bool, Error> {
+    /// continues where it was.
+    pub fn send_snapshot(&mut self, to: u64) -> Result<(), Error> {
         self.raft.send_snapshot(to)
     }
 

@@ -490,6 +490,38 @@ fn snapshot_pauses_appends_until_reported() {
 }
 
 #[test]
+fn snapshot_instead_of_entries_falls_back_to_them() {
+    let mut node = leader(|_| {});
+    node.propose_all((0..5).map(|_| Bytes::from_static(b"x"))).unwrap();
+    process_ready(&mut node);
+    acknowledge(&mut node, 2, 7);
+    process_ready(&mut node);
+    let conf_state = node.conf_state();
+    node.storage_mut()
+        .create_snapshot(7, Some(conf_state), Bytes::new())
+        .unwrap();
+
+    // The follower has acknowledged nothing in this term, so only the probe shows where its log ends.
+    let term = node.term();
+    node.step(message(MessageType::MsgHeartbeatResp, 3, 1, term)).unwrap();
+    process_ready(&mut node);
+    let before = progress(&node, 3);
+    assert_eq!((before.matched, before.next), (0, 2));
+    node.send_snapshot(3).unwrap();
+    assert_eq!(kind(&process_ready(&mut node)[0]), MessageType::MsgSnap);
+    node.report_snapshot(3, SnapshotStatus::Failure).unwrap();
+    let after = progress(&node, 3);
+    assert_eq!((after.state, after.next), (ProgressState::Probe, 2));
+
+    // The response to an earlier append does not start the entries beside the snapshot.
+    node.send_snapshot(3).unwrap();
+    acknowledge(&mut node, 3, 3);
+    assert_eq!(progress(&node, 3).state, ProgressState::Snapshot);
+    acknowledge(&mut node, 3, 7);
+    assert_eq!(progress(&node, 3).state, ProgressState::Replicate);
+}
+
+#[test]
 fn resumes_after_a_newer_snapshot() {
     let mut node = compacted_leader();
     request_snapshot(&mut node);

@@ -20,7 +20,7 @@
 //!   stalls      detects disks and quorums that hang          handover   a stalled leader yields
 //!   propose     proposals on their way to the leader         failover   replaces a leader that is gone
 //!   retention   which applied entries are kept for followers, and where
-//!   catch_up    reads older entries for followers
+//!   catch_up    reads older entries for followers, or sends a snapshot if that is cheaper
 //!   origin      keeps members apart that were restored from different data
 //!   leadership  the evidence that a leader still leads  membership applies and confirms changes of the members
 //! ```

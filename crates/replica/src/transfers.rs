@@ -2,7 +2,7 @@
 //!
 //! Invariant: raft learns of a failure only after a backoff, because it requests the next snapshot immediately.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use state_machine::Uptime;
@@ -15,6 +15,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 pub(crate) struct Transfers {
     retained: BTreeMap<u64, RetainedLog>,
     failures: BTreeMap<u64, FailedTransfer>,
+    /// The members for which a snapshot was started, until they have caught up.
+    tried: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
@@ -34,6 +36,12 @@ impl Transfers {
     pub fn started(&mut self, to: u64, index: u64) {
         let until = Uptime::MAX;
         self.retained.insert(to, RetainedLog { index, until });
+        self.tried.insert(to);
+    }
+
+    /// Whether a member has been sent a snapshot since it last was up to date.
+    pub fn was_tried(&self, to: u64) -> bool {
+        self.tried.contains(&to)
     }
 
     pub fn succeeded(&mut self, to: u64, keep_log_until: Uptime) {
@@ -66,6 +74,9 @@ impl Transfers {
 
     /// Follows a receiver that catches up. Its transfer ends once it needs no entry up to `last_old`.
     pub fn acknowledged(&mut self, by: u64, index: u64, last_old: u64, keep_log_until: Uptime) {
+        if index >= last_old {
+            self.tried.remove(&by);
+        }
         let Some(log) = self.retained.get_mut(&by).filter(|log| log.index < index) else {
             return;
         };

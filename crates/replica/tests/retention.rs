@@ -2,9 +2,11 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use disk::Disk;
+use prost::Message as _;
 use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest};
 use proto::raftpb::{Entry, MessageType};
 use replica::state_machine::account::Account;
@@ -52,17 +54,35 @@ fn write(world: &mut World, leader: u64, numbers: Range<usize>) {
     }
 }
 
-/// Writes entries of 1 kB that leave nothing in the database.
-fn fill_only_the_log(world: &mut World, leader: u64, entries: usize) {
-    let request = InternalRaftRequest {
+/// An entry of 1 kB that leaves nothing in the database.
+fn idle_request() -> InternalRaftRequest {
+    InternalRaftRequest {
         delete_range: Some(DeleteRangeRequest {
             key: "x".repeat(1000).into(),
             ..Default::default()
         }),
         ..Default::default()
-    };
+    }
+}
+
+fn fill_only_the_log(world: &mut World, leader: u64, entries: usize) {
     for _ in 0..entries {
-        world.propose(leader, request.clone());
+        world.propose(leader, idle_request());
+        world.pump();
+    }
+}
+
+/// Like [`fill_only_the_log`], with a hundred entries in each round.
+fn fill_log_in_batches(world: &mut World, leader: u64, entries: usize) {
+    let now = world.now;
+    for _ in 0..entries / 100 {
+        let replica = &mut world.node(leader).replica;
+        for _ in 0..100 {
+            let id = replica.ids().next();
+            let request = InternalRaftRequest { id, ..idle_request() };
+            let proposal = Proposal::new(id, request.encode_to_vec().into());
+            replica.feed(Input::Propose(proposal), now).unwrap();
+        }
         world.pump();
     }
 }
@@ -199,6 +219,98 @@ fn snapshot_is_sent_if_it_is_much_smaller() {
     }
 }
 
+/// A cluster whose second member has missed this many entries of 1 kB, beside a database of about `megabytes`.
+fn far_behind(configure: fn(&mut Config), megabytes: usize, entries: usize) -> (World, [u64; 3]) {
+    let mut world = World::new(3, 1, configure);
+    let leader = world.elect();
+    for n in 0..megabytes {
+        world.must_put(leader, &format!("large{n}"), &"v".repeat(1_000_000));
+    }
+    world.ticks(60);
+    let mut ids = world.ids();
+    ids.sort_by_key(|id| *id != leader);
+    world.cut.insert(ids[1]);
+    fill_log_in_batches(&mut world, leader, entries);
+    world.ticks(11);
+    (world, ids.try_into().unwrap())
+}
+
+fn little_memory(config: &mut Config) {
+    config.catch_up_bytes_min = 6_000;
+    config.state.backend.file.growth_bytes = 4096;
+}
+
+#[test]
+fn follower_gets_the_cheaper_of_entries_and_a_snapshot() {
+    let near_quota: fn(&mut Config) = |config| {
+        little_memory(config);
+        config.state.quota = Quota::Bytes(12_000_000);
+    };
+    for (configure, megabytes, entries, snapshots) in [
+        (little_memory as fn(&mut Config), 10, 5300, 1),
+        (little_memory, 20, 5300, 0),
+        (little_memory, 0, 4500, 0),
+        (near_quota, 10, 5300, 0),
+    ] {
+        let (mut world, [_, behind, _]) = far_behind(configure, megabytes, entries);
+        let received = snapshots_after_return(&mut world, behind);
+        assert_eq!(received, snapshots, "{entries} entries, {megabytes} MB");
+    }
+}
+
+#[test]
+fn entries_follow_a_failed_snapshot_and_the_next_absence_gets_another() {
+    let (mut world, [old, behind, leader]) = far_behind(little_memory, 0, 5300);
+    // A new leader has no match index to go back to.
+    transfer(&mut world, old, leader);
+    world.transfers = Transfers::Fail;
+    assert_eq!(snapshots_after_return(&mut world, behind), 0);
+    assert_eq!(world.snapshots_sent, 1);
+
+    world.transfers = Transfers::Succeed;
+    world.cut.insert(behind);
+    fill_log_in_batches(&mut world, leader, 5300);
+    world.ticks(11);
+    assert_eq!(snapshots_after_return(&mut world, behind), 1);
+}
+
+#[test]
+fn member_serves_at_once_if_its_snapshot_contains_its_attributes() {
+    let (mut world, [_, behind, _]) = far_behind(little_memory, 0, 5300);
+    world.crash(behind);
+    world.nodes.get_mut(&behind).unwrap().published = false;
+    world.restart(behind);
+    world.transfers = Transfers::Hang;
+    // Only the response to a heartbeat starts the snapshot, so the attributes are committed before it.
+    world.drops = |message| message.r#type() == MessageType::MsgHeartbeatResp;
+    world.cut.clear();
+    world.ticks(2);
+    world.drops = |_| false;
+    world.ticks(2);
+    world.finish_hung_transfers();
+    world.ticks(3);
+    assert_eq!(world.node(behind).restored, 1);
+    assert!(world.nodes[&behind].published);
+}
+
+#[test]
+fn only_slow_reads_rest_while_clients_write() {
+    for (read_time, rests) in [(Duration::from_micros(100), false), (Duration::from_millis(30), true)] {
+        let (mut world, [leader, behind, _]) = far_behind(little_memory, 0, 4000);
+        world.slow.insert(leader);
+        world.cut.clear();
+        world.tick();
+        // No tick passes, which would end a rest.
+        while !world.node(leader).commits.is_empty() {
+            world.must_put(leader, "k", "written meanwhile");
+            world.now += read_time;
+            world.commit(leader);
+        }
+        let is_behind = world.node(behind).replica.applied() < world.node(leader).replica.applied();
+        assert_eq!(is_behind, rests);
+    }
+}
+
 #[test]
 fn setting_below_the_default_is_a_limit() {
     fn configure(config: &mut Config) {
@@ -300,21 +412,20 @@ fn memory_keeps_entries_for_a_late_follower_until_other_work_waits() {
 #[test]
 fn etcd_gets_a_long_backlog_only_if_it_fits_into_the_quota() {
     let tight: fn(&mut Config) = |config| {
-        config.catch_up_bytes_min = 6_000;
-        config.state.quota = Quota::Bytes(400_000);
+        little_memory(config);
+        config.state.quota = Quota::Bytes(26_000_000);
     };
-    let ample: fn(&mut Config) = |config| config.catch_up_bytes_min = 6_000;
     for (configure, is_etcd, entries, snapshots) in [
         (tight, true, 5300, 1),
         (tight, true, 4500, 0),
         (tight, false, 5300, 0),
-        (ample, true, 5300, 0),
+        (little_memory, true, 5300, 0),
     ] {
-        let (mut world, [leader, behind, _]) = cluster(configure);
+        // The entries are cheaper than a snapshot of this database.
+        let (mut world, [_, behind, _]) = far_behind(configure, 20, entries);
         if is_etcd {
             world.rewrites = |message| message.vote = 0;
         }
-        fill_only_the_log(&mut world, leader, entries);
         assert_eq!(snapshots_after_return(&mut world, behind), snapshots, "{entries}");
     }
 }

@@ -90,17 +90,17 @@ impl<S: Storage> Raft<S> {
         Ok(true)
     }
 
-    pub(crate) fn send_snapshot(&mut self, to: u64) -> Result<bool, Error> {
+    pub(crate) fn send_snapshot(&mut self, to: u64) -> Result<(), Error> {
         let progress = self.tracker.progress.get(&to);
         let next = progress.filter(|progress| progress.state != ProgressState::Snapshot);
         let Some(next) = next.map(|progress| progress.next) else {
-            return Ok(false);
+            return Ok(());
         };
         let is_sent = self.state == crate::StateType::Leader && to != self.id && self.maybe_send_snapshot(to)?;
         if is_sent && let Some(progress) = self.tracker.progress.get_mut(&to) {
             progress.fallback_next = Some(next);
         }
-        Ok(is_sent)
+        Ok(())
     }
 
     fn maybe_send_snapshot(&mut self, to: u64) -> Result<bool, Error> {

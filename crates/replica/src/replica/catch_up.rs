@@ -1,9 +1,11 @@
-//! Reads the entries that followers lack from the write-ahead log.
+//! Reads the entries that followers lack from the write-ahead log, unless a snapshot is cheaper.
 //!
 //! Invariants:
+//! - A snapshot replaces available entries at most once while a follower is behind. If it fails, the follower gets
+//!   the entries.
 //! - One block is read at a time.
-//! - While clients write, the reads leave most of the disk's time to the log. But they stay about twice as fast as the
-//!   writes, or the follower would never catch up.
+//! - While clients write, reads from a slow disk leave most of its time to the log. But they stay about twice as fast
+//!   as the writes, or the follower would never catch up.
 //! - etcd and earlier releases apply a long backlog faster than its compactions, and then raise NOSPACE for the whole
 //!   cluster. They get more than `catch_up_entries` only if those would fit into the quota without any compaction.
 
@@ -17,6 +19,7 @@ use state_machine::account::Fraction;
 
 use super::Replica;
 use super::retention::last_known_entry;
+use super::room::share;
 use crate::error::Fatal;
 use crate::io::{JobKind, Output};
 use crate::log::BlockReport;
@@ -24,6 +27,15 @@ use crate::rest::Rest;
 
 /// The reads take one part in so many of the time, if they can wait.
 const TIME_PER_WORK: u32 = 5;
+/// A small cloud volume cannot keep up this rate. Faster reads come from the page cache, or from a disk with time to
+/// spare.
+const FAST_BYTES_PER_SECOND: f64 = 128e6;
+/// The most that slow reads are held against later ones.
+const LATENESS_MAX: Duration = Duration::from_millis(50);
+/// Applying a byte of entries takes as long as receiving so many in a snapshot.
+const SNAPSHOT_BYTES_PER_ENTRY_BYTE: u64 = 3;
+/// A snapshot of a file above this share of the quota may not fit on the follower's volume, beside its own database.
+const SNAPSHOT_PERCENT_MAX: u64 = 80;
 /// Without a write for this long, nobody needs the disk, or the quorum needs this follower.
 const IDLE_TIME: Duration = Duration::from_secs(1);
 /// Entries take at most about this many times their size in a database.
@@ -37,6 +49,10 @@ pub(super) struct CatchUp {
     /// Some followers need entries from the disk.
     pub has_followers: bool,
     rest: Rest,
+    /// How far the last reads are behind [`FAST_BYTES_PER_SECOND`].
+    lateness: Duration,
+    /// When the current read ends at that rate.
+    read_due_at: Uptime,
     /// The value of `Backend::written_bytes` when the last read has started, and when it was last seen to change.
     written_bytes: u64,
     written_at: Uptime,
@@ -55,6 +71,28 @@ impl<D: Disk> Replica<D> {
     pub(super) fn record_announcement(&mut self, response: &Message) {
         let waits = response.vote == response.from;
         self.catch_up.waits_for_compactions.insert(response.from, waits);
+    }
+
+    /// Runs in every round, before blocks are read.
+    pub(super) fn send_cheaper_snapshots(&mut self, now: Uptime) -> Result<(), Fatal> {
+        let followers = self
+            .receiving_followers(now)
+            .filter(|(id, progress)| self.is_snapshot_cheaper(*id, last_known_entry(progress)));
+        for id in followers.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.send_snapshot(id)?;
+        }
+        Ok(())
+    }
+
+    /// Whether a follower should get a snapshot instead of the entries after `last`.
+    fn is_snapshot_cheaper(&self, id: u64, last: u64) -> bool {
+        let (log, size) = (self.raft.storage(), self.state.backend().size());
+        let is_far_behind = (log.stored.base()..self.last_old_entry().min(log.recent_base())).contains(&last);
+        let fits = |quota_bytes| size <= share(quota_bytes, SNAPSHOT_PERCENT_MAX);
+        is_far_behind
+            && !self.transfers.was_tried(id)
+            && self.quota_bytes().is_none_or(fits)
+            && last < log.stored.base_within(size / SNAPSHOT_BYTES_PER_ENTRY_BYTE)
     }
 
     /// The stored entries at which followers continue. Discards those that a follower must not get.
@@ -95,18 +133,23 @@ impl<D: Disk> Replica<D> {
             catch_up.written_at = now;
         }
         let can_wait = now < catch_up.written_at + IDLE_TIME && written_since < missing.bytes() / 2;
-        if can_wait && catch_up.rest.is_due(now) {
+        if can_wait && !catch_up.lateness.is_zero() && catch_up.rest.is_due(now) {
             return;
         }
 
         catch_up.written_bytes = written_bytes;
+        catch_up.read_due_at = now + Duration::from_secs_f64(missing.bytes() as f64 / FAST_BYTES_PER_SECOND);
         catch_up.rest.start_job(now);
         let job = self.raft.storage_mut().start_reading(missing);
         self.start_database_job(JobKind::LogBlock(job));
     }
 
     pub(super) fn log_block_done(&mut self, report: BlockReport, now: Uptime) -> Result<(), Fatal> {
-        self.catch_up.rest.finish_job(now, TIME_PER_WORK);
+        let catch_up = &mut self.catch_up;
+        catch_up.lateness = (now + catch_up.lateness)
+            .saturating_sub(catch_up.read_due_at)
+            .min(LATENESS_MAX);
+        catch_up.rest.finish_job(now, TIME_PER_WORK);
         if let Err(reason) = self.raft.storage_mut().finish_reading(report) {
             self.outputs.push_back(Output::EntriesUnavailable(reason));
         }

@@ -1,8 +1,8 @@
 //! Decides which applied entries are kept for followers, and where.
 //!
 //! Invariants:
-//! - A follower gets whatever entries the write-ahead log has, unless a snapshot is much smaller, or `catch_up_entries` is
-//!   below its default and so sets a limit.
+//! - Whatever entries the write-ahead log has are available to followers, unless a snapshot is much smaller, or
+//!   `catch_up_entries` is below its default and so sets a limit.
 //! - Memory has the last few megabytes, and what a follower that is close behind lacks. That takes at most a quarter of
 //!   the account, and gives way first when the account is short.
 //! - The log holds back segments for the last `catch_up_entries`, and for members that receive a snapshot or entries.
@@ -63,8 +63,8 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    /// Sends a follower the database, although the log has its entries. Returns whether raft has started to.
-    pub(super) fn send_snapshot(&mut self, to: u64) -> Result<bool, Fatal> {
+    /// Sends a follower the database, although the log has its entries.
+    pub(super) fn send_snapshot(&mut self, to: u64) -> Result<(), Fatal> {
         self.offer_snapshot()?;
         Ok(self.raft.send_snapshot(to)?)
     }

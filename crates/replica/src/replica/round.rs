@@ -95,6 +95,7 @@ impl<D: Disk> Replica<D> {
         }
         self.update_leader(now);
         self.replace_other_origins(now)?;
+        self.send_cheaper_snapshots(now)?;
         self.read_log_blocks(now);
         self.update_evidence(now);
         self.send_messages(now);
