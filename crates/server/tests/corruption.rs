@@ -108,6 +108,53 @@ async fn finds_corrupt_member(programs: [PathBuf; 3], flags: &[&str]) {
     }
 }
 
+/// Member 2 misses 60 compactions, while member 0 leads and makes both checks.
+async fn missed_compactions_raise_no_alarm(programs: [PathBuf; 3]) {
+    let flags = [PERIODIC_CHECK, COMPACTION_CHECK].concat();
+    let mut cluster = Cluster::new(programs);
+    (0..3).for_each(|n| cluster.start(n, &flags));
+    cluster.put(2, "kept", VALUE).await.unwrap();
+    cluster.move_leader(0).await;
+    cluster.stop(2);
+    for n in 0..60 {
+        let revision = cluster.put(0, &format!("key{}", n % 7), VALUE).await.unwrap();
+        cluster.put(0, "key", VALUE).await.unwrap();
+        cluster.compact(revision).await.unwrap();
+    }
+
+    cluster.start(2, &flags);
+    cluster.put(2, "key", VALUE).await.unwrap();
+    for check in ["finished compaction hash check", "finished peer corruption check"] {
+        let checks = || cluster.log(0).matches(check).count();
+        let before = checks();
+        eventually(check, async || (checks() >= before + 3).then_some(())).await;
+    }
+    assert_eq!(cluster.alarms(0).await, [], "{}", cluster.log(0));
+
+    // The next compaction has a hash again.
+    let successes = || {
+        cluster
+            .log(0)
+            .matches("successfully checked hash on whole cluster")
+            .count()
+    };
+    let (before, revision) = (successes(), cluster.put(0, "key", VALUE).await.unwrap());
+    cluster.compact(revision).await.unwrap();
+    eventually("all hashes are equal", async || (successes() > before).then_some(())).await;
+    assert_eq!(cluster.alarms(0).await, [], "{}", cluster.log(0));
+}
+
+#[tokio::test]
+async fn checks_accept_a_member_that_has_missed_compactions() {
+    missed_compactions_raise_no_alarm([quorate(), quorate(), quorate()]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcds_checks_accept_a_member_that_has_missed_compactions() {
+    missed_compactions_raise_no_alarm([tool("etcd"), quorate(), quorate()]).await;
+}
+
 #[tokio::test]
 async fn periodic_check_finds_a_modified_record() {
     finds_corrupt_member([quorate(), quorate(), quorate()], PERIODIC_CHECK).await;

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - `scheduledCompactRev` is written when a compaction is accepted, and `finishedCompactRev` together with the last
 //!   batch of deletions. The backend preserves this order, so an interrupted compaction resumes after a restart.
+//! - At most one compaction waits for the one that runs. A later one replaces it, and removes the records of both.
 //! - Each step handles a limited number of keys or records, and of bytes.
 //! - Reading records is expensive and can run on any thread ([`CompactJob`]). The thread that applies entries deletes
 //!   the records found.
@@ -37,8 +38,9 @@ pub(super) struct Compaction {
     /// The revision of the previous compaction; -1 if there was none.
     previous: i64,
     /// Whether the hash covers all records since the previous compaction, so that it equals that of other members.
-    /// False if the compaction was interrupted by a restart.
+    /// False if the compaction was interrupted by a restart, or has replaced the previous one.
     hash_complete: bool,
+    has_started: bool,
     phase: Phase,
 }
 
@@ -92,6 +94,7 @@ impl Compaction {
             revision,
             previous,
             hash_complete,
+            has_started: false,
             phase: Phase::Index(Bytes::new(), Vec::new()),
         }
     }
@@ -118,8 +121,11 @@ impl<D: Disk> Store<D> {
             Bytes::from_static(SCHEDULED_COMPACT),
             Revision::start_of(revision).encode(),
         );
-        // Earlier compactions finish first, so all members compute the same hash for this one.
-        self.compactions.push_back(Compaction::new(revision, previous, true));
+        // Each compaction reads all records. One that has started is finished, or frequent ones would never end.
+        let replaced = self.compactions.pop_back_if(|waiting| !waiting.has_started);
+        // The hash equals that of other members only if the previous compaction has removed its records before.
+        let compaction = Compaction::new(revision, previous, replaced.is_none());
+        self.compactions.push_back(compaction);
         Ok(())
     }
 
@@ -150,7 +156,8 @@ impl<D: Disk> Store<D> {
         if self.compact_job_running {
             return None;
         }
-        let compaction = self.compactions.pop_front()?;
+        let mut compaction = self.compactions.pop_front()?;
+        compaction.has_started = true;
         self.compact_job_running = true;
         Some(CompactJob {
             shared: self.shared.clone(),
@@ -191,8 +198,7 @@ impl<D: Disk> Store<D> {
         );
         failpoint::reach(Point::AfterFinishCompaction);
 
-        // The hash of a compaction that was resumed after a restart lacks the records deleted before. It would differ
-        // from the other members' hashes, so it is not kept.
+        // An incomplete hash could differ from the other members' hashes and raise an alarm, so it is not kept.
         if let Phase::Records(_, hasher) = &piece.compaction.phase
             && piece.compaction.hash_complete
         {

@@ -124,7 +124,7 @@ impl<D: Disk> KvReader<D> {
         Ok((view.hash_kv(revision)?, view.current))
     }
 
-    /// The hashes of the latest compactions, oldest first. Interrupted compactions are missing.
+    /// The hashes of the latest compactions, oldest first. Interrupted and merged compactions are missing.
     pub fn compaction_hashes(&self) -> Vec<HashKv> {
         self.shared.hashes.lock().newest.clone()
     }

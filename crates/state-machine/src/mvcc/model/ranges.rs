@@ -111,25 +111,39 @@ fn hash_of_an_empty_store_is_independent_of_compaction_progress() {
     }
 }
 
-/// A member that still runs one compaction when the next is scheduled computes the same hashes as the others.
+/// A member that is behind removes the same records as the others, and reports their hash of a compaction or none.
 #[test]
-fn overlapping_compactions_compute_the_same_hashes() {
-    let hashes = [false, true].map(|at_once| {
+fn waiting_compactions_are_merged_and_report_no_hash() {
+    let run = |batches: &[&[i64]]| {
         let dir = tempfile::tempdir().unwrap();
-        let mut rng = Rng(5);
-        let mut harness = Harness::new(&dir.path().join("db"));
-        for _ in 0..200 {
-            harness.write(&mut rng);
+        let (mut harness, mut rng) = (Harness::new(&dir.path().join("db")), Rng(7));
+        (0..200).for_each(|_| harness.write(&mut rng));
+        let mut finished = Vec::new();
+        for batch in batches {
+            for at in *batch {
+                harness.store.compact(&mut harness.backend, *at).unwrap();
+                let status = harness.store.compact_step(&mut harness.backend, 1).unwrap();
+                assert_eq!(status, CompactionStatus::InProgress);
+            }
+            while harness.store.is_compacting() {
+                let status = harness.store.compact_step(&mut harness.backend, 7).unwrap();
+                if let CompactionStatus::Finished(revision) = status {
+                    finished.push(revision);
+                }
+            }
         }
-        for at in [50, 60, 61, 150] {
-            harness.store.compact(&mut harness.backend, at).unwrap();
-            while !at_once && harness.store.compact_step(&mut harness.backend, 7).unwrap() != CompactionStatus::Idle {}
-        }
-        while harness.store.compact_step(&mut harness.backend, 7).unwrap() != CompactionStatus::Idle {}
-        harness.store.reader().compaction_hashes()
-    });
-    assert_eq!(hashes[0].len(), 4);
-    assert_eq!(hashes[0], hashes[1]);
+        let reader = harness.store.reader();
+        (finished, reader.compaction_hashes(), reader.hash_all().unwrap())
+    };
+
+    let (_, hashes, content) = run(&[&[50], &[60], &[61], &[120], &[150]]);
+    assert_eq!(hashes.len(), 5);
+    let overlapping = run(&[&[50, 60], &[61, 120], &[150]]);
+    assert_eq!(overlapping, (vec![50, 60, 61, 120, 150], hashes.clone(), content));
+    let merged = run(&[&[50, 60, 61, 120], &[150]]);
+    assert_eq!(merged, (vec![50, 120, 150], vec![hashes[0], hashes[4]], content));
+    let merged_last = run(&[&[50, 60, 61, 120, 150]]);
+    assert_eq!(merged_last, (vec![50, 150], vec![hashes[0]], content));
 }
 
 #[test]
