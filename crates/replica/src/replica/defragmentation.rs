@@ -81,6 +81,10 @@ impl Defragmentation {
         self.stage == Stage::AwaitingCommit
     }
 
+    pub fn runs_for_client(&self) -> bool {
+        self.stage != Stage::Idle && self.is_awaited()
+    }
+
     fn is_awaited(&self) -> bool {
         self.is_for_client || self.has_waiting_client
     }
@@ -224,6 +228,7 @@ impl<D: Disk> Replica<D> {
             result: None,
         });
         defragmentation.half_free_since = None;
+        self.claim_pages_from_watchers();
     }
 
     pub(super) fn start_defragment_step(&mut self, now: Uptime) {

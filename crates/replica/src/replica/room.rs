@@ -210,6 +210,13 @@ impl<D: Disk> Replica<D> {
         self.usage().is_some_and(|usage| usage.is_short())
     }
 
+    /// Watchers that are behind keep pages that a compaction has freed, unless writes or a defragmentation need them.
+    pub(super) fn claim_pages_from_watchers(&self) {
+        let needs_pages =
+            self.is_short_of_room() || self.space.unfit_bytes().is_some() || self.defragmentation.runs_for_client();
+        self.state.store().watch_hub().set_needs_pages(needs_pages);
+    }
+
     pub(super) fn quota_bytes(&self) -> Option<u64> {
         match self.state.config().quota {
             Quota::Bytes(bytes) => Some(bytes),
@@ -285,6 +292,7 @@ impl<D: Disk> Replica<D> {
         self.compact_if_short(now);
         self.defragment_if_due(now);
         self.manage_alarm(now);
+        self.claim_pages_from_watchers();
 
         let unchecked_bytes = match (self.usage(), self.quota_bytes()) {
             (Some(usage), _) => {

@@ -12,7 +12,7 @@
 //! - A revision costs what it changes. A step does a bounded amount of work, so it never reads a large revision: the
 //!   streams of its watchers do that together, and other watchers do not wait for them.
 //! - `prev_kv` is read from the same view as the event. A compaction takes neither from a watcher that was current and
-//!   has room in its queue.
+//!   has room in its queue. If the queue is full and its client keeps reading, that holds for a limited time.
 //! - There are no threads or clocks: the caller runs [`WatchHub::step`] with the current time, and [`Notify`] signals
 //!   that there is work.
 //!
@@ -23,6 +23,7 @@
 //!                            -> a large revision  -> the same, unread     -> UnreadEvents::read
 //! ```
 
+mod activity;
 mod catch_up;
 mod delivery;
 mod dispatch;
@@ -95,6 +96,11 @@ impl<D: Disk> WatchHub<D> {
         self.shared.backlog.wake_consumers();
     }
 
+    /// While the member needs the pages that compactions free, they are not kept for watchers with full queues.
+    pub fn set_needs_pages(&self, needs_pages: bool) {
+        self.shared.backlog.set_needs_pages(needs_pages);
+    }
+
     /// Opens a stream. `consumer` is notified when [`WatchStream::pop`] has a new delivery.
     pub fn open(&self, options: StreamOptions, consumer: Arc<dyn Notify>, now: Uptime) -> WatchStream<D> {
         let (id, queue) = self.shared.watchers().open(options, consumer, now);
@@ -112,6 +118,7 @@ impl<D: Disk> WatchHub<D> {
     /// # Errors
     /// [`Error::Storage`]: the member must stop.
     pub fn step(&self, now: Uptime, budget: StepBudget) -> Result<CatchUpStatus, Error> {
+        self.shared.watchers().clock.set(now);
         self.shared.watchers().send_progress(now);
         self.shared.watchers().release_large_revisions(now);
         let _one_at_a_time = self.shared.catching_up.lock();

@@ -6,6 +6,8 @@
 //! - If a window reaches the last dispatched revision, dispatching pauses until it is delivered. Watchers can therefore
 //!   catch up with a busy store.
 //! - Windows start at different watchers in turn, so a watcher that is far behind does not delay the others.
+//! - A watcher that was current continues in the view before a compaction that has overtaken it. If its queue is full,
+//!   the view is kept while its client reads, for at most [`PINNED_TIME_MAX`], unless memory or pages are short.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
@@ -16,6 +18,7 @@ use disk::Disk;
 use super::super::read::ReadView;
 use super::super::store::Shared;
 use super::dispatch::Overtaking;
+use super::large::PINNED_TIME_MAX;
 use super::matcher::WatcherId;
 use super::unread::UnreadEvents;
 use super::watchers::{Due, Watcher, Watchers};
@@ -24,6 +27,8 @@ use crate::error::Error;
 
 /// The events that one step delivers to all its watchers together, so that the backlog does not wait long.
 const STEP_EVENTS_MAX: usize = 1 << 20;
+/// The most views before compactions that are kept for watchers with full queues.
+const OVERTAKING_MAX: usize = 16;
 
 /// Limits of one step.
 #[derive(Debug, Clone, Copy)]
@@ -70,14 +75,27 @@ type Group = Vec<(WatcherId, Watcher)>;
 pub(super) fn step<D: Disk>(shared: &Arc<Shared<D>>, budget: StepBudget) -> Result<CatchUpStatus, Error> {
     let (group, revisions, view) = {
         let mut watchers = shared.watchers();
-        let (view, overtaking) = shared.backlog.views(shared);
-        if let Some(compaction) = overtaking {
-            drop(watchers);
-            return step_before_compaction(shared, &compaction, budget).map(|()| CatchUpStatus::More);
+        let (view, overtaking) = shared.backlog.views(shared, watchers.clock.now(), OVERTAKING_MAX + 1);
+        match plan_overtaken(&watchers, &overtaking, shared.backlog.needs_pages(), budget) {
+            Overtaken::Waiting => {}
+            Overtaken::Undispatched => return Ok(CatchUpStatus::More),
+            Overtaken::Finished(revision) => {
+                drop(watchers);
+                shared.backlog.forget_compaction(revision);
+                return Ok(CatchUpStatus::More);
+            }
+            Overtaken::Ready(compaction, group) => {
+                drop(watchers);
+                let revisions = group[0].1.next..=compaction.revision;
+                read_and_deliver(shared, &compaction.view, &group, revisions, budget)?;
+                return Ok(CatchUpStatus::More);
+            }
         }
 
-        watchers.cancel_compacted(view.compact_revision());
-        let Some(from) = next_window_start(&mut watchers, view.compact_revision()) else {
+        // These watchers continue in the views before the compactions, even if their queues have room by now.
+        let is_spared = |watcher: &Watcher| overtaking.iter().any(|compaction| is_overtaken(watcher, compaction));
+        watchers.cancel_compacted(view.compact_revision(), is_spared);
+        let Some(from) = next_window_start(&mut watchers, view.compact_revision(), is_spared) else {
             return Ok(if watchers.unsynced.is_empty() {
                 CatchUpStatus::Done
             } else {
@@ -85,7 +103,11 @@ pub(super) fn step<D: Disk>(shared: &Arc<Shared<D>>, budget: StepBudget) -> Resu
             });
         };
         watchers.is_paused = watchers.current - from < budget.revisions_max as i64;
-        (choose(&watchers, from, budget), from..=watchers.current, view)
+        (
+            choose(&watchers, from, is_spared, budget),
+            from..=watchers.current,
+            view,
+        )
     };
 
     let result = read_and_deliver(shared, &view, &group, revisions, budget);
@@ -99,34 +121,65 @@ pub(super) fn step<D: Disk>(shared: &Arc<Shared<D>>, budget: StepBudget) -> Resu
     })
 }
 
-/// Delivers one window from the view before a compaction. Watchers that were current and have room are not slow, so the
-/// compaction must neither cancel them nor take their previous values.
-fn step_before_compaction<D: Disk>(
-    shared: &Arc<Shared<D>>,
-    Overtaking { revision, view }: &Overtaking<D>,
+/// What a step does for the watchers that compactions have overtaken.
+enum Overtaken<'a, D: Disk> {
+    /// There are none, or their clients are still reading earlier events. The step serves the other watchers.
+    Waiting,
+    /// The transactions up to a compaction are still in the backlog, so their watchers are not known yet.
+    Undispatched,
+    /// These watchers get a window from the view before this compaction. There is at least one.
+    Ready(&'a Overtaking<D>, Group),
+    /// The view before the oldest compaction, at this revision, is no longer kept.
+    Finished(i64),
+}
+
+/// A watcher that was current is not slow if it has room, or if its client keeps reading. A compaction must neither
+/// cancel it nor take its previous values.
+fn plan_overtaken<'a, D: Disk>(
+    watchers: &Watchers,
+    compactions: &'a [Overtaking<D>],
+    needs_pages: bool,
     budget: StepBudget,
-) -> Result<(), Error> {
-    let watchers = shared.watchers();
-    // The transactions up to the compaction are still in the backlog, so their watchers are not known yet.
-    if watchers.current < *revision {
-        return Ok(());
+) -> Overtaken<'a, D> {
+    // A view pins pages of the file, and index nodes in memory.
+    let has_memory = watchers.account.has_room(0) && !watchers.account.is_short();
+    let may_wait = has_memory && !needs_pages && compactions.len() <= OVERTAKING_MAX;
+
+    let mut from = compactions.first().map_or(0, |oldest| oldest.view.compact_revision());
+    for (position, compaction) in compactions.iter().enumerate() {
+        if watchers.current < compaction.revision {
+            return Overtaken::Undispatched;
+        }
+        let overtaken = || {
+            let behind = watchers.unsynced.range((from, (0, i64::MIN))..);
+            behind
+                .take_while(|(next, _)| *next <= compaction.revision)
+                .filter_map(|(_, id)| Some((*id, watchers.watcher(*id)?)))
+                .filter(|(_, watcher)| watcher.was_synced)
+        };
+        let ready = overtaken().filter(|(id, _)| watchers.has_room(id.0));
+        let group: Group = ready
+            .map(|(id, watcher)| (id, watcher.clone()))
+            .take(budget.watchers_max)
+            .collect();
+        if !group.is_empty() {
+            return Overtaken::Ready(compaction, group);
+        }
+
+        // The watchers that wait for the oldest view need the later ones next.
+        let is_reading = |(id, _): (WatcherId, _)| watchers.activity(id.0).is_some_and(|client| client.is_recent());
+        let is_overdue = |since| watchers.clock.now() >= since + PINNED_TIME_MAX;
+        let is_awaited = || may_wait && !compaction.since.is_some_and(is_overdue) && overtaken().any(is_reading);
+        if position == 0 && !is_awaited() {
+            return Overtaken::Finished(compaction.revision);
+        }
+        from = compaction.revision + 1;
     }
+    Overtaken::Waiting
+}
 
-    let overtaken = watchers.unsynced.range((view.compact_revision(), (0, i64::MIN))..);
-    let group: Group = overtaken
-        .take_while(|(next, _)| next <= revision)
-        .filter_map(|(_, id)| Some((*id, watchers.watcher(*id)?)))
-        .filter(|(id, watcher)| watcher.was_synced && watchers.has_room(id.0))
-        .map(|(id, watcher)| (id, watcher.clone()))
-        .take(budget.watchers_max)
-        .collect();
-    drop(watchers);
-
-    let Some((_, first)) = group.first() else {
-        shared.backlog.forget_compaction(*revision);
-        return Ok(());
-    };
-    read_and_deliver(shared, view, &group, first.next..=*revision, budget)
+fn is_overtaken<D: Disk>(watcher: &Watcher, compaction: &Overtaking<D>) -> bool {
+    watcher.was_synced && (compaction.view.compact_revision()..=compaction.revision).contains(&watcher.next)
 }
 
 /// Reads one window and delivers it to the group, unless its first revision is large.
@@ -166,12 +219,12 @@ fn deliver_unread<D: Disk>(
             continue;
         }
 
-        if is_affected {
+        if is_affected && let Some(activity) = watchers.activity(id.0).cloned() {
             let (current, account) = (watchers.current, watchers.account.clone());
             let large = watchers
                 .large
                 .share(before, &view, shared, budget.piece_bytes, &account);
-            let events = Box::new(UnreadEvents::new(large, before.clone()));
+            let events = Box::new(UnreadEvents::new(large, before.clone(), activity));
             if !watchers.deliver(*id, current, Due::Unread(events)) {
                 continue;
             }
@@ -188,12 +241,14 @@ fn has_changed(watchers: &Watchers, id: WatcherId, before: &Watcher) -> bool {
 }
 
 /// The first revision of the next window: the one needed by the next watcher with room in its queue.
-fn next_window_start(watchers: &mut Watchers, compacted: i64) -> Option<i64> {
+fn next_window_start(watchers: &mut Watchers, compacted: i64, is_spared: impl Fn(&Watcher) -> bool) -> Option<i64> {
     let (is_full, is_exhausted) = (!watchers.account.has_room(0), watchers.account.is_exhausted());
     let (mut room, mut waits_for_memory) = (BTreeMap::new(), false);
     let mut free = |(next, id): &&(i64, WatcherId)| {
         // Watchers below the compacted revision are still waiting for room in their queue to be cancelled.
-        let is_ready = *next >= compacted && *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0));
+        let is_ready = *next >= compacted
+            && !watchers.watcher(*id).is_some_and(&is_spared)
+            && *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0));
         let lacks_memory =
             is_exhausted || (is_full && !watchers.watcher(*id).is_some_and(|watcher| watcher.was_synced));
         waits_for_memory |= is_ready && lacks_memory;
@@ -212,11 +267,12 @@ fn next_window_start(watchers: &mut Watchers, compacted: i64) -> Option<i64> {
 }
 
 /// Selects the watchers with room whose next revision is `from` or follows closest.
-fn choose(watchers: &Watchers, from: i64, budget: StepBudget) -> Group {
+fn choose(watchers: &Watchers, from: i64, is_spared: impl Fn(&Watcher) -> bool, budget: StepBudget) -> Group {
     let mut room = BTreeMap::new();
     let ids = watchers.unsynced.range((from, (0, i64::MIN))..).map(|(_, id)| *id);
     ids.filter(|id| *room.entry(id.0).or_insert_with(|| watchers.has_room(id.0)))
         .filter_map(|id| Some((id, watchers.watcher(id)?.clone())))
+        .filter(|(_, watcher)| !is_spared(watcher))
         .take(budget.watchers_max)
         .collect()
 }

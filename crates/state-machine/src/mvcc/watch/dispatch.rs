@@ -27,6 +27,7 @@ use super::previous_of;
 use super::queue::Notify;
 use super::watchers::{Due, Watchers};
 use super::window::REVISION_BYTES_MAX;
+use crate::lease::Uptime;
 use crate::txn::Budget;
 
 /// The changes and matches of one transaction that the writer handles itself.
@@ -43,6 +44,8 @@ const UNCACHED_READS_MAX: usize = 16;
 pub(crate) struct Backlog<D: Disk> {
     queue: Mutex<Queue<D>>,
     wakes_consumers: AtomicBool,
+    /// See [`super::WatchHub::set_needs_pages`].
+    needs_pages: AtomicBool,
     driver: Mutex<Option<Arc<dyn Notify>>>,
 }
 
@@ -59,6 +62,8 @@ pub(super) struct Overtaking<D: Disk> {
     pub revision: i64,
     /// The store just before the compaction.
     pub view: ReadView<D>,
+    /// The time of the first step after the compaction.
+    pub since: Option<Uptime>,
 }
 
 struct Batch<D: Disk> {
@@ -75,6 +80,16 @@ impl<D: Disk> Backlog<D> {
     pub(super) fn wake_consumers(&self) {
         self.wakes_consumers.store(true, Ordering::Release);
         self.notify_driver();
+    }
+
+    pub(super) fn set_needs_pages(&self, needs_pages: bool) {
+        if !self.needs_pages.swap(needs_pages, Ordering::Relaxed) && needs_pages {
+            self.notify_driver();
+        }
+    }
+
+    pub(super) fn needs_pages(&self) -> bool {
+        self.needs_pages.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -101,16 +116,24 @@ impl<D: Disk> Backlog<D> {
         let mut queue = self.queue.lock();
         if overtakes {
             let view = ReadView::new(shared);
-            queue.overtaking.push_back(Overtaking { revision, view });
+            queue.overtaking.push_back(Overtaking {
+                revision,
+                view,
+                since: None,
+            });
             self.notify_driver();
         }
         shared.with_mut(|state| state.compacted = revision);
     }
 
-    /// The current view, and the oldest compaction in it that may have overtaken watchers.
-    pub(super) fn views(&self, shared: &Shared<D>) -> (ReadView<D>, Option<Overtaking<D>>) {
-        let queue = self.queue.lock();
-        (ReadView::new(shared), queue.overtaking.front().cloned())
+    /// The current view, and the oldest compactions in it that may have overtaken watchers, up to this many.
+    pub(super) fn views(&self, shared: &Shared<D>, now: Uptime, limit: usize) -> (ReadView<D>, Vec<Overtaking<D>>) {
+        let mut queue = self.queue.lock();
+        let oldest = queue.overtaking.iter_mut().take(limit).map(|compaction| {
+            compaction.since.get_or_insert(now);
+            compaction.clone()
+        });
+        (ReadView::new(shared), oldest.collect())
     }
 
     /// No watcher needs the view before this compaction any longer.
@@ -350,6 +373,7 @@ impl<D: Disk> Default for Backlog<D> {
                 overtaking: VecDeque::new(),
             }),
             wakes_consumers: AtomicBool::new(false),
+            needs_pages: AtomicBool::new(false),
             driver: Mutex::default(),
         }
     }

@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::lease::Uptime;
 
 /// The request timeout of Kubernetes.
-const PINNED_TIME_MAX: Uptime = Uptime::from_secs(60);
+pub(super) const PINNED_TIME_MAX: Uptime = Uptime::from_secs(60);
 /// A revision that is still needed after this time is copied to memory if it fits, which releases its pages.
 const COPY_AFTER: Uptime = Uptime::from_secs(5);
 /// So many pieces are cached without spare memory, for the watchers that follow each other closely.

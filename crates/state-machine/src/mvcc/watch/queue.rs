@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::activity::Activity;
 use super::delivery::{DELIVERY_BYTES, Delivery};
 use crate::account::{Account, Fraction};
 use crate::lease::Uptime;
@@ -18,7 +19,7 @@ const QUEUE_SHARE: Fraction = Fraction(1, 4);
 /// A queue with less than this accepts events, however full the account is.
 const BYTES_MIN: usize = 64 << 10;
 /// An unread delivery is small, but its revision is pinned or copied. A client that is behind by this many therefore
-/// gets no more, and a compaction cancels its watchers.
+/// gets no more until it has read some.
 pub(super) const LARGE_REVISIONS_MAX: usize = 4;
 /// With this many deliveries in the queue, the client is behind. As in etcd, it then gets several revisions in one
 /// response.
@@ -57,6 +58,7 @@ pub(super) struct Queue {
     options: StreamOptions,
     consumer: Arc<dyn Notify>,
     account: Arc<Account>,
+    pub(super) activity: Arc<Activity>,
     state: Mutex<QueueState>,
 }
 
@@ -73,11 +75,17 @@ struct QueueState {
 }
 
 impl Queue {
-    pub(super) fn new(options: StreamOptions, consumer: Arc<dyn Notify>, account: Arc<Account>) -> Self {
+    pub(super) fn new(
+        options: StreamOptions,
+        consumer: Arc<dyn Notify>,
+        account: Arc<Account>,
+        activity: Activity,
+    ) -> Self {
         Queue {
             options,
             consumer,
             account,
+            activity: Arc::new(activity),
             state: Mutex::default(),
         }
     }
@@ -153,6 +161,10 @@ impl Queue {
             state.blocked_driver = Some(driver.clone());
             return false;
         }
+        // The client has had nothing to read until now.
+        if state.deliveries.is_empty() {
+            self.activity.record();
+        }
         state.push(delivery);
         drop(state);
         self.consumer.notify();
@@ -185,6 +197,7 @@ impl Queue {
         let mut state = self.state();
         let delivery = state.deliveries.pop_front()?;
         state.forget(&delivery);
+        self.activity.record();
         let half_empty =
             state.deliveries.len() <= self.options.deliveries_max / 2 && state.bytes <= self.bytes_max() / 2;
         let blocked_driver = if half_empty { state.blocked_driver.take() } else { None };

@@ -448,6 +448,8 @@ fn driver_is_notified_when_control_responses_filled_the_queue() {
 #[test]
 fn thousand_watchers_receive_all_events_or_a_compaction() {
     let mut f = Fixture::new();
+    // Otherwise the compactions would wait for this client, which keeps reading.
+    f.hub.set_needs_pages(true);
     let options = StreamOptions {
         deliveries_max: 64,
         ..StreamOptions::default()

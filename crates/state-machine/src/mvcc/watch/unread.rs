@@ -10,6 +10,7 @@ use prost::Message as _;
 use proto::etcdserverpb::WatchResponse;
 use proto::mvccpb::event::EventType;
 
+use super::activity::Activity;
 use super::delivery::Event;
 use super::large::LargeRevision;
 use super::matcher::Keys;
@@ -26,6 +27,8 @@ use crate::error::Error;
 pub struct UnreadEvents {
     shared: Arc<LargeRevision>,
     watcher: Watcher,
+    /// A client can take longer for one revision than it may stall.
+    activity: Arc<Activity>,
     /// The numbers of the next pieces.
     next_measured: usize,
     next_read: usize,
@@ -33,10 +36,11 @@ pub struct UnreadEvents {
 }
 
 impl UnreadEvents {
-    pub(super) fn new(shared: Arc<LargeRevision>, watcher: Watcher) -> UnreadEvents {
+    pub(super) fn new(shared: Arc<LargeRevision>, watcher: Watcher, activity: Arc<Activity>) -> UnreadEvents {
         UnreadEvents {
             shared,
             watcher,
+            activity,
             next_measured: 0,
             next_read: 0,
             changed_key: None,
@@ -58,6 +62,7 @@ impl UnreadEvents {
 
     /// Passes the encoded sizes of the next events to `add`. Returns whether all have been measured.
     pub fn measure(&mut self, mut add: impl FnMut(usize)) -> Result<bool, Error> {
+        self.activity.record();
         let reads = self.shared.reads();
         while self.shared.reads() == reads {
             let Some(piece) = self.shared.piece(self.next_measured)? else {
@@ -84,6 +89,7 @@ impl UnreadEvents {
 
     /// The next events as fields of a `WatchResponse`, which may be none; `None` at the end.
     pub fn read(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
+        self.activity.record();
         let reads = self.shared.reads();
         while self.shared.reads() == reads {
             let Some(piece) = self.shared.piece(self.next_read)? else {

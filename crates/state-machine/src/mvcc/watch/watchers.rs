@@ -15,6 +15,7 @@ use mutant::Bug;
 use proto::etcdserverpb::WatchCreateRequest;
 use proto::etcdserverpb::watch_create_request::FilterType;
 
+use super::activity::{Activity, Clock};
 use super::delivery::{Delivery, Event};
 use super::large::LargeRevisions;
 use super::matcher::{Keys, Matcher, WatcherId};
@@ -58,6 +59,8 @@ pub(crate) struct Watchers {
     pub(super) driver: Arc<dyn Notify>,
     pub(super) account: Arc<Account>,
     pub(super) large: LargeRevisions,
+    /// The time of the last step.
+    pub(super) clock: Clock,
 }
 
 struct Stream {
@@ -168,6 +171,7 @@ impl Watchers {
             driver: Arc::new(NoDriver),
             account: Arc::default(),
             large: LargeRevisions::default(),
+            clock: Clock::default(),
         }
     }
 
@@ -179,7 +183,8 @@ impl Watchers {
         let id = self.next_stream;
         self.next_stream += 1;
         let due = now + options.progress_interval;
-        let queue = Arc::new(Queue::new(options, consumer, self.account.clone()));
+        let activity = Activity::new(self.clock.clone());
+        let queue = Arc::new(Queue::new(options, consumer, self.account.clone(), activity));
         if self.next_progress().is_none_or(|next| due < next) {
             self.driver.notify();
         }
@@ -453,6 +458,10 @@ impl Watchers {
             .is_some_and(|stream| stream.queue.has_room(&self.driver))
     }
 
+    pub(super) fn activity(&self, stream: u64) -> Option<&Arc<Activity>> {
+        Some(&self.streams.get(&stream)?.queue.activity)
+    }
+
     /// Adds events to the queue of a watcher if there is room.
     pub(super) fn deliver(&mut self, (stream, watch_id): WatcherId, revision: i64, events: Due) -> bool {
         let driver = &self.driver;
@@ -536,12 +545,13 @@ impl Watchers {
         }
     }
 
-    /// Cancels watchers that need compacted revisions, if their queues have room for the message.
-    pub(super) fn cancel_compacted(&mut self, compacted: i64) {
+    /// Cancels watchers that need compacted revisions and are not spared, if their queues have room for the message.
+    pub(super) fn cancel_compacted(&mut self, compacted: i64, is_spared: impl Fn(&Watcher) -> bool) {
         let lost: Vec<_> = self
             .unsynced
             .range(..(compacted, (0, i64::MIN)))
             .map(|(_, id)| *id)
+            .filter(|id| !self.watcher(*id).is_some_and(&is_spared))
             .collect();
         for (stream_id, watch_id) in lost {
             if mutant::planted(Bug::SkipCompactedWatchEvents) {

@@ -1,6 +1,9 @@
 //! Large revisions: what they cost, and what protects them.
 
+use proto::etcdserverpb::watch_create_request::FilterType;
+
 use super::super::super::store::RECORDS_READ;
+use super::super::activity::STALL_TIME;
 use super::super::queue::LARGE_REVISIONS_MAX;
 use super::memory::with_account;
 use super::*;
@@ -191,6 +194,113 @@ fn slow_watcher_holds_only_a_few_large_revisions() {
     }
     fixture.catch_up();
     assert!(matches!(slow.pop(), Some(Delivery::Compacted { .. })));
+}
+
+/// With their previous values, these keys are too many to be dispatched at once.
+const ROUND_KEYS: usize = 3500;
+const ROUNDS: usize = LARGE_REVISIONS_MAX + 3;
+
+/// A watcher that was current, and whose queue is full when compactions overtake it.
+fn overtaken(compacts_each_round: bool) -> (Fixture, Arc<Account>, WatchStream<RealDisk>) {
+    let (mut fixture, account) = with_account(AMPLE_BYTES);
+    let stream = fixture.open();
+    stream.create(&WatchCreateRequest {
+        range_end: "l".into(),
+        prev_kv: true,
+        filters: vec![FilterType::Noput as i32],
+        ..watch("k", 0)
+    });
+    assert_eq!(read(&stream), ["0 created"]);
+    for round in 1..=ROUNDS {
+        fill(&mut fixture, ROUND_KEYS, 1);
+        let deleted = delete_prefix(&mut fixture);
+        if compacts_each_round || round == ROUNDS {
+            fixture.compact(deleted);
+        }
+        fixture.catch_up();
+    }
+    (fixture, account, stream)
+}
+
+/// Takes one delivery every `pause` seconds after `start`. Returns the deletions that have arrived with their previous
+/// values, and whether a compaction has cancelled the watcher.
+fn read_slowly(fixture: &Fixture, stream: &WatchStream<RealDisk>, start: u64, pause: u64) -> (usize, bool) {
+    let (mut now, mut count) = (start, 0);
+    loop {
+        now += pause;
+        run_until(fixture, now);
+        match stream.pop().map(|delivery| delivery.into_read().unwrap()) {
+            None => return (count, false),
+            Some(Some(Delivery::Compacted { .. })) => return (count, true),
+            Some(Some(Delivery::Events { events, .. })) => {
+                count += events.iter().filter(|event| event.previous.is_some()).count();
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+#[test]
+fn compactions_wait_for_a_client_that_keeps_reading() {
+    for compacts_each_round in [false, true] {
+        let (mut fixture, account, stream) = overtaken(compacts_each_round);
+
+        // Other watchers catch up meanwhile, and are cancelled if they were never current.
+        let (other, revision) = (fixture.open(), fixture.put("other", "1"));
+        other.create(&watch("other", revision));
+        other.create(&watch("other", 2));
+        fixture.catch_up();
+        let (cancelled, event) = (
+            format!("1 compacted at {}", revision - 1),
+            format!("0: other@{revision} put 1"),
+        );
+        assert_eq!(read(&other), ["0 created", "1 created", &cancelled, &event]);
+
+        assert_eq!(read_slowly(&fixture, &stream, 0, 3), (ROUNDS * ROUND_KEYS, false));
+        fixture.catch_up();
+        assert!(
+            fixture
+                .hub
+                .shared
+                .backlog
+                .views(&fixture.hub.shared, START, 1)
+                .1
+                .is_empty()
+        );
+        assert_eq!((fixture.hub.stats().slow_watchers, account.used()), (0, 0));
+    }
+}
+
+#[test]
+fn compaction_cancels_a_client_that_has_stopped_reading() {
+    let (fixture, _, stream) = overtaken(false);
+    run_until(&fixture, STALL_TIME.as_secs());
+    assert!(read_slowly(&fixture, &stream, STALL_TIME.as_secs(), 0).1);
+}
+
+#[test]
+fn compaction_waits_for_a_minute_at_most() {
+    for (seconds, is_cancelled) in [(59, false), (60, true)] {
+        let (fixture, _, stream) = overtaken(false);
+        let events = pop_unread(&stream);
+        for now in 0..=seconds {
+            run_until(&fixture, now);
+            events.clone().read().unwrap();
+        }
+        assert_eq!(read_slowly(&fixture, &stream, seconds, 0).1, is_cancelled);
+    }
+}
+
+#[test]
+fn compaction_does_not_wait_while_memory_or_pages_are_short() {
+    for lacks_memory in [false, true] {
+        let (fixture, account, stream) = overtaken(false);
+        let waiting = lacks_memory.then(|| account.wait());
+        fixture.hub.set_needs_pages(!lacks_memory);
+        fixture.catch_up();
+        drop(waiting);
+        assert!(read_slowly(&fixture, &stream, 0, 0).1);
+    }
 }
 
 #[test]
