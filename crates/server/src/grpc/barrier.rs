@@ -1,10 +1,12 @@
 //! The read barrier before a call, and what the call gets if the barrier does not pass.
 //!
 //! Invariants:
-//! - A member that is up to date decides every call after the barrier, so it never refuses from stale state.
-//! - Any other member refuses at once what etcd refuses from its local state, and nothing else. Permissions are checked
+//! - A member whose leader responds in time decides every call after the barrier, and not from stale state.
+//! - Any other member refuses what etcd refuses from its local state, and nothing else. Permissions are checked
 //!   first. These checks have no effect, and never admit a call.
 //! - Every other call waits for the barrier, until the request timeout.
+
+use std::time::{Duration, Instant};
 
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::{DowngradeRequest, LeaseTimeToLiveRequest};
@@ -60,11 +62,9 @@ impl Api {
         };
 
         let refusal = async {
-            // A working cluster passes the barrier in this time. Otherwise a call could be refused because of a change
-            // that its client has just made through another member.
-            if handle.leader() != 0 {
-                tokio::time::sleep(handle.limits().tick).await;
-            }
+            // Otherwise a call could be refused because of a change that its client has just made through another
+            // member.
+            self.wait_while_leader_may_respond(metadata).await;
             Box::pin(self.check_locally(method, metadata, precondition)).await
         };
         tokio::select! {
@@ -72,6 +72,19 @@ impl Api {
             result = barrier => result,
             Err(error) = refusal => Err(error),
         }
+    }
+
+    /// A leader is expected to respond within an election timeout, unless it is known to be gone.
+    async fn wait_while_leader_may_respond(&self, metadata: &Metadata) {
+        let handle = &self.member.handle;
+        // A refusal must reach the client before its deadline, or the client would not learn the cause.
+        let half_left = |deadline: Instant| deadline.saturating_duration_since(Instant::now()) / 2;
+        let patience = metadata.deadline.map_or(Duration::MAX, half_left);
+        let mut leadership = handle.leadership();
+        let leader_lost = leadership.wait_for(|leadership| leadership.leader == 0);
+        tokio::time::timeout(patience.min(handle.limits().election_timeout), leader_lost)
+            .await
+            .ok();
     }
 
     async fn check_locally(

@@ -270,7 +270,7 @@ async fn lose_quorum(election_timeout_ms: u64) -> (World, [Caller; 2]) {
 
 #[tokio::test]
 async fn local_calls_and_refusals_need_no_quorum() {
-    let (world, [admin, other]) = lose_quorum(PATIENT_MS).await;
+    let (world, [admin, other]) = lose_quorum(2_000).await;
     for row in ROWS.iter().filter(|row| row.knows == Knows::Local) {
         let result = send(&world, &admin, row).await;
         assert!(result.is_ok() && is_answered(&result), "{row:?} returns {result:?}");
@@ -282,6 +282,16 @@ async fn local_calls_and_refusals_need_no_quorum() {
         let denied = send(&world, &other, row).await.unwrap_err();
         assert_eq!(denied.code(), Code::PermissionDenied, "{row:?}");
     }
+}
+
+#[tokio::test]
+async fn refusal_precedes_the_deadline_although_a_leader_is_known() {
+    let (world, _) = lose_quorum(PATIENT_MS).await;
+    let mut request = tonic::Request::new(MemberAddRequest::default());
+    request.set_timeout(Duration::from_secs(6));
+    let mut client = ClusterClient::new(world.cluster.channel(BEHIND));
+    let refusal = client.member_add(request).await.unwrap_err();
+    assert!(refusal.message().contains("user name is empty"), "{refusal}");
 }
 
 #[tokio::test]
@@ -328,6 +338,22 @@ async fn member_add_without_a_quorum_names_its_cause() {
     let refusal = add("http://127.0.0.1:2").await.unwrap_err();
     assert!(refusal.message().contains("not enough started members"), "{refusal}");
     member.stop().await;
+}
+
+#[tokio::test]
+async fn late_member_waits_for_its_leader_before_it_refuses() {
+    let mut world = prepare(CatchUp::Log, PATIENT_MS).await;
+    enable_authentication(&mut world).await;
+    let token = world.log_in("other", "other").await;
+    world.starve().await;
+    world.change(Method::UserGrantRole, "user: 'other' role: 'root'").await;
+
+    let heal = async {
+        tokio::time::sleep(STALE_TIME).await;
+        world.heal().await;
+    };
+    let (result, ()) = tokio::join!(world.call(BEHIND, Some(&token), Method::Compact, "revision: 2"), heal);
+    result.unwrap();
 }
 
 #[tokio::test]
