@@ -170,6 +170,12 @@ impl<D: Disk> Log<D> {
         (!self.blocks.iter().any(is_being_read)).then_some(soonest)
     }
 
+    /// Whether this entry is stored, and has not been read yet.
+    pub fn must_read(&self, index: u64) -> bool {
+        let has_it = |block: &Block| block.indexes.contains(&index) && !block.entries.is_empty();
+        (self.first_index()..=self.recent_base()).contains(&index) && !self.blocks.iter().any(has_it)
+    }
+
     pub fn start_reading(&mut self, MissingBlock { span, indexes }: MissingBlock) -> BlockJob {
         self.blocks.push(Block {
             indexes: indexes.clone(),

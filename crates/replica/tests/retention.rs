@@ -182,6 +182,19 @@ fn damaged_or_missing_segment_causes_a_snapshot() {
 }
 
 #[test]
+fn leader_yields_if_a_follower_waits_for_its_hung_disk() {
+    let (mut world, [leader, behind, other]) = cluster(small);
+    write(&mut world, leader, 0..40);
+    world.hung.insert(leader);
+    world.slow.insert(leader);
+    world.cut.clear();
+    world.propose_put(leader, "k", "stalled");
+    world.ticks(60);
+    assert!(world.node(other).replica.is_leader());
+    world.must_put(behind, "k", "written without the previous leader");
+}
+
+#[test]
 fn v2_request_causes_a_snapshot() {
     let (mut world, [leader, behind, _]) = cluster(small);
     let sync = Bytes::from_static(b"\x08\x05\x12\x04SYNC");

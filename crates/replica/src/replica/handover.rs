@@ -45,7 +45,7 @@ struct Followers {
     quorum: usize,
     /// They have stored the marked entry.
     storing: usize,
-    /// They wait for a snapshot from this leader.
+    /// They wait for a snapshot or for entries from this leader's disk.
     receiving: usize,
     /// They do not respond, or their snapshot has failed. Another leader may have more success.
     unknown: usize,
@@ -135,7 +135,7 @@ impl<D: Disk> Replica<D> {
                 followers.storing += 1;
             } else if !self.responds(id, now) || self.transfers.has_failed(id) {
                 followers.unknown += 1;
-            } else if progress.state == ProgressState::Snapshot {
+            } else if self.waits_for_disk(progress) {
                 followers.receiving += 1;
             }
         }
@@ -144,7 +144,7 @@ impl<D: Disk> Replica<D> {
 
     /// Appends an empty entry if the followers have no other entry with which to show that their logs work.
     fn probe_followers(&mut self) -> Result<(), Fatal> {
-        let blocks_others = self.withheld_change().is_some() || self.holds_proposals() || self.is_snapshot_awaited();
+        let blocks_others = self.withheld_change().is_some() || self.holds_proposals() || self.is_disk_awaited();
         if blocks_others && self.last_index() == self.durable_index() {
             ignore_rejection(self.raft.propose(Bytes::new()))?;
         }
@@ -152,15 +152,24 @@ impl<D: Disk> Replica<D> {
     }
 
     fn is_blocked_by_database(&self) -> bool {
-        let blocks_snapshot = self.is_database_commit_overdue() && self.is_snapshot_awaited();
+        let blocks_follower = self.is_database_commit_overdue() && self.is_disk_awaited();
         self.stalls.apply.ticks >= self.config.election_ticks
-            || (blocks_snapshot && !mutant::planted(Bug::LeadWhileSnapshotHangs))
+            || (blocks_follower && !mutant::planted(Bug::LeadWhileSnapshotHangs))
     }
 
-    fn is_snapshot_awaited(&self) -> bool {
-        self.raft
-            .progress()
-            .any(|(_, progress)| progress.state == ProgressState::Snapshot)
+    fn is_disk_awaited(&self) -> bool {
+        self.raft.progress().any(|(_, progress)| self.waits_for_disk(progress))
+    }
+
+    /// Whether a follower has acknowledged all that it was sent, and the rest must come from this leader's disk.
+    fn waits_for_disk(&self, progress: &Progress) -> bool {
+        match progress.state {
+            ProgressState::Snapshot => true,
+            ProgressState::Replicate => {
+                progress.next == progress.matched + 1 && self.raft.storage().must_read(progress.next)
+            }
+            ProgressState::Probe => false,
+        }
     }
 
     fn transfer_in_turn(&mut self, now: Uptime) -> Result<(), Fatal> {
