@@ -147,10 +147,7 @@ fn reinstall_does_not_start_empty_beside_retained_data(server: &ApiServer) {
         server.apply(&claim.to_string()).unwrap();
     }
     let error = install(server, "d", &[]).unwrap_err();
-    assert!(
-        error.contains("volumes with-data, and this one would start empty"),
-        "{error}"
-    );
+    assert!(error.contains("volumes with-data: to restore the data"), "{error}");
     let remedy = error.split("--set-json '").nth(1).unwrap().split('\'').next().unwrap();
     install(server, "d", &["--set-json", remedy]).unwrap();
     let restore = &get(server, &["etcdcluster/d-etcd"])["spec"]["bootstrap"]["restore"];
@@ -158,6 +155,10 @@ fn reinstall_does_not_start_empty_beside_retained_data(server: &ApiServer) {
 
     test_support::run(server.command("helm").args(["uninstall", "d", "--no-hooks"]));
     install(server, "d", &["--set=persistence.ignoreRetainedVolumes=true"]).unwrap();
+    assert_eq!(
+        get(server, &["etcdcluster/d-etcd"])["spec"]["bootstrap"],
+        json!({"new": {}})
+    );
     install(server, "d", &["--reset-values"]).expect("an existing cluster can be upgraded");
 }
 

@@ -196,7 +196,7 @@ fn validate(text: &str) -> Result<Option<String>, String> {
     };
     let errors = match (&before, &after) {
         (Document::Cluster(before), Document::Cluster(after)) => {
-            convert::check_change(&before.spec, &after.spec, false)
+            convert::check_change(&before.spec, &after.spec, convert::Stage::Undecided)
         }
         (Document::Backup(before), Document::Backup(after)) => convert::check_backup_change(&before.spec, &after.spec),
         _ => return Err("the documents have different kinds".into()),

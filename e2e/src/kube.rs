@@ -286,7 +286,7 @@ enum Case {
     Life,
     /// Three clusters serve checked clients during random accidents, and are restored. Runs only if it is named
     Soak,
-    /// A cluster is deleted under load, and the volume that its successor offers has every acknowledged write
+    /// A cluster is deleted under load and applied again. Each choice that it prints gives all writes, or an empty cluster
     RetainedVolumes,
     /// A namespace of this Kubernetes is deleted, its history compacted, and one command brings it back
     Undelete,

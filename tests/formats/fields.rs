@@ -22,6 +22,7 @@ fn stored_fields() -> Fields {
         fields::<kubernetes::publish::record::VolumeRecord>("volume"),
         fields::<quorate::backup::Manifest>("manifest"),
         fields::<quorate::certificates::CertificateAuthority>("ca"),
+        fields::<quorate::certificates::Issued>("issued"),
         fields::<quorate::operator::reconciler::data_dir::Recovered>("recovered"),
         fields::<local::records::ClusterRecord>("local-cluster"),
         fields::<local::records::ProcessRecord>("local-process"),

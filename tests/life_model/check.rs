@@ -217,9 +217,7 @@ pub fn restore(world: &World, target: Target) -> Result<Restored, String> {
 }
 
 fn anchored(id: u64) -> Subject {
-    Subject::New {
-        anchor: Some(ClusterId(id)),
-    }
+    Subject::chosen(Some(ClusterId(id)))
 }
 
 /// What a rebuild would get now.

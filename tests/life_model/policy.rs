@@ -178,6 +178,7 @@ pub fn manifest(backup: &str, key: &str, (cluster_id, revision): (u64, i64), now
         backup: backup.to_owned(),
         cluster: CLUSTER.to_owned(),
         cluster_id: ClusterId(cluster_id),
+        namespace: None,
         cluster_uid: None,
         backup_uid: None,
         parent: None,

@@ -119,6 +119,7 @@ async fn serve(objects: Objects) -> (StoreLocation, Arc<AtomicUsize>) {
         key: None,
         keys: Vec::new(),
         key_origin: Default::default(),
+        allows_unencrypted: false,
     };
     (location, requests)
 }

@@ -168,6 +168,7 @@ impl Server {
             key: None,
             keys: Vec::new(),
             key_origin: Default::default(),
+            allows_unencrypted: false,
         }
     }
 }

@@ -26,10 +26,12 @@ use super::schedule::{Schedule, ScheduleError};
 pub use accepted::Accepted;
 pub use backup::{
     SCHEDULED_AT_ANNOTATION, SCHEDULED_BY_LABEL, check_backup, child, effective_backup, fingerprint, policy, requested,
-    run,
+    run, short_retention,
 };
-pub(super) use changes::{VERSION_CHANGE_MESSAGE, version_change_rule};
-pub use changes::{check_backup_change, check_change};
+pub(super) use changes::{
+    ADOPT_CHANGE_MESSAGE, CREATED_CHANGE_MESSAGE, STARTING_CHANGE_MESSAGE, VERSION_CHANGE_MESSAGE, version_change_rule,
+};
+pub use changes::{Stage, check_backup_change, check_change};
 pub use cluster::{
     DEFRAG_ANNOTATION, HANDOVER_ANNOTATION, MOVE_LEADER_ANNOTATION, PAUSE_ANNOTATION, RECOVER_ANNOTATION,
     REPLACE_ANNOTATION, RESTART_ANNOTATION, RESTORE_ANNOTATION, check_cluster, cluster_spec, defrag_tick,

@@ -260,13 +260,14 @@ pub enum Method {
 /// How many backups of a policy are kept. The last verified backup is always kept.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self.minKeep <= self.keepLast")
-    .message("retention.minKeep may not exceed retention.keepLast: lower minKeep, or raise keepLast"))]
+#[x_kube(validation = Rule::new("has(self.keepLast) ? self.minKeep <= self.keepLast : has(self.maxAge) || self.minKeep <= 7")
+    .message("retention.minKeep may not exceed retention.keepLast, which is 7 by default without maxAge: lower \
+        minKeep, or raise keepLast"))]
 pub struct Retention {
-    /// Maximum number of backups.
-    #[serde(default = "keep_last")]
+    /// Maximum number of backups. Defaults to 7 without `maxAge`, and to 10000 with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
-    pub keep_last: i32,
+    pub keep_last: Option<i32>,
     /// Maximum age of backups, e.g. `36h`, `30d` or `2w`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "super::schema::age")]
@@ -277,8 +278,20 @@ pub struct Retention {
     pub min_keep: i32,
 }
 
-fn keep_last() -> i32 {
-    7
+/// The default of `keepLast` if there is a `maxAge`. It is enough for a year of hourly backups. Each backup is an object
+/// that the operator keeps in memory, and checks daily.
+pub const BACKUPS_MAX: i32 = 10_000;
+
+impl Retention {
+    /// `keepLast`, or its default.
+    pub fn count_max(&self) -> i32 {
+        let default = if self.max_age.is_some() {
+            BACKUPS_MAX.max(self.min_keep)
+        } else {
+            7
+        };
+        self.keep_last.unwrap_or(default)
+    }
 }
 
 fn min_keep() -> i32 {
@@ -288,7 +301,7 @@ fn min_keep() -> i32 {
 impl Default for Retention {
     fn default() -> Self {
         Retention {
-            keep_last: keep_last(),
+            keep_last: None,
             max_age: None,
             min_keep: min_keep(),
         }

@@ -59,20 +59,19 @@ use super::status::EtcdClusterStatus;
         && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))")
         .message("storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, \
             status.volumeSize is their size)"),
-    // The same holds for a wrong restore source.
+    validation = Rule::new("(has(self.spec.bootstrap) && has(self.spec.bootstrap.adopt)) \
+        == (has(oldSelf.spec.bootstrap) && has(oldSelf.spec.bootstrap.adopt))")
+        .message(super::convert::ADOPT_CHANGE_MESSAGE),
+    // See `convert::Stage`.
+    validation = Rule::new("!has(self.status) || has(self.status.clusterID) || !has(self.status.members) \
+        || (has(self.spec.bootstrap) && has(self.spec.bootstrap.restore)) \
+        == (has(oldSelf.spec.bootstrap) && has(oldSelf.spec.bootstrap.restore))")
+        .message(super::convert::STARTING_CHANGE_MESSAGE),
     validation = Rule::new("!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) \
-        || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap \
-        || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt)) \
-        || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) \
-        && self.spec.bootstrap.restore.optional)")
-        .message("bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the \
-            previous value, or create a new EtcdCluster"),
-    validation = Rule::new("has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) \
-        || (has(self.status) && has(self.status.clusterID) && (has(self.spec.bootstrap) \
-        ? (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) \
-        && self.spec.bootstrap.restore.optional) : !has(oldSelf.spec.bootstrap.adopt)))")
-        .message("bootstrap applies only when the cluster is created and cannot be added or removed later: create a \
-            new EtcdCluster instead. Once a cluster runs, you can add an optional restore, and remove new or restore"),
+        || !has(self.spec.bootstrap.restore) \
+        || (has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional) \
+        || (has(oldSelf.spec.bootstrap) && self.spec.bootstrap == oldSelf.spec.bootstrap)")
+        .message(super::convert::CREATED_CHANGE_MESSAGE),
     validation = Rule::new("self.metadata.name.size() <= 40")
         .message("metadata.name may have at most 40 characters: member names, Services and certificates are \
             derived from it"),
@@ -193,7 +192,8 @@ pub struct EtcdClusterSpec {
     /// Restricts who may connect to the members.
     #[serde(default)]
     pub network_policy: NetworkPolicy,
-    /// Initial data of the cluster. Defaults to an empty key space. Applies only when the cluster is created.
+    /// Initial data of the cluster. Applies only when the cluster is created. Without it, the cluster starts empty, unless an earlier
+    /// cluster with its name has left volumes or backups: it then waits until you set this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<Bootstrap>,
     /// When members are replaced.
@@ -668,12 +668,9 @@ pub struct ClientSelector {
 #[x_kube(
     validation = Rule::new("[has(self.new), has(self.restore), has(self.adopt)].filter(x, x).size() == 1")
         .message("set exactly one of bootstrap.new, bootstrap.restore and bootstrap.adopt"),
-    validation = Rule::new("has(self.restore) == has(oldSelf.restore) && has(self.adopt) == has(oldSelf.adopt)")
-        .message("bootstrap cannot change between an empty key space, a backup and a running cluster: create a new \
-            EtcdCluster instead"),
 )]
 pub struct Bootstrap {
-    /// Start with an empty key space.
+    /// Start with an empty key space, even if an earlier cluster has left data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<Empty>,
     /// Restore a backup.
@@ -725,8 +722,8 @@ pub struct Restore {
     #[serde(default)]
     pub skip_hash_check: bool,
     /// Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same
-    /// manifests create the cluster and bring it back after a loss. Has no effect together with `clusterID`, `target`, or a
-    /// `backupRef` that names a single backup.
+    /// manifests create the cluster and bring it back after a loss. Backups from other namespaces are not restored. The cluster does
+    /// not start empty with `clusterID`, `target`, or a `backupRef` that names a single backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
 }

@@ -48,6 +48,10 @@ pub struct JournalRecord {
     /// Time since which quorum has been lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum_lost_since: Option<i64>,
+    /// What is remembered of that loss.
+    #[serde(skip_serializing_if = "planner::journal::Outage::is_empty")]
+    #[schemars(skip)]
+    pub outage: planner::journal::Outage,
     /// The last leader observed with a quorum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_led: Option<LeaderRecord>,
@@ -434,6 +438,7 @@ impl From<&Journal> for JournalRecord {
             cluster_id: j.cluster_id.map(|id| id.to_string()),
             members: j.members.iter().map(MemberRecord::from).collect(),
             quorum_lost_since: j.quorum_lost_since.map(millis),
+            outage: j.outage.clone(),
             last_led: j.last_leader.as_ref().map(|l| LeaderRecord {
                 leader: l.leader.to_string(),
                 at: millis(l.at),
@@ -546,6 +551,7 @@ impl From<&JournalRecord> for Journal {
                 .map(ClusterId),
             members: t.members.iter().filter_map(known).collect(),
             quorum_lost_since: t.quorum_lost_since.map(moment),
+            outage: t.outage.clone(),
             last_leader: t.last_led.as_ref().and_then(|l| {
                 let gone = l.gone.iter().filter_map(|id| member_id(id)).collect();
                 Some(LastLeader {
@@ -811,6 +817,10 @@ mod tests {
             cluster_id: Some(ClusterId(u64::MAX)),
             members: vec![known],
             quorum_lost_since: Some(at),
+            outage: planner::journal::Outage {
+                id: Some(at.0),
+                stranded: [("a".to_owned(), at)].into(),
+            },
             last_leader: Some(LastLeader {
                 leader: MemberId(1),
                 at,

@@ -8,6 +8,7 @@ use jiff::Zoned;
 use jiff::tz::TimeZone;
 
 use planner::Timestamp;
+use std::time::Duration;
 
 /// What the API server can check of a schedule.
 pub const SCHEDULE_RULE: &str =
@@ -86,6 +87,20 @@ impl Schedule {
             .find_next_occurrence(&self.zoned(now)?, false)
             .ok()
             .and_then(timestamp)
+    }
+
+    /// The mean time between the ticks of the next seven days, or between the next two ticks if there are fewer.
+    pub fn mean_interval(&self, now: Timestamp) -> Option<Duration> {
+        const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
+        /// A day of the most frequent schedule. More would take long, and hardly change the result.
+        const SAMPLES_MAX: u32 = 1440;
+
+        let first = self.next(now)?;
+        let (mut last, mut count) = (first, 0);
+        while last.since(first) < WEEK && count < SAMPLES_MAX {
+            (last, count) = (self.next(last)?, count + 1);
+        }
+        Some(last.since(first) / count)
     }
 
     fn zoned(&self, moment: Timestamp) -> Option<Zoned> {

@@ -4,14 +4,16 @@
 //!
 //! Invariants:
 //! - A key belongs to the run of its last deletion, with the value that it had then.
-//! - A run is undone only when all of its keys are back. So an interrupted undelete finds it again.
+//! - Only the newest run is selected by itself, whether it is undone or not. So an undelete can be repeated.
+//! - A key with a lease belongs to a run only if it was deleted together with a neighbor, as by a prefix. Otherwise its
+//!   holder has released it.
 
 mod search;
 
 use crate::excerpt::Offset;
 use crate::undelete::Skip;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use search::find;
 
@@ -102,4 +104,6 @@ pub struct Deletions {
     pub selected: Option<usize>,
     /// The leases of deleted keys.
     pub leases: BTreeSet<i64>,
+    /// The keys whose holders have released them, with the revision of each deletion.
+    pub released: BTreeMap<Bytes, i64>,
 }

@@ -14,6 +14,8 @@ pub enum Skip {
     Transient,
     Recreated,
     LeaseEnded,
+    Released,
+    MayBeReleased,
     OwnerGone,
 }
 
@@ -26,6 +28,10 @@ impl Skip {
             Skip::Transient => "are Kubernetes events or leases",
             Skip::Recreated => "are pods or endpoint slices, which their controllers create again",
             Skip::LeaseEnded => "belonged to a lease that has ended",
+            Skip::Released => {
+                "have a lease, and were deleted singly like a released lock (--deletion with the revision of that deletion restores one)"
+            }
+            Skip::MayBeReleased => "have a lease, and may be locks that were released in the gap (--at restores them)",
             Skip::OwnerGone => "belong to an owner that is not restored",
         }
     }

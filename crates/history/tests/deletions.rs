@@ -114,16 +114,21 @@ impl Model {
     fn delete_some(&mut self, random: &mut StdRng) {
         self.revision += 200;
         let (is_transaction, mut command) = (random.random_bool(0.5), None);
-        for key in self.existing.keys().cloned().collect::<Vec<_>>() {
-            if random.random_bool(0.6) {
-                continue;
-            }
+        let keys = Vec::from_iter(self.existing.keys().map(|key| (key.clone(), random.random_bool(0.4))));
+        for (position, (key, _)) in keys
+            .iter()
+            .cloned()
+            .enumerate()
+            .filter(|(_, (_, is_deleted))| *is_deleted)
+        {
             if !is_transaction {
                 self.revision += 1;
             }
             self.changes.push(delete(self.revision, &key));
             let (value, lease) = self.existing.remove(&key).unwrap();
-            if lease != 2 {
+            let neighbors = [position.wrapping_sub(1), position + 1].map(|position| keys.get(position));
+            let is_swept = is_transaction && neighbors.iter().flatten().any(|(_, is_deleted)| *is_deleted);
+            if lease == 0 || (lease == 1 && is_swept) {
                 let index = *command.get_or_insert_with(|| {
                     self.commands.push((self.revision, Values::new()));
                     self.commands.len() - 1
@@ -137,17 +142,15 @@ impl Model {
     }
 
     fn newest(&self) -> Values {
-        let missing = self
-            .commands
-            .iter()
-            .map(|(_, missing)| missing)
-            .rfind(|missing| !missing.is_empty());
-        missing.cloned().unwrap_or_default()
+        self.commands
+            .last()
+            .map(|(_, missing)| missing.clone())
+            .unwrap_or_default()
     }
 }
 
 #[test]
-fn newest_run_that_is_not_undone_is_chosen_with_its_last_values() {
+fn only_the_newest_run_is_chosen_with_its_last_values() {
     for seed in 0..SEEDS {
         let mut random = StdRng::seed_from_u64(seed);
         let mut model = Model {
@@ -198,6 +201,48 @@ fn newest_run_that_is_not_undone_is_chosen_with_its_last_values() {
             assert!(found.keys().all(|key| !model.existing.contains_key(key)), "seed {seed}");
         }
     }
+}
+
+fn leased(revision: i64, key: &str, lease: i64) -> Change {
+    Change {
+        lease,
+        ..put(revision, key, "")
+    }
+}
+
+#[test]
+fn released_lock_is_restored_only_by_its_revision() {
+    let changes = vec![leased(2, "lock/1", 1), delete(3, "lock/1")];
+    let restored = |revision| {
+        let criteria = Criteria {
+            live_leases: [1].into(),
+            revision,
+            ..Criteria::default()
+        };
+        pending(vec![(1, 3, changes.clone())], &criteria).len()
+    };
+    assert_eq!([restored(None), restored(Some(3))], [0, 1]);
+}
+
+#[test]
+fn older_deletion_is_not_chosen_after_restored_keys_have_expired() {
+    let mut changes = vec![
+        put(2, "old", "1"),
+        delete(3, "old"),
+        leased(200, "a", 2),
+        leased(201, "b", 2),
+    ];
+    changes.extend([delete(202, "a"), delete(202, "b")]);
+    // So far, the lease may simply have expired.
+    assert_eq!(newest(&changes).len(), 1);
+
+    changes.extend([
+        leased(203, "a", 2),
+        leased(203, "b", 2),
+        delete(204, "a"),
+        delete(204, "b"),
+    ]);
+    assert_eq!(newest(&changes), Values::new());
 }
 
 #[test]

@@ -164,6 +164,8 @@ bugs! {
         ListAllSecrets
         TreatLostVolumeAsPresent
         TreatSilentMembersAsGone
+        ReuseApproval
+        GiveUpFencedNodes
         KeepDeadPodInTheWay
         TrustScheduler
         MoveToFlappingZone

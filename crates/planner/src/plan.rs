@@ -194,15 +194,12 @@ fn surveys(view: &ClusterView<'_>, journal: &mut Journal) -> Vec<SurveyJob> {
         recovery::stores::inquiry(view, journal),
         recovery::in_place::inquiry(view, journal),
     ];
-    let status = restorable::inquiry(view, journal);
+    let (search, status) = (bootstrap::earlier::inquiry(view), restorable::inquiry(view, journal));
     let mut needed = Vec::new();
     for store in stores {
-        needed.extend(
-            restores
-                .iter()
-                .flatten()
-                .map(|inquiry| (inquiry, store, survey::Schedule::Retry)),
-        );
+        let search = search.iter().filter(|_| !store.policies.is_empty());
+        let urgent = restores.iter().flatten().chain(search);
+        needed.extend(urgent.map(|inquiry| (inquiry, store, survey::Schedule::Retry)));
         if let Some(inquiry) = &status {
             needed
                 .extend(restorable::schedule(view, journal, inquiry, store).map(|schedule| (inquiry, store, schedule)));

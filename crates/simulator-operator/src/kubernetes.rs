@@ -39,6 +39,8 @@ pub struct Kubernetes {
     silent_nodes: BTreeMap<String, Instant>,
     /// The nodes whose containers run without a kubelet.
     pub stopped_kubelets: BTreeSet<String>,
+    /// The Nodes that were deleted while their machines reboot.
+    pub deregistered: Vec<String>,
     /// Since when the node of a pod is missing.
     orphaned_pods: BTreeMap<String, Instant>,
     last_client_write: Option<Instant>,

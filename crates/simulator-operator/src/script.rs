@@ -93,7 +93,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The namespace of all clusters.
-const NAMESPACE: &str = "shop";
+pub(crate) const NAMESPACE: &str = "shop";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Script {

@@ -29,6 +29,8 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::ListAllSecrets, "create-tls", ""),
     (Bug::TreatLostVolumeAsPresent, "volume-lost", ""),
     (Bug::TreatSilentMembersAsGone, "quorum-partition", ""),
+    (Bug::ReuseApproval, "second-outage", ""),
+    (Bug::GiveUpFencedNodes, "fenced-nodes-return", ""),
     (Bug::TrustScheduler, "move-gains-nothing", ""),
     (Bug::MoveToFlappingZone, "zone-flaps", ""),
     (Bug::EvictLastCopy, "last-copy", ""),

@@ -1,11 +1,11 @@
-# error: cannot be added or removed later: create a new EtcdCluster
-# local error: spec.bootstrap: bootstrap cannot change between an empty key space, a backup and a running cluster
+# error: bootstrap.adopt cannot be added or removed
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
   name: invalid
 spec:
   paused: true
+  tls: {insecure: true}
 ---
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
@@ -13,4 +13,5 @@ metadata:
   name: invalid
 spec:
   paused: true
-  bootstrap: {restore: {backupRef: {name: a}}}
+  tls: {insecure: true}
+  bootstrap: {adopt: {endpoints: ["http://etcd:2379"]}}

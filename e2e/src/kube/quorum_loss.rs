@@ -62,14 +62,15 @@ async fn wait_serving(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.k8s.wait_until(timeout, "the cluster serves again", probe).await
 }
 
-/// Two of three nodes are lost with their volumes. Because the loss is proven, the cluster is recovered automatically, with
-/// all writes that the survivor had.
+/// Two of three nodes are lost with their volumes. Once they have stayed away for `repair.after`, the cluster is recovered
+/// automatically, with all writes that the survivor had.
 pub async fn lost(k8s: &Kubernetes) -> anyhow::Result<String> {
     let namespace = "e2e-quorum";
     let cluster = Cluster::quick_start(k8s, namespace).await?;
     let before = spread_members(&cluster).await?;
     let summary = write(&cluster).await?;
     let old_revision = cluster.access().await?.revision().await?;
+    cluster.patch(r#"{"spec":{"repair":{"after":"30s"}}}"#).await?;
 
     let (second, third) = tokio::join!(node_command(k8s, "kill", "2"), node_command(k8s, "kill", "3"));
     second.and(third)?;

@@ -157,7 +157,7 @@ pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
     ensure!(find_condition(&object, "BackupsLeft").is_none(), "{}", object["status"]);
 
     k8s.delete_namespace(NAMESPACE).await?;
-    objects[1]["spec"] = json!({"replicas": 3});
+    objects[1]["spec"] = json!({"replicas": 3, "bootstrap": {"new": {}}});
     let cluster = apply_anew(k8s, &objects).await?;
     let message = wait_for_condition(&cluster, "BackupsLeft").await?;
     // Until the recorder has reported the first snapshot, `doctor` shows that problem instead.
@@ -172,7 +172,7 @@ pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
     k8s.delete_namespace(NAMESPACE).await?;
     s3.stop().await?;
     Ok(format!(
-        "three rebuilds lost the writes of the last {losses:.1?}; without bootstrap.restore: {message}"
+        "three rebuilds lost the writes of the last {losses:.1?}; with bootstrap.new: {message}"
     ))
 }
 
@@ -231,38 +231,67 @@ pub async fn last_writes(k8s: &Kubernetes) -> anyhow::Result<String> {
     Ok(results.join("; "))
 }
 
+/// Applies the README's cluster beside earlier data, and follows the printed choice that contains `keyword`.
+async fn choose(cluster: &Cluster, others: &str, keyword: &str) -> anyhow::Result<BTreeSet<String>> {
+    let k8s = &cluster.k8s;
+    let manifest = std::fs::read_to_string(k8s.file("config/samples/quick-start.yaml"))?;
+    k8s.apply(&cluster.namespace, &format!("{manifest}{others}")).await?;
+
+    let offer = || async {
+        let object = cluster.object().await?;
+        let stalled = find_condition(&object, "Stalled").filter(|condition| condition["status"] == "True");
+        let message = stalled.and_then(|condition| condition["message"].as_str());
+        let mut choices = message.context("it is not stalled")?.split("set bootstrap: ").skip(1);
+        let choice = choices
+            .find(|choice| choice.contains(keyword))
+            .context("no such choice")?;
+        let end = choice.find("}. ").map_or(choice.len(), |brace| brace + 1);
+        Ok(serde_yaml::from_str::<Value>(&choice[..end])?)
+    };
+    let bootstrap = k8s.wait_until(TIMEOUT, "the cluster offers its choices", offer).await?;
+    ensure!(cluster.pods().await?.is_empty(), "members have started");
+
+    let patch = json!({"spec": {"bootstrap": bootstrap}});
+    cluster.patch(&patch.to_string()).await?;
+    cluster.wait_available(TIMEOUT).await?;
+    cluster.wait_settled(3, TIMEOUT).await?;
+    keys(cluster).await
+}
+
 pub async fn retained_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
     const NAMESPACE: &str = "e2e-retained";
-    let manifest = |spec: &str| {
-        format!("apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db}}\nspec: {{{spec}}}\n")
+    let delete = |objects: &'static [&'static str]| async move {
+        let arguments = [&["-n", NAMESPACE, "delete"], objects].concat();
+        k8s.run_tool("kubectl", &arguments, TIMEOUT).await?.success().map(drop)
     };
-    let delete = || async { k8s.kubectl(&["-n", NAMESPACE, "delete", "etcd", "db"]).await.map(drop) };
-    let cluster = Cluster::create(k8s, NAMESPACE, "db", &manifest("replicas: 3"), 3).await?;
-    let written = write_until_stopped(&cluster, "load", delete()).await?;
+    let cluster = Cluster::quick_start(k8s, NAMESPACE).await?;
+    let written = write_until_stopped(&cluster, "load", delete(&["etcd/db"])).await?;
 
-    let cluster = Cluster::create(
-        k8s,
-        NAMESPACE,
-        "db",
-        &manifest("replicas: 1, deletionPolicy: Delete"),
-        1,
-    )
-    .await?;
-    let message = wait_for_condition(&cluster, "VolumesLeft").await?;
-    let offer = message
-        .split_once("if its spec contains ")
-        .and_then(|(_, rest)| rest.split_once(". "));
-    let (bootstrap, remark) = offer.with_context(|| message.clone())?;
-    ensure!(!remark.contains("unknown"), "{message}");
-    delete().await?;
-
-    let cluster = Cluster::create(k8s, NAMESPACE, "db", &manifest(&format!("replicas: 1, {bootstrap}")), 1).await?;
-    let found = keys(&cluster).await?;
+    let found = choose(&cluster, "", "pvc:").await?;
     let missing = written.iter().filter(|(key, _)| !found.contains(key)).count();
     ensure!(missing == 0, "{missing} of {} writes are missing", written.len());
+
+    // Only the store is left of this cluster.
+    let s3 = S3Server::start(k8s).await?;
+    create_secrets(k8s, NAMESPACE).await?;
+    let policy = stream(&guide_manifests(&s3, "s3")?[1..]);
+    k8s.apply(NAMESPACE, &policy).await?;
+    wait_for_archive(&cluster, put(&cluster, "stored").await?).await?;
     k8s.delete_namespace(NAMESPACE).await?;
+    k8s.create_restricted_namespace(NAMESPACE).await?;
+    create_secrets(k8s, NAMESPACE).await?;
+    let restored = choose(&cluster, &policy, "backupRef:").await?;
+    ensure!(restored.len() == found.len() + 1, "the store has {restored:?}");
+
+    delete(&["etcd/db"]).await?;
+    let left = choose(&cluster, "", "{new:").await?;
+    ensure!(left.is_empty(), "the new cluster has {left:?}");
+    wait_for_condition(&cluster, "VolumesLeft").await?;
+
+    k8s.delete_namespace(NAMESPACE).await?;
+    s3.stop().await?;
     Ok(format!(
-        "the offered volume has all {} acknowledged writes",
+        "the offered volume and the offered backups have all {} acknowledged writes, and a new cluster has none",
         written.len()
     ))
 }

@@ -72,14 +72,5 @@ async fn approve(
             offer.plan
         );
     }
-    if now.status.cluster_id == known.status.cluster_id {
-        withdraw_approval(backend, known).await?;
-    }
     print_outcome(backend, &now, RECOVER_ANNOTATION, hash.to_owned(), true, output)
-}
-
-/// For members that have returned before the recovery started. The plan for the next outage may have the same hash, and
-/// nobody has checked that one.
-async fn withdraw_approval(backend: &dyn Backend, known: &KnownCluster) -> anyhow::Result<()> {
-    annotate(backend, known, RECOVER_ANNOTATION, "").await
 }

@@ -155,6 +155,7 @@ impl LocalRuntime {
         );
         let source = SourceCluster {
             cluster: observer.desired.name.clone(),
+            namespace: Some(observer.desired.namespace.clone()),
             cluster_id: inputs.cluster_id,
             cluster_uid: inputs.cluster_uid.clone(),
             parent: inputs.parent(),

@@ -75,9 +75,9 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
     if let Some(retention) = &spec.retention {
         check.require(retention.min_keep >= 1, "spec.retention.minKeep", "must be at least 1");
         check.require(
-            retention.min_keep <= retention.keep_last,
+            retention.min_keep <= retention.count_max(),
             "spec.retention.minKeep",
-            "may not exceed retention.keepLast",
+            "may not exceed retention.keepLast, which is 7 by default without maxAge",
         );
         if let Some(Err(error)) = retention.max_age.as_ref().map(|age| age.with_days()) {
             check.reject("spec.retention.maxAge", error.to_string());
@@ -159,10 +159,25 @@ pub fn policy(object: &EtcdBackup, now: Timestamp) -> Option<backup::Policy> {
             .filter(|test| test.reason == crate::status::ConditionReason::ReadFailed)
             .map(|test| test.message.clone()),
         retention: backup::Retention {
-            keep_last: u32::try_from(retention.keep_last).unwrap_or(1).max(1),
+            keep_last: u32::try_from(retention.count_max()).unwrap_or(1).max(1),
             max_age: retention.max_age.and_then(|age| age.with_days().ok()),
             min_keep: u32::try_from(retention.min_keep).unwrap_or(1).max(1),
         },
+    })
+}
+
+/// Describes how the limit on the number of a policy's backups deletes them before they reach `maxAge`.
+pub fn short_retention(policy: &EtcdBackup, now: Timestamp) -> Option<String> {
+    let (spec, retention) = (&policy.spec, policy.spec.retention.as_ref()?);
+    let schedule = Schedule::parse(spec.schedule.as_deref()?, spec.time_zone.as_deref()).ok()?;
+    let (max_age, count) = (retention.max_age.as_ref()?, retention.count_max());
+    let span = schedule.mean_interval(now)?.saturating_mul(u32::try_from(count).ok()?);
+
+    (span < max_age.with_days().ok()?).then(|| {
+        format!(
+            "retention keeps at most {count} backups, which cover {} instead of maxAge ({max_age})",
+            planner::reason::rounded(span)
+        )
     })
 }
 
@@ -310,4 +325,28 @@ fn created(object: &EtcdBackup) -> Option<Timestamp> {
         .creation_timestamp
         .as_ref()
         .and_then(|t| parse_rfc3339(&t.0.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn max_age_is_cut_short_only_by_a_stated_limit() {
+        let retention = |schedule: &str, retention: &str| {
+            let spec = format!(
+                "{{clusterRef: {{name: db}}, schedule: '{schedule}', retention: {{{retention}}}, destination: {{s3: {{bucket: bkt}}}}}}"
+            );
+            let object = EtcdBackup::new("p", serde_yaml::from_str(&spec).unwrap());
+            assert_eq!(check_backup(&object), []);
+            let count = object.spec.retention.as_ref().unwrap().count_max();
+            (count, short_retention(&object, Timestamp(0)).is_some())
+        };
+
+        assert_eq!(retention("@hourly", "minKeep: 2"), (7, false));
+        assert_eq!(retention("@hourly", "maxAge: 365d, minKeep: 20"), (10_000, false));
+        assert_eq!(retention("@hourly", "maxAge: 30d, keepLast: 7"), (7, true));
+        assert_eq!(retention("@daily", "maxAge: 7d, keepLast: 7"), (7, false));
+        assert_eq!(retention("* * * * *", "maxAge: 30d"), (10_000, true));
+    }
 }

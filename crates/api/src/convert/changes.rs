@@ -6,36 +6,52 @@ use crate::etcd_cluster::EtcdClusterSpec;
 use crate::external::CHANGED_MESSAGE;
 use planner::spec::MinorVersion;
 
-/// Some fields are immutable only once the cluster has an id (`created`).
-pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, created: bool) -> Vec<FieldError> {
+pub(crate) const ADOPT_CHANGE_MESSAGE: &str =
+    "bootstrap.adopt cannot be added or removed: create a new EtcdCluster instead";
+pub(crate) const STARTING_CHANGE_MESSAGE: &str = "bootstrap.restore cannot be added or removed while the first members \
+    start: wait until the cluster runs, or create a new EtcdCluster";
+pub(crate) const CREATED_CHANGE_MESSAGE: &str = "bootstrap applies only when the cluster is created, so this restore \
+    would have no effect: create a new EtcdCluster, or set restore.optional to use it for the next one";
+
+/// How far a cluster has come, which decides the changes of `bootstrap` that it accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It has no members, so any data can still be chosen.
+    Undecided,
+    /// Its first members exist. A wrong restore source can still be corrected.
+    Starting,
+    /// It has an id. `bootstrap` now concerns only the next cluster that is created from the same manifest.
+    Created,
+}
+
+impl Stage {
+    pub fn new(has_members: bool, has_id: bool) -> Stage {
+        match (has_members, has_id) {
+            (_, true) => Stage::Created,
+            (true, false) => Stage::Starting,
+            (false, false) => Stage::Undecided,
+        }
+    }
+}
+
+pub fn check_change(old: &EtcdClusterSpec, new: &EtcdClusterSpec, stage: Stage) -> Vec<FieldError> {
     let mut check = Checker::default();
-    let restores = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.restore.is_some());
+    let restore = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref()?.restore.clone();
     let adopts = |spec: &EtcdClusterSpec| spec.bootstrap.as_ref().is_some_and(|b| b.adopt.is_some());
 
-    // Once the cluster exists, `bootstrap.new` and `bootstrap.restore` have done their work and may be removed.
-    let removes_bootstrap = new.bootstrap.is_none() && !adopts(old);
-    // An optional restore may be added, or replace another restore, because it concerns the next cluster that is
-    // created from this manifest.
-    let restore = new.bootstrap.as_ref().and_then(|b| b.restore.as_ref());
-    let sets_optional_restore = restore.is_some_and(|r| r.optional) && (old.bootstrap.is_none() || restores(old));
-    let is_harmless = created && (removes_bootstrap || sets_optional_restore);
-
     // An adoption stays in the spec and is editable, because users steer it through fields such as `goal`.
-    check.require(
-        !created || is_harmless || old.bootstrap == new.bootstrap || (adopts(old) && adopts(new)),
-        "spec.bootstrap",
-        "bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous \
-         value, or create a new EtcdCluster",
-    );
-    let has_same_kind = old.bootstrap.is_some() == new.bootstrap.is_some()
-        && restores(old) == restores(new)
-        && adopts(old) == adopts(new);
-    check.require(
-        is_harmless || has_same_kind,
-        "spec.bootstrap",
-        "bootstrap cannot change between an empty key space, a backup and a running cluster: create a new \
-         EtcdCluster instead",
-    );
+    check.require(adopts(old) == adopts(new), "spec.bootstrap", ADOPT_CHANGE_MESSAGE);
+    match stage {
+        Stage::Undecided => {}
+        Stage::Starting => {
+            let has_same_kind = restore(old).is_some() == restore(new).is_some();
+            check.require(has_same_kind, "spec.bootstrap", STARTING_CHANGE_MESSAGE);
+        }
+        Stage::Created => {
+            let is_harmless = restore(new).is_none_or(|restore| restore.optional) || old.bootstrap == new.bootstrap;
+            check.require(is_harmless, "spec.bootstrap", CREATED_CHANGE_MESSAGE);
+        }
+    }
 
     check.require(
         old.external.is_some() == new.external.is_some(),
@@ -125,22 +141,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_running_cluster_may_add_an_optional_restore_and_remove_a_restore() {
+    fn bootstrap_changes_depend_on_the_stage() {
         const NEW: &str = "bootstrap: {new: {}}";
         const RESTORE: &str = "bootstrap: {restore: {backupRef: {name: a}}}";
         const OPTIONAL: &str = "bootstrap: {restore: {backupRef: {name: b}, optional: true}}";
         let spec = |fields: &str| serde_yaml::from_str::<EtcdClusterSpec>(&format!("{{{fields}}}")).unwrap();
-        // Whether the change is accepted before and after the cluster has an id.
+        // Whether the change is accepted without members, while they start, and once the cluster has an id.
         for (old, new, expected) in [
-            ("", OPTIONAL, [false, true]),
-            (RESTORE, OPTIONAL, [true, true]),
-            (RESTORE, "", [false, true]),
-            (NEW, "", [false, true]),
-            ("", RESTORE, [false, false]),
-            (OPTIONAL, RESTORE, [true, false]),
-            (NEW, OPTIONAL, [false, false]),
+            ("", NEW, [true, true, true]),
+            ("", OPTIONAL, [true, false, true]),
+            ("", RESTORE, [true, false, false]),
+            (RESTORE, OPTIONAL, [true, true, true]),
+            (RESTORE, "", [true, false, true]),
+            (OPTIONAL, NEW, [true, false, true]),
+            (OPTIONAL, RESTORE, [true, true, false]),
+            (NEW, "", [true, true, true]),
+            (NEW, OPTIONAL, [true, false, true]),
         ] {
-            let accepted = [false, true].map(|created| check_change(&spec(old), &spec(new), created).is_empty());
+            let stages = [Stage::Undecided, Stage::Starting, Stage::Created];
+            let accepted = stages.map(|stage| check_change(&spec(old), &spec(new), stage).is_empty());
             assert_eq!(accepted, expected, "from {old:?} to {new:?}");
         }
     }

@@ -392,7 +392,8 @@ pub fn pod_settings(spec: &EtcdClusterSpec) -> plan::PodSettings {
 fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::Bootstrap {
     let path = "spec.bootstrap";
     match bootstrap.map(|b| (&b.new, &b.restore, &b.adopt)) {
-        None | Some((Some(_), None, None)) => plan::Bootstrap::New,
+        None => plan::Bootstrap::Unspecified,
+        Some((Some(_), None, None)) => plan::Bootstrap::New,
         Some((None, None, Some(_))) => plan::Bootstrap::Adopt,
         Some((None, Some(restore), None)) => {
             let from = match (&restore.backup_ref, &restore.source) {

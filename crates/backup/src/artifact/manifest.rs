@@ -51,6 +51,9 @@ pub struct Manifest {
     pub format: u32,
     pub backup: String,
     pub cluster: String,
+    /// Namespace of the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     #[serde(rename = "clusterID")]
     pub cluster_id: ClusterId,
     /// UID of the EtcdCluster. It stays the same when a recovery changes the cluster id.

@@ -20,7 +20,7 @@ pub(crate) struct Unpacker {
     pub uri: String,
     pub keys: Vec<seal::Key>,
     pub key_origin: KeyOrigin,
-    /// The manifest specifies encryption.
+    /// Unencrypted content is refused.
     pub is_encrypted: bool,
     /// The size of the snapshot, if it is known. It keeps a damaged object from filling the disk.
     pub bytes_max: Option<u64>,
@@ -43,7 +43,7 @@ impl Unpacker {
             })?;
             self.copy(decompress(Decrypted::new(stored, key)), into)
         } else if self.is_encrypted {
-            Err(self.damaged("it is not encrypted, but its manifest specifies encryption".to_owned()))
+            Err(self.key_origin.unencrypted(self.uri.clone()))
         } else if start.starts_with(ZIP) {
             self.unzip(stored, into)
         } else {

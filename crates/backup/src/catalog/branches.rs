@@ -106,6 +106,7 @@ impl Contents {
             }
 
             branch.cluster.clone_from(&manifest.cluster);
+            branch.namespace = manifest.namespace.clone().or(branch.namespace.take());
             branch.last_revision = branch.last_revision.max(base.revision);
             branch.has_snapshots = true;
             branch.uid = manifest.cluster_uid.clone().or(branch.uid.take());

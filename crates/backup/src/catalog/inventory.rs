@@ -6,7 +6,7 @@
 //! Invariant: every branch is described in the same way. Which of them is restored is for the resolver to decide.
 
 use super::routes::{BranchObjects, Lookups, Unread};
-use super::{Contents, PROBE_SUFFIX, Place, home};
+use super::{Contents, PROBE_SUFFIX, Place};
 use crate::Manifest;
 use archive::Base;
 use planner::cause::abridge;
@@ -65,17 +65,16 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
             .any(|key| !key.ends_with(PROBE_SUFFIX) && !key.ends_with('/')),
     };
     if contents.manifests.is_empty() && !contents.hidden.is_empty() {
-        let remark = "the bucket keeps deleted objects of this cluster: to start empty, remove \
-            bootstrap.restore or use another prefix";
+        let remark = "the bucket keeps deleted objects of this cluster: to start empty, set \
+            bootstrap: {new: {}} or use another prefix";
         draft.inventory.remarks.push(remark.to_owned());
     }
 
     contents.drop_other_names(place, question);
     // Anyone who can write to the store can forge an unencrypted backup, so it must not supersede encrypted ones as the
     // latest state. An explicit target and a listing of the history do not choose that state.
-    let mut encrypted_only = BTreeSet::new();
     if question.request == Request::LATEST && !question.lists_parts {
-        (encrypted_only, draft.inventory.unencrypted_revision) = contents.drop_unencrypted();
+        draft.inventory.unencrypted_revision = contents.drop_unencrypted();
     }
 
     let mut branches = contents.branches();
@@ -126,8 +125,9 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
         if question.lists_parts {
             branch.parts = objects.parts();
         }
-        for route in &mut branch.routes {
-            route.is_encrypted_only = encrypted_only.contains(home(&route.snapshot.key));
+        let routes_of_parts = branch.parts.iter_mut().map(|part| &mut part.route);
+        for route in branch.routes.iter_mut().chain(routes_of_parts) {
+            objects.note_encryption(route);
         }
     }
 

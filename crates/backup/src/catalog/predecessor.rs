@@ -17,9 +17,17 @@ pub fn predecessor(contents: &Contents, backup: &Manifest) -> Option<String> {
         return None;
     }
     let (start, _) = first.span?;
-    let others = graph.lineages().filter(|other| !graph.are_related(own, other));
+    let is_elsewhere = |other: &Node<'_>| {
+        backup
+            .namespace
+            .as_ref()
+            .is_some_and(|own| graph.is_elsewhere(other, own))
+    };
+    let others = graph
+        .lineages()
+        .filter(|other| !graph.are_related(own, other) && !is_elsewhere(other));
     let ends = others.filter_map(|other| graph.lineage(other).into_iter().max_by_key(|node| node.end_time()));
-    // A lineage that is still being written belongs to a namesake in another namespace.
+    // A lineage that is still being written belongs to a namesake, even if its backups name no namespace.
     let newest: &Node<'_> = ends
         .filter(|end| end.end_time() <= start)
         .max_by_key(|end| end.end_time())?;

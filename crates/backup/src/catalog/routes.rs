@@ -155,6 +155,23 @@ impl<'a> BranchObjects<'a> {
         }
     }
 
+    /// In a store with a key, notes the unencrypted segments that a route needs. If it needs none, it must not use any
+    /// that appear later.
+    pub fn note_encryption(&self, route: &mut Route) {
+        if self.contents.key_ids.is_empty() {
+            return;
+        }
+        let mut timelines = self.timelines.iter();
+        let timeline = timelines.find(|timeline| Some(&timeline.directory) == route.timeline.as_ref());
+        let chain = timeline.map(|timeline| timeline.chain(route.snapshot.revision));
+
+        let is_needed = |segment: &&&Segment| segment.after < route.revision.min(segment.last);
+        let mut needed = chain.iter().flatten().filter(is_needed);
+        let last_unencrypted = needed.rfind(|segment| segment.key_id.is_none());
+        route.unencrypted_until = last_unencrypted.map(|segment| segment.last.min(route.revision));
+        route.is_encrypted_only = route.unencrypted_until.is_none();
+    }
+
     /// The highest state up to a revision that these snapshots lead to.
     pub fn closest(&self, bases: &[Base], limit: i64) -> Option<Route> {
         let replays = self.timelines.iter().filter_map(|timeline| {

@@ -129,16 +129,16 @@ impl Contents {
     }
 
     /// If there is a key, removes the unencrypted snapshots and segments from each directory that has an encrypted
-    /// snapshot, because anyone who can write to the store can forge them. Returns those directories, and the highest
-    /// revision that was removed.
-    pub(super) fn drop_unencrypted(&mut self) -> (BTreeSet<String>, Option<i64>) {
+    /// snapshot, because anyone who can write to the store can forge them. Returns the highest revision that was
+    /// removed.
+    pub(super) fn drop_unencrypted(&mut self) -> Option<i64> {
         let encrypted = self
             .manifests
             .values()
             .filter(|manifest| manifest.encryption.is_some() && manifest.verified.is_some());
         let directories: BTreeSet<String> = encrypted.map(|manifest| home(&manifest.artifact).to_owned()).collect();
         if self.key_ids.is_empty() || directories.is_empty() {
-            return (BTreeSet::new(), None);
+            return None;
         }
         let snapshots = self.manifests.extract_if(.., |key, manifest| {
             manifest.encryption.is_none() && directories.contains(home(key))
@@ -151,7 +151,7 @@ impl Contents {
             }
             _ => true,
         });
-        (directories, highest)
+        highest
     }
 }
 

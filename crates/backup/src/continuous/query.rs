@@ -13,7 +13,7 @@ use history::excerpt::Writer;
 use history::{Filter, Part};
 use planner::ClusterId;
 use planner::continuous::Target;
-use planner::resolver::{Defect, Inventory, Question, Route};
+use planner::resolver::{self, Defect, Inventory, Question, Route};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::path::Path;
@@ -90,7 +90,12 @@ pub async fn read_file(
     let (spool, uri) = (std::env::temp_dir(), location.store.uri(key));
     let directory = tempfile::tempdir_in(&spool).map_err(Error::unwritable(&spool))?;
     let path = directory.path().join("snapshot.db");
-    let manifest = fetch::fetch(location, key, None, &path).await?;
+    let file = resolver::Snapshot {
+        key: key.to_owned(),
+        is_encrypted: location.requires_encryption(),
+        ..resolver::Snapshot::default()
+    };
+    let manifest = fetch::fetch(location, &file, &path).await?;
     let found_id = manifest.as_ref().map(|manifest| manifest.cluster_id);
     fetch::must_be_of(cluster_id, found_id, &uri, unchecked)?;
     if manifest.is_none() {

@@ -78,7 +78,7 @@ impl Replay {
         let location = &self.listing.location;
         let uri = location.store.uri(&stored.key);
         tracing::info!("downloading {uri}");
-        if let Err(error) = fetch::fetch(location, &stored.key, stored.fingerprint.as_ref(), into).await {
+        if let Err(error) = fetch::fetch(location, stored, into).await {
             return self.listing.note_defect(&stored.key, error).map(|()| None);
         }
         structure::open(into).await.map(Some).map_err(failure(uri))

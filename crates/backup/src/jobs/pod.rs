@@ -205,7 +205,7 @@ pub async fn take(options: &BackupArgs, etcdutl: Etcdutl, server: trial_restore:
         return record(options, object).await;
     }
     let location = open(&object.spec.destination, &options.mounts);
-    let outcome = match source(options) {
+    let outcome = match source(options, object.metadata.namespace.clone()) {
         _ if options.remove => run::remove(&object, location).await,
         _ if options.check => run::check(&object, location).await,
         _ if options.probe => run::probe(&object, location, &options.mounts.spool).await,
@@ -242,7 +242,7 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
             let endpoints = recorder_endpoints(&members, &fenced.lock());
             Ok(SourceCluster {
                 endpoints,
-                ..source(&members)?
+                ..source(&members, None)?
             })
         }),
         open: Box::new(move || open(&destination, &mounts)),
@@ -311,7 +311,7 @@ pub async fn read_history(options: &ReadArgs) -> anyhow::Result<()> {
     Ok(std::io::Write::flush(&mut std::io::stdout())?)
 }
 
-fn source(options: &BackupArgs) -> anyhow::Result<SourceCluster> {
+fn source(options: &BackupArgs, namespace: Option<String>) -> anyhow::Result<SourceCluster> {
     let connections = Connections::new();
     if options.endpoints.iter().any(|url| url.starts_with("https://")) {
         connections.trust(Some(access(&options.tls)?));
@@ -323,6 +323,7 @@ fn source(options: &BackupArgs) -> anyhow::Result<SourceCluster> {
     let parse = |text| ClusterId::parse(text).ok_or_else(|| anyhow!("--cluster-id {text:?} is not hexadecimal"));
     Ok(SourceCluster {
         cluster: options.cluster.clone(),
+        namespace,
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
         cluster_uid: options.cluster_uid.clone(),
         parent: options.parent.clone(),

@@ -263,6 +263,7 @@ pub async fn take(
     let job = BackupJob {
         name: object.metadata.name.clone().unwrap_or_default(),
         cluster: source.cluster.clone(),
+        namespace: source.namespace.clone(),
         cluster_id,
         cluster_uid: source.cluster_uid.clone(),
         parent: source.parent.clone(),

@@ -21,6 +21,9 @@ pub struct KeyFiles {
     /// File with a key of encrypted backups: 32 bytes, raw or in base64. Repeat it for earlier keys
     #[arg(long = "encryption-key", value_name = "FILE")]
     pub paths: Vec<PathBuf>,
+    /// Use unencrypted backups although there is a key. Anyone who can write to the store may have written them
+    #[arg(long)]
+    pub allow_unencrypted: bool,
 }
 
 impl KeyFiles {
@@ -93,13 +96,12 @@ pub fn open(store: &Store, secrets: &Path, volume: &Path, key_files: &KeyFiles) 
         location.key_origin = KeyOrigin::Files;
     }
     location.keys.extend(keys);
+    location.allows_unencrypted = key_files.allow_unencrypted;
     Ok(location)
 }
 
 /// The cluster that `--cluster-id` selects among those in a location.
 pub fn chosen_cluster(cluster_id: Option<&str>) -> anyhow::Result<Subject> {
     let parse = |text| ClusterId::parse(text).with_context(|| format!("--cluster-id {text:?} is not hexadecimal"));
-    Ok(Subject::New {
-        anchor: cluster_id.map(parse).transpose()?,
-    })
+    Ok(Subject::chosen(cluster_id.map(parse).transpose()?))
 }

@@ -24,6 +24,7 @@ use crate::storage::store;
 use crate::{Error, Manifest, Store};
 use planner::ClusterId;
 use planner::backup::Fingerprint;
+use planner::resolver::Snapshot;
 
 /// A download is synced this often, so that the disk works while the CPU does.
 const SYNC_INTERVAL: Duration = Duration::from_millis(200);
@@ -83,13 +84,13 @@ pub(crate) async fn expected_manifest(
 
 /// Downloads a backup as a snapshot file for `etcdutl snapshot restore`. Returns its manifest, if it has one. Only such
 /// a backup has been verified completely.
-pub async fn fetch(
-    location: &StoreLocation,
-    key: &str,
-    expected: Option<&Fingerprint>,
-    into: &Path,
-) -> Result<Option<Manifest>, Error> {
+pub async fn fetch(location: &StoreLocation, snapshot: &Snapshot, into: &Path) -> Result<Option<Manifest>, Error> {
+    let (key, expected) = (&snapshot.key, snapshot.fingerprint.as_ref());
     let manifest = expected_manifest(&location.store, key, expected).await?;
+    if snapshot.is_encrypted && manifest.as_ref().is_some_and(|manifest| manifest.encryption.is_none()) {
+        return Err(location.key_origin.unencrypted(location.store.uri(key)));
+    }
+
     let unwritable = Error::unwritable(into);
     fs::remove_file(into).await.ok();
     let file = create_private(into).await.map_err(&unwritable)?;
@@ -105,7 +106,7 @@ pub async fn fetch(
                 uri: location.store.uri(key),
                 keys: location.keys.clone(),
                 key_origin: location.key_origin,
-                is_encrypted: false,
+                is_encrypted: snapshot.is_encrypted,
                 bytes_max: None,
                 path: into.to_owned(),
             };

@@ -14,13 +14,15 @@ use planner::backup::Provenance;
 use planner::cause::abridge;
 use planner::continuous::Target;
 use planner::resolver::{
-    self, BackupRef, Choice, Defect, Inventory, KnownStore, Question, Reading, Request, RestorePlan, Scope, Source,
-    Subject,
+    self, BackupRef, Caveat, Choice, Defect, Inventory, KnownStore, Question, Reading, Request, RestorePlan, Scope,
+    Source, Subject,
 };
 use std::path::{Path, PathBuf};
 
 /// A description must fit into a termination message and an annotation.
 const TEXT_BYTES_MAX: usize = 1200;
+/// How the user of a command accepts a [`Caveat::Unencrypted`].
+pub const ALLOW_UNENCRYPTED: &str = "If you trust it, pass --allow-unencrypted";
 
 /// What a snapshot file holds.
 #[derive(Debug, Default)]
@@ -97,7 +99,7 @@ pub async fn execute(
     } else {
         let (key, uri) = (&route.snapshot.key, location.store.uri(&route.snapshot.key));
         tracing::info!("downloading {uri}");
-        match fetch::fetch(location, key, route.snapshot.fingerprint.as_ref(), into).await {
+        match fetch::fetch(location, &route.snapshot, into).await {
             Ok(Some(manifest)) => {
                 if manifest.verified.is_none() && !manifest.disputed_by.is_empty() {
                     tracing::warn!("{uri} may contain damaged data: the members disagreed when it was taken");
@@ -156,6 +158,7 @@ pub fn named_store(location: &StoreLocation) -> KnownStore {
     KnownStore {
         name: location.store.uri(&location.below()),
         is_origin: true,
+        has_key: location.requires_encryption(),
         ..KnownStore::default()
     }
 }
@@ -180,6 +183,9 @@ fn resolve(store: &KnownStore, inventory: &Inventory, question: &Question) -> Re
         }
         resolution => resolution.map_err(|why| refused(&why))?,
     };
+    if resolution.caveats.contains(&Caveat::Unencrypted) {
+        return Err(refused(&format!("{}. {ALLOW_UNENCRYPTED}", Caveat::Unencrypted)));
+    }
     match (resolution.choice, resolution.unread.first()) {
         (_, Some(unread)) => Err(Error::Search(format!(
             "{unread}, so its latest state is unknown: try again, or set a target"

@@ -125,6 +125,7 @@ impl ClusterStores {
             store.scope
         ));
         store.key = access.store.object_names().and_then(|names| names.key.clone());
+        store.has_key = key.is_some();
         let pod = access
             .object
             .as_ref()

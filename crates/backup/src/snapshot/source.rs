@@ -20,6 +20,7 @@ const GRACE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct SourceCluster {
     pub cluster: String,
+    pub namespace: Option<String>,
     /// Members of other clusters are not used. `None`: the first member that responds decides.
     pub cluster_id: Option<ClusterId>,
     pub cluster_uid: Option<String>,

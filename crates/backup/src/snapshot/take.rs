@@ -41,6 +41,7 @@ pub struct BackupJob {
     /// UID of the EtcdBackup.
     pub uid: String,
     pub cluster: String,
+    pub namespace: Option<String>,
     pub cluster_id: ClusterId,
     pub cluster_uid: Option<String>,
     /// See [`Manifest::parent`].
@@ -267,6 +268,7 @@ impl BackupJob {
             format: if seal.is_some() { FORMAT } else { 1 },
             backup: self.name.clone(),
             cluster: self.cluster.clone(),
+            namespace: self.namespace.clone(),
             cluster_id: self.cluster_id,
             cluster_uid: self.cluster_uid.clone(),
             backup_uid: Some(self.uid.clone()),

@@ -45,6 +45,8 @@ pub struct StoreLocation {
     /// Encryption keys. The first one encrypts new backups.
     pub keys: Vec<seal::Key>,
     pub key_origin: KeyOrigin,
+    /// The user of a command trusts unencrypted objects although there is a key.
+    pub allows_unencrypted: bool,
 }
 
 /// Where the user supplies encryption keys.
@@ -58,6 +60,17 @@ pub enum KeyOrigin {
 }
 
 impl KeyOrigin {
+    /// The error for an object that should be encrypted, and is not.
+    pub(crate) fn unencrypted(self, uri: String) -> crate::Error {
+        let remedy = match self {
+            KeyOrigin::Secret => "name it in a source without encryptionSecretRef",
+            KeyOrigin::Files => "pass --allow-unencrypted",
+        };
+        let what =
+            format!("it is not encrypted although a key is given, so it may be forged. If you trust it, {remedy}");
+        crate::Error::Damaged { uri, what }
+    }
+
     /// How to supply the key with this id.
     pub(crate) fn remedy(self, id: &str) -> String {
         match self {
@@ -81,6 +94,10 @@ pub enum StoreContext<'a> {
 }
 
 impl StoreLocation {
+    pub fn requires_encryption(&self) -> bool {
+        !self.keys.is_empty() && !self.allows_unencrypted
+    }
+
     /// Opens a destination. Errors name the field.
     pub fn open(
         written: &parts::Store,
@@ -101,6 +118,7 @@ impl StoreLocation {
                 key: names.key.clone(),
                 keys,
                 key_origin: KeyOrigin::Secret,
+                allows_unencrypted: false,
             });
         }
 
@@ -139,6 +157,7 @@ impl StoreLocation {
             key,
             keys,
             key_origin: KeyOrigin::Secret,
+            allows_unencrypted: false,
         })
     }
 

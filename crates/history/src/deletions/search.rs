@@ -43,6 +43,12 @@ struct Deleted {
     /// `None` if the key is never restored, and no run was under way.
     start: Option<Start>,
     offset: Offset,
+    revision: i64,
+    lease: i64,
+    /// It was deleted together with the key before or after it. Determined only if it has a lease.
+    is_swept: bool,
+    /// The number of runs that had started before its revision.
+    runs_before: u64,
     fate: Fate,
     skip: Option<Skip>,
     uid: String,
@@ -65,7 +71,7 @@ struct Search<'a> {
     part: usize,
     now: Moment,
     runs: u64,
-    existing: HashMap<Vec<u8>, Existing>,
+    existing: BTreeMap<Vec<u8>, Existing>,
     deleted: HashMap<Vec<u8>, Deleted>,
     /// The runs of deleted objects, by UID.
     owners: HashMap<String, Start>,
@@ -79,6 +85,8 @@ struct Search<'a> {
     /// Set while the first state of a part is compared with the last state of the previous one.
     gap: Option<Start>,
     selected: Option<Start>,
+    /// The runs up to this number precede one that may have no keys left, because they came back and are gone again.
+    superseded: u64,
     leases: BTreeSet<i64>,
 }
 
@@ -90,7 +98,7 @@ pub fn find(excerpt: &Excerpt, filter: &Filter, criteria: &Criteria) -> Result<D
         part: 0,
         now: Moment::default(),
         runs: 0,
-        existing: HashMap::new(),
+        existing: BTreeMap::new(),
         deleted: HashMap::new(),
         owners: HashMap::new(),
         namespaces: Vec::new(),
@@ -99,6 +107,7 @@ pub fn find(excerpt: &Excerpt, filter: &Filter, criteria: &Criteria) -> Result<D
         was_written: false,
         gap: None,
         selected: None,
+        superseded: 0,
         leases: BTreeSet::new(),
     };
 
@@ -230,6 +239,10 @@ impl Search<'_> {
             if deleted.fate != Fate::Replaced {
                 self.owners.remove(&deleted.uid);
             }
+            // Such keys form no run once their lease has ended. An expiry cannot be followed by the same lease.
+            if deleted.is_swept && deleted.skip == Some(Skip::LeaseEnded) && deleted.lease == change.lease {
+                self.superseded = self.superseded.max(deleted.runs_before);
+            }
         }
         Ok(())
     }
@@ -295,6 +308,10 @@ impl Search<'_> {
         let deleted = Deleted {
             start: self.gap.or(owner_run).or(namespace),
             offset,
+            revision: self.now.revision,
+            lease: old.lease,
+            is_swept: false,
+            runs_before: self.runs,
             fate: Fate::Missing,
             skip,
             uid,
@@ -302,6 +319,33 @@ impl Search<'_> {
         };
         self.current.push((key.to_vec(), deleted));
         Ok(())
+    }
+
+    /// Skips the leased keys of the current revision that their holders have released. Nobody could take such a lock
+    /// again. The deletion of a range differs from a release in that it takes neighbors.
+    fn skip_released(&mut self) {
+        if self.current.iter().all(|(_, deleted)| deleted.lease == 0) {
+            return;
+        }
+
+        self.current.sort_by(|(first, _), (second, _)| first.cmp(second));
+        for index in 1..self.current.len() {
+            let between = self.current[index - 1].0.clone()..self.current[index].0.clone();
+            if self.existing.range(between).next().is_none() {
+                (self.current[index - 1].1.is_swept, self.current[index].1.is_swept) = (true, true);
+            }
+        }
+
+        // Whoever names the revision of a single deletion asks for that key.
+        let is_named = self.criteria.revision == Some(self.now.revision) && self.current.len() == 1;
+        let leased = self.current.iter_mut().map(|(_, deleted)| deleted);
+        for deleted in leased.filter(|deleted| deleted.lease != 0 && deleted.skip.is_none()) {
+            if self.gap.is_some() {
+                deleted.skip = Some(Skip::MayBeReleased);
+            } else if !deleted.is_swept && !is_named {
+                deleted.skip = Some(Skip::Released);
+            }
+        }
     }
 
     /// The run for the deletions of the current revision that have no known cause.
@@ -325,6 +369,7 @@ impl Search<'_> {
 
     /// Records the deletions of the current revision. Those without a known cause are assigned to a run by their time.
     fn end_revision(&mut self) {
+        self.skip_released();
         let by_time = self.run_by_time();
         for (key, mut deleted) in std::mem::take(&mut self.current) {
             deleted.start = deleted.start.or(by_time);
@@ -343,11 +388,15 @@ impl Search<'_> {
             if let Some(previous) = self.deleted.get_mut(&key) {
                 // The deletion of a replacement does not take the original out of the run that the user asked for.
                 let is_selected = self.selected.is_some() && previous.start == self.selected;
-                if is_selected && previous.fate == Fate::Replaced && deleted.start != self.selected {
+                let is_released = deleted.skip == Some(Skip::Released);
+                if is_selected && previous.fate == Fate::Replaced && deleted.start != self.selected && !is_released {
                     previous.fate = Fate::Missing;
                     continue;
                 }
                 self.owners.remove(&previous.uid);
+                if let (Some(start), None) = (previous.start, previous.skip) {
+                    self.superseded = self.superseded.max(start.number - 1);
+                }
             }
 
             // Dependents that are deleted later join this object's run.
@@ -396,14 +445,21 @@ impl Search<'_> {
             run.keys.sort_unstable_by(|a, b| a.key.cmp(&b.key));
         }
 
-        // Unless the user names a run by a revision, select the latest one that is not undone yet.
+        // An older run may have been intentional, so only the user selects it.
         let selected = match self.criteria.revision {
             Some(_) => runs.iter().position(|run| Some(run.start) == self.selected),
-            None => runs.iter().rposition(|run| !run.is_undone()),
+            None => runs.iter().rposition(|run| run.start.number > self.superseded),
         };
+        let released = self
+            .deleted
+            .iter()
+            .filter(|(_, deleted)| deleted.skip == Some(Skip::Released) && deleted.fate == Fate::Missing);
         Deletions {
             runs,
             selected,
+            released: released
+                .map(|(key, deleted)| (Bytes::copy_from_slice(key), deleted.revision))
+                .collect(),
             leases: self.leases,
         }
     }

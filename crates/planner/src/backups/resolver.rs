@@ -5,6 +5,7 @@
 //! store       the stores of a cluster            inventory   what a store is asked, and what it reports
 //! graph       which branches belong to a cluster  latest      the newest state of a line
 //! outcome     plans and refusals                  history     the parts that cover a cluster's past
+//! ownership   the data of a namespace, and which unencrypted data is trusted
 //! ```
 //!
 //! Terms:
@@ -23,12 +24,15 @@
 //! 3. A store that was not read is never treated as empty. The result names it if it may hold a better choice.
 //! 4. A state that a rollback has discarded is reached only by its time, its revision or its backup.
 //! 5. A new cluster does not go back behind a descendant in its own stores without a caveat.
+//! 6. A cluster that looks for its own earlier data never gets that of another namespace.
+//! 7. A store with a key yields unencrypted data only if Kubernetes vouches for it, or with a caveat.
 
 pub mod graph;
 pub mod history;
 mod inventory;
 mod latest;
 mod outcome;
+mod ownership;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -38,6 +42,7 @@ pub use inventory::{
     Scope, Snapshot, Subject, Summary,
 };
 pub use outcome::{Caveat, Choice, Refusal, RefusalCause, Resolution, RestorePlan, Unread};
+pub use ownership::earlier_data;
 pub use store::{KnownStore, StoredBackup};
 
 use super::continuous::{self, Target, Window};
@@ -116,16 +121,6 @@ pub fn resolve(
         _ => Ok(resolution),
     });
     resolved.map_err(|cause| resolver.refuse(cause))
-}
-
-impl Subject {
-    /// The cluster id that a user has chosen.
-    pub fn anchor(&self) -> Option<crate::ClusterId> {
-        match self {
-            Subject::New { anchor } => *anchor,
-            Subject::Known(_) => None,
-        }
-    }
 }
 
 /// A route, with the index of its source and its branch.
@@ -218,8 +213,8 @@ impl<'a> Resolver<'a> {
     fn anchor(&self) -> Result<Option<&Node<'a>>, RefusalCause> {
         let id = match self.subject {
             Subject::Known(identity) => identity.cluster_id,
-            Subject::New { anchor: Some(id) } => *id,
-            Subject::New { anchor: None } => return Ok(None),
+            Subject::New { anchor: Some(id), .. } => *id,
+            Subject::New { anchor: None, .. } => return Ok(None),
         };
 
         if let Some(node) = self.graph.node(id) {
@@ -266,7 +261,7 @@ impl<'a> Resolver<'a> {
         let tips = match (self.subject, self.anchor()?) {
             (Subject::Known(_), Some(current)) => return Ok(current),
             (_, Some(anchor)) => self.graph.successors(anchor, |node| self.is_in_origin(node)),
-            (_, None) => self.graph.tips(|node| self.is_in_origin(node)),
+            (_, None) => self.in_own_namespace(self.graph.tips(|node| self.is_in_origin(node)))?,
         };
         match tips[..] {
             [] => Err(self.nothing()),
@@ -303,6 +298,9 @@ impl<'a> Resolver<'a> {
             let entries = || self.graph.incarnation(tip).flat_map(|node| &node.entries);
             let name = entries().next_back().map_or("", |(_, branch)| &branch.cluster);
             let mut text = format!("clusterID {} ({name}", tip.id);
+            if let Some(namespace) = self.graph.incarnation(tip).find_map(Node::namespace) {
+                text += &format!(" in namespace {namespace}");
+            }
             if let Some(parent) = self.graph.origin(tip).parent.and_then(|parent| parent.cluster_id) {
                 text += &format!(", restored from {parent}");
             }
@@ -603,7 +601,9 @@ impl<'a> Resolver<'a> {
         }
 
         let cluster_id = file.fingerprint.as_ref().and_then(|fingerprint| fingerprint.cluster_id);
-        let route = Route::to_snapshot(file.clone());
+        let mut route = Route::to_snapshot(file.clone());
+        // Only its content shows whether a file without a manifest is encrypted, so the job has to check that.
+        route.snapshot.is_encrypted |= store.has_key && file.fingerprint.is_none();
         let mut plan = RestorePlan {
             store: store.id.clone(),
             route,
@@ -738,7 +738,11 @@ impl<'a> Resolver<'a> {
 
     /// Adds the caveats and the unread stores to the warning of a plan, so that the restored cluster keeps reporting
     /// them.
-    fn conclude(&self, mut plan: RestorePlan, caveats: Vec<Caveat>, unread: Vec<Unread>) -> Resolution {
+    fn conclude(&self, mut plan: RestorePlan, mut caveats: Vec<Caveat>, unread: Vec<Unread>) -> Resolution {
+        if self.may_be_forged(&plan.store, plan.cluster_id, &plan.route) {
+            caveats.push(Caveat::Unencrypted);
+        }
+
         let mut warnings = Vec::from_iter(plan.warning.take());
         warnings.extend(caveats.iter().map(ToString::to_string));
         warnings.extend(unread.iter().map(ToString::to_string));

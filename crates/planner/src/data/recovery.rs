@@ -16,6 +16,9 @@
 //! - A decision that has changed no data is withdrawn when the settings that it rests on change.
 //! - A decision that has changed a survivor gives way to another source only once that plan is decided.
 //! - An unreachable member is never counted as lost: silence proves nothing.
+//! - A fenced node proves that its member has stopped. Its volume is given up only after `repair.after`, or with an
+//!   approval.
+//! - An approval is valid only during the outage for which it was given.
 //! - A decision is read back before it is carried out, and dropped if enough members return before a survivor was
 //!   changed.
 //! - A changed survivor stays usable until another source serves ([`changed_survivors`]).

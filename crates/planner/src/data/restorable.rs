@@ -235,7 +235,7 @@ pub(crate) fn assess(view: &ClusterView<'_>, journal: &Journal) -> Option<Assess
         Err(refusal) => Latest::Unreadable(list(&refusal.unread).join("; ")),
     };
     // If another cluster has written to the same directory, a bootstrap could not tell which one to restore.
-    warnings.extend(fork(&sources));
+    warnings.extend(fork(&sources, &view.spec.namespace));
     Some(Assessment { latest, warnings })
 }
 
@@ -273,7 +273,7 @@ fn weakness(subject: &Subject, source: &Source<'_>) -> Option<String> {
 }
 
 /// Says why the same manifests would not bring the cluster back, if another cluster has written to its directory.
-fn fork(sources: &[Source<'_>]) -> Option<String> {
+fn fork(sources: &[Source<'_>], namespace: &str) -> Option<String> {
     let origin = |source: &Source<'_>| KnownStore {
         is_origin: true,
         ..source.store.clone()
@@ -284,11 +284,11 @@ fn fork(sources: &[Source<'_>]) -> Option<String> {
         .zip(sources)
         .map(|(store, source)| Source { store, ..*source })
         .collect();
-    match resolver::resolve(&Subject::default(), &sources, None, &Request::LATEST)
-        .err()?
-        .cause
-    {
-        RefusalCause::Forked { sides } | RefusalCause::SeveralClusters { choices: sides, .. } => Some(format!(
+    let refusal = resolver::resolve(&Subject::returning_to(namespace), &sources, None, &Request::LATEST).err()?;
+    match refusal.cause {
+        RefusalCause::Forked { sides }
+        | RefusalCause::SeveralClusters { choices: sides, .. }
+        | RefusalCause::OtherNamespace { choices: sides } => Some(format!(
             "another cluster, such as a restore drill, has written to the same directory, so a rebuild would wait for \
              bootstrap.restore.clusterID: {}",
             sides.join("; ")

@@ -5,6 +5,7 @@
 //!   observation.
 //! - `list` is that list. Without quorum it is the last confirmed one, and no membership change may rely on it.
 
+mod outage;
 mod verdict;
 
 use crate::backups::backup::{self, Lineage, Run};
@@ -321,23 +322,16 @@ impl<'a> ClusterView<'a> {
             journal.bootstrap = self.bootstrap_from_volumes();
         }
 
+        outage::update(self, &mut journal);
         if !self.quorate {
             // A member may know a later change than the last confirmed list, and may stop before it is recorded.
             // An empty list stays empty, or a recovery would assume that a quorum has confirmed it.
             if !journal.members.is_empty() {
                 journal.members = self.known_members();
             }
-            // A cluster that rejects the operator may still serve its clients, so it does not count as without quorum.
-            // Hibernation ends an outage: the members get their full time to start when the cluster wakes.
-            if self.denying_members().next().is_some() || self.spec.replicas == 0 {
-                journal.quorum_lost_since = None;
-            } else if self.cluster_id().is_some() {
-                journal.quorum_lost_since.get_or_insert(self.now);
-            }
             return journal;
         }
 
-        journal.quorum_lost_since = None;
         if let Some(report) = self.confirmed {
             journal.cluster_id = Some(report.cluster_id);
             // The restore plan was needed only to create the first member.
@@ -456,7 +450,8 @@ impl<'a> ClusterView<'a> {
         })
     }
 
-    /// Returns proof that a listed member can never return under its id, or `None` if it may return.
+    /// Returns proof that a listed member has stopped and has no data to start from, or `None` if it may return. A
+    /// [stranded](Member::is_stranded) member counts as lost, because replacing it in a working cluster discards nothing.
     pub fn proof_of_loss(&self, listed: &ListedMember) -> Option<String> {
         let Some(member) = self.member_for(listed) else {
             let name = self.name_of(listed.id);

@@ -7,22 +7,26 @@
 //! Invariants:
 //! - Nothing is decided while the cluster has any volume, retired or not, or a recorded cluster id, nor beside the
 //!   restored members or record of an earlier cluster with the same name.
+//! - Until a member has started, the decision is withdrawn if the spec or [earlier data](earlier) contradicts it.
 //! - Nothing is created before the decision was read back, and nothing is started before all members are created.
 //! - `--initial-cluster-state=new` is never used once a cluster id is recorded, that is, once a quorum has confirmed
 //!   it: a late initial member joins instead. If the id is lost with the journal, `new` is still harmless: it only
 //!   starts volumes that were never written to, and those belong to a minority if there ever was a quorum.
 
+pub(crate) mod earlier;
 pub(crate) mod restore;
 
 use core::time::Duration;
 
 use super::processes;
+use crate::facts::inquiry;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapDecision, Journal};
 use crate::vocabulary::spec::Bootstrap;
 use crate::vocabulary::state::{Data, Member, Origin};
 use crate::vocabulary::step::{CreateMode, StartMode, Step};
 use crate::{ClusterView, Next, Reason};
+use earlier::Search;
 
 /// Bootstraps the cluster; `None` once that is done.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
@@ -43,13 +47,25 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return view.state.members.is_empty().then(|| record(view, journal));
     };
 
+    let search = earlier::search(view, journal);
+    // A cluster that waits for a choice has no volumes, so that any choice can be made.
+    let must_choose = matches!(search, Search::Found(_)) && view.members().next().is_some();
+    if is_unstarted(view) && (must_choose || !fits(view, &decision)) {
+        return Some(withdraw(view, journal));
+    }
+    let reason = match search {
+        Search::Found(reason) => return Some(Next::blocked(*reason)),
+        Search::Reading(stores) => return Some(inquiry::wait(stores)),
+        Search::Unread(why) if view.members().count() == decision.members.len() => Reason::BootstrapUnchecked { why },
+        Search::Unread(_) | Search::Nothing => reason(view),
+    };
+
     // Membership has changed since the bootstrap: the cluster exists, only the recorded id was lost with the journal.
     let later = |m: &Member| !decision.members.contains(&m.name);
     if view.members().any(later) || !view.state.retired.is_empty() {
         return None;
     }
 
-    let reason = reason(view);
     let any_started = view.members().any(|m| m.volume.started);
     if let Some(name) = decision.members.iter().find(|name| view.member(name).is_none()) {
         // A volume that disappears after the start belongs to a lost member, which is replaced once the others respond.
@@ -103,9 +119,47 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     Some(Next::wait(reason, Duration::from_secs(1)))
 }
 
+/// Whether no member of the cluster has ever been started. A joiner or a volume with a member id proves the opposite.
+pub(crate) fn is_unstarted(view: &ClusterView<'_>) -> bool {
+    let shows_cluster = |member: &Member| member.volume.started || member.volume.origin == Origin::Joiner;
+    view.cluster_id().is_none()
+        && !view.members().any(shows_cluster)
+        && view.state.retired.iter().all(|volume| volume.member_id.is_none())
+}
+
+/// Whether a decision and its volumes are those that `spec.bootstrap` needs. It may have been edited since.
+fn fits(view: &ClusterView<'_>, decision: &BootstrapDecision) -> bool {
+    let restores = matches!(view.spec.bootstrap, Bootstrap::Restore(_));
+    let has_right_count = decision.members.len() == if restores { 1 } else { view.spec.replicas as usize };
+    let belongs = |member: &Member| {
+        decision.members.contains(&member.name) && matches!(member.volume.origin, Origin::Restored { .. }) == restores
+    };
+    (has_right_count || view.members().next().is_some())
+        && (restores || decision.restore.is_none())
+        && view.members().all(belongs)
+        && view.state.retired.is_empty()
+}
+
+/// Drops the decision of a cluster that has never started. Its volumes are deleted first, because a retired volume
+/// without a decision means that the cluster has existed.
+fn withdraw(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
+    let reason = Reason::BootstrapWithdrawn;
+    if let Some(member) = view.members().next() {
+        let member = view.member_ref(member);
+        return Next::take(Step::RetireMember { member }, reason);
+    }
+    if !view.state.retired.is_empty() {
+        return Next::wait(reason, Duration::from_secs(1));
+    }
+
+    journal.bootstrap = None;
+    let what = "the withdrawal of the initial members".to_owned();
+    Next::take(Step::Record { what }, reason)
+}
+
 fn reason(view: &ClusterView<'_>) -> Reason {
     match &view.spec.bootstrap {
-        Bootstrap::New | Bootstrap::Adopt => Reason::Bootstrap,
+        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Adopt => Reason::Bootstrap,
         Bootstrap::Restore(source) => Reason::Restore {
             backup: source.from.to_string(),
         },
@@ -119,20 +173,24 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         return Next::blocked(Reason::AllMembersLost { unusable: Vec::new() });
     }
 
-    // Nothing is started beside an earlier cluster with this name that a backup tool has restored.
-    let earlier = &view.state.predecessor;
-    let ignores_restored_volumes =
-        view.spec.bootstrap == Bootstrap::New && earlier.restored && !earlier.volumes.names.is_empty();
-    if ignores_restored_volumes || !earlier.running.is_empty() {
+    // Nothing is started beside the objects of an earlier cluster that were orphaned, or restored by a backup tool.
+    let left = &view.state.predecessor;
+    let starts_empty = matches!(view.spec.bootstrap, Bootstrap::Unspecified | Bootstrap::New);
+    let ignores_restored_volumes = starts_empty && left.restored && !left.volumes.names.is_empty();
+    if ignores_restored_volumes || !left.running.is_empty() {
         return Next::blocked(Reason::PredecessorRestored {
             cluster: view.spec.name.clone(),
-            running: earlier.running.clone(),
-            volumes: earlier.volumes.clone(),
+            running: left.running.clone(),
+            volumes: left.volumes.clone(),
         });
     }
 
+    if let Search::Found(reason) = earlier::search(view, journal) {
+        return Next::blocked(*reason);
+    }
+
     let count = match view.spec.bootstrap {
-        Bootstrap::New => view.spec.replicas as usize,
+        Bootstrap::Unspecified | Bootstrap::New => view.spec.replicas as usize,
         // A backup is restored into one member; the others join as learners.
         Bootstrap::Restore(_) => 1,
         // Its members join a cluster that exists.
@@ -160,7 +218,7 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
 
 fn create(view: &ClusterView<'_>, journal: &mut Journal, decision: &BootstrapDecision, name: &str) -> Next {
     let create = match &view.spec.bootstrap {
-        Bootstrap::New | Bootstrap::Adopt => CreateMode::Initial {
+        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Adopt => CreateMode::Initial {
             cluster: decision.members.clone(),
             token: decision.token.clone(),
         },

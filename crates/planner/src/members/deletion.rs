@@ -142,9 +142,11 @@ fn release(view: &ClusterView<'_>, journal: &Journal) -> Step {
             is_final: false,
         },
     };
+    // A revision from before the deletion would pass for the last one, although clients may have written since.
+    let is_recent = journal.fence.is_some() || view.spec.replicas == 0 || journal.revision_seen >= view.spec.deleting;
     let retained = view
         .members()
-        .filter(|member| !delete_data && member.external_url.is_none() && !member.volume.deleted);
+        .filter(|member| is_recent && !delete_data && member.external_url.is_none() && !member.volume.deleted);
     Step::Release {
         delete_data,
         retained: retained.map(|member| (member.name.clone(), last_write)).collect(),

@@ -5,6 +5,7 @@
 //! - A volume from before a recovery or a restore may hold writes that the cluster lacks. It is kept for the whole
 //!   retention.
 
+use super::bootstrap;
 use crate::facts::room;
 use crate::prelude::*;
 use crate::vocabulary::journal::Shortage;
@@ -45,9 +46,18 @@ pub(crate) fn copies_to_remove(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
 }
 
 pub(crate) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
+    let purge = |volume: &RetiredVolume| BackgroundTask::PurgeVolume {
+        name: volume.name.clone(),
+        volume: volume.volume.clone(),
+    };
+    // These are left from a withdrawn bootstrap, and no member has run on them.
+    if view.state.journal.bootstrap.is_some() && bootstrap::is_unstarted(view) && !view.spec.paused {
+        return view.state.retired.iter().map(purge).collect();
+    }
     if !is_stable(view) {
         return Vec::new();
     }
+
     let is_removed = |volume: &&RetiredVolume| !view.list.iter().any(|listed| Some(listed.id) == volume.member_id);
     let retired: Vec<&RetiredVolume> = view.state.retired.iter().filter(is_removed).collect();
     let lacks_volumes = view.state.journal.shortage() == Some(Shortage::VolumeQuota);
@@ -65,10 +75,6 @@ pub(crate) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
         }
         let has_expired = storage.reclaim == Reclaim::Delete || view.now.since(volume.at) >= storage.retain_for;
         (has_expired || is_surplus) && is_dispensable(view, volume)
-    };
-    let purge = |volume: &RetiredVolume| BackgroundTask::PurgeVolume {
-        name: volume.name.clone(),
-        volume: volume.volume.clone(),
     };
     retired.iter().copied().filter(is_due).map(purge).collect()
 }

@@ -282,7 +282,8 @@ impl<'a> Facts<'a> {
                 let Some(m) = self.member(member) else {
                     return must(false, "there is no such member");
                 };
-                must(quorate, "no quorum confirms the member list");
+                let has_started = self.state.members.iter().any(|member| member.volume.started);
+                must(quorate || !has_started, "no quorum confirms the member list");
                 must(self.listed(m).is_none(), "it is in the member list");
             }
             Step::InspectLog { member } => {

@@ -55,7 +55,8 @@ use crate::backups::backup;
 use crate::members::migration::Outcome;
 use crate::prelude::*;
 use crate::vocabulary::spec::{
-    AutoCompaction, DeletionPolicy, Engine, Goal, Migration, MinorVersion, Mode, RecoveryPreference, RestoreRequest,
+    AutoCompaction, Bootstrap, DeletionPolicy, Engine, Goal, Migration, MinorVersion, Mode, RecoveryPreference,
+    RestoreRequest,
 };
 use crate::vocabulary::state::{
     AdoptedService, Alarm, AlarmKind, Data, Node, NodeState, Rejected, Route, Scheduling, Topology,
@@ -391,6 +392,7 @@ impl Script {
         };
         match words {
             ["replicas", n] => spec.replicas = n.parse().map_err(|_| "replicas".to_string())?,
+            ["bootstrap", "new"] => spec.bootstrap = Bootstrap::New,
             ["repair", "manual"] => spec.repair.automatic = false,
             ["repair.after", n] => spec.repair.after = seconds(n)?,
             ["recovery", mode] => spec.recovery.automatic = *mode == "automatic",

@@ -14,10 +14,12 @@ use crate::data::verification::Summary;
 use crate::data::{commits, restorable, verification};
 use crate::facts::outdated::outdated_members;
 use crate::facts::room::{self, QUOTA_NEARLY_USED_PERCENT};
+use crate::members::bootstrap;
 use crate::members::placement::Spread;
 use crate::members::{deletion, evictions, hibernation, membership, migration, placement, replacement};
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause, UseVolumes};
+use crate::vocabulary::spec::Bootstrap;
 use crate::vocabulary::values::{ConditionReason, ConditionStatus, ConditionType};
 use crate::{ClusterView, Journal, Next};
 use mutant::Bug;
@@ -676,7 +678,9 @@ fn volumes_left(view: &ClusterView<'_>) -> Option<Draft> {
             UseVolumes(volumes)
         )
     };
-    (!volumes.names.is_empty()).then(|| {
+    // Until then, `Stalled` offers these volumes.
+    let has_chosen = view.spec.bootstrap == Bootstrap::New || !bootstrap::is_unstarted(view);
+    (has_chosen && !volumes.names.is_empty()).then(|| {
         Draft::new(
             ConditionType::VolumesLeft,
             true,

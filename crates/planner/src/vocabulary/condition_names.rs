@@ -110,6 +110,7 @@ pub enum ConditionReason {
     Deleting,
     FinalBackup,
     Bootstrap,
+    EarlierData,
     Restore,
     PredecessorRestored,
     Starting,

@@ -16,6 +16,7 @@ use crate::backups::backup::Provenance;
 use crate::backups::resolver::{Defect, Link};
 use crate::prelude::*;
 use crate::{ClusterId, MemberId, Next, Timestamp, backoff};
+use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 /// Its name in earlier releases.
@@ -30,6 +31,7 @@ pub struct Journal {
     pub members: Vec<KnownMember>,
     /// Since when no quorum confirms anything; none while one does.
     pub quorum_lost_since: Option<Timestamp>,
+    pub outage: Outage,
     /// The last leader observed with a quorum.
     pub last_leader: Option<LastLeader>,
     /// The highest revision ever observed.
@@ -92,6 +94,23 @@ pub struct Journal {
     pub progress: Option<Progress>,
     /// Conditions with the time of their last change: type, status, since.
     pub conditions: Vec<(String, String, Timestamp)>,
+}
+
+/// What is remembered of a loss of quorum until it ends.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Outage {
+    /// Part of the hash of every recovery plan, so that an approval does not outlive its outage. Records without it
+    /// keep their hashes until the outage ends.
+    pub id: Option<u64>,
+    /// When each voter was first seen with its volume on a node that is deleted or out of service.
+    pub stranded: BTreeMap<String, Timestamp>,
+}
+
+impl Outage {
+    pub fn is_empty(&self) -> bool {
+        *self == Outage::default()
+    }
 }
 
 /// How far a deleted cluster is closed to its clients.

@@ -21,21 +21,19 @@ pub(crate) struct UseVolumes<'a>(pub &'a LeftVolumes);
 impl fmt::Display for UseVolumes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(first) = self.0.names.first() else {
-            return f.write_str("It starts empty");
+            return Ok(());
+        };
+        let which = if self.0.is_first_newest {
+            format!("{first} has the newest data")
+        } else {
+            "compare their revisions with etcdutl snapshot status, because any may be the newest".to_owned()
         };
         write!(
             f,
-            "It starts empty, or with the data of one of the volumes {} if its spec contains bootstrap: {{restore: \
-             {{source: {{pvc: {{claimName: {first}, subPath: data/member/snap/db}}}}, skipHashCheck: true}}}}",
+            "To use one of the volumes {} ({which}), set bootstrap: {{restore: {{source: {{pvc: {{claimName: {first}, \
+             subPath: data/member/snap/db}}}}, skipHashCheck: true}}}}",
             self.0.names.join(", ")
-        )?;
-        if self.0.is_first_newest {
-            write!(f, ". {first} has the newest data")
-        } else {
-            f.write_str(
-                ". It is unknown which has the newest data: compare their revisions with etcdutl snapshot status",
-            )
-        }
+        )
     }
 }
 
@@ -83,10 +81,21 @@ pub enum Reason {
         cause: crate::vocabulary::journal::LiftCause,
     },
     Bootstrap,
+    /// The cluster starts empty, although a store could not be searched for earlier data.
+    BootstrapUnchecked {
+        why: String,
+    },
+    BootstrapWithdrawn,
+    /// An earlier cluster with the same name has left data, and the spec does not say whether to use it.
+    EarlierData {
+        volumes: LeftVolumes,
+        /// The name for `restore.backupRef`, and a description of the backups.
+        backups: Option<(String, String)>,
+    },
     Restore {
         backup: String,
     },
-    /// A backup tool has restored the objects of an earlier cluster with the same name.
+    /// The objects of an earlier cluster with the same name were orphaned, or restored by a backup tool.
     PredecessorRestored {
         cluster: String,
         /// Its members that run.
@@ -656,7 +665,10 @@ impl Reason {
             | Reason::Fencing { .. }
             | Reason::LastWrites { .. } => ConditionReason::Deleting,
             Reason::FinalBackup { .. } | Reason::FinalBackupUnfenced { .. } => ConditionReason::FinalBackup,
-            Reason::Bootstrap => ConditionReason::Bootstrap,
+            Reason::Bootstrap | Reason::BootstrapUnchecked { .. } | Reason::BootstrapWithdrawn => {
+                ConditionReason::Bootstrap
+            }
+            Reason::EarlierData { .. } => ConditionReason::EarlierData,
             Reason::Restore { .. } => ConditionReason::Restore,
             Reason::PredecessorRestored { .. } => ConditionReason::PredecessorRestored,
             Reason::Starting { .. } => ConditionReason::Starting,
@@ -806,6 +818,30 @@ impl fmt::Display for Reason {
                  then takes one more backup with its settings, and only that one has the last writes",
             ),
             Reason::Bootstrap => f.write_str("bootstrapping a new cluster"),
+            Reason::BootstrapUnchecked { why } => {
+                write!(
+                    f,
+                    "starting empty, although an earlier cluster may have left backups: {why}"
+                )
+            }
+            Reason::BootstrapWithdrawn => {
+                f.write_str("no member has started, and spec.bootstrap has changed or earlier data was found")
+            }
+            Reason::EarlierData { volumes, backups } => {
+                f.write_str(
+                    "an earlier cluster with this name has left data, so no member starts until the spec chooses. ",
+                )?;
+                if !volumes.names.is_empty() {
+                    write!(f, "{}. ", UseVolumes(volumes))?;
+                }
+                if let Some((name, description)) = backups {
+                    write!(
+                        f,
+                        "To restore the backups ({description}), set bootstrap: {{restore: {{backupRef: {{name: {name}}}}}}}. "
+                    )?;
+                }
+                f.write_str("To start empty, set bootstrap: {new: {}}")
+            }
             Reason::Restore { backup } => write!(f, "restoring the cluster from {backup}"),
             Reason::PredecessorRestored {
                 cluster,
@@ -814,14 +850,15 @@ impl fmt::Display for Reason {
             } => {
                 write!(
                     f,
-                    "a backup tool has restored an earlier cluster {cluster}, so no members are started"
+                    "an earlier cluster {cluster} was deleted without its objects, or a backup tool has restored them, so \
+                     no members are started"
                 )?;
                 if !running.is_empty() {
                     write!(f, " (running: {})", running.join(", "))?;
                 }
                 write!(
                     f,
-                    ". Delete this EtcdCluster and the restored objects: kubectl delete \
+                    ". Delete this EtcdCluster and those objects: kubectl delete \
                      pod,service,secret,configmap,poddisruptionbudget,networkpolicy -l quorate.dev/cluster={cluster}. \
                      Then create the EtcdCluster again. {}",
                     UseVolumes(volumes)

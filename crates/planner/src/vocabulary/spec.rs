@@ -353,6 +353,8 @@ pub struct ExternalAddress {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Bootstrap {
+    /// Like `New`, unless an earlier cluster with this name has left data.
+    Unspecified,
     New,
     Restore(RestoreSource),
     /// The members join a running cluster, see [`Mode::Migrating`].
@@ -372,6 +374,13 @@ pub struct RestoreSource {
     pub revision_bump: Option<u64>,
     /// A copied database file has no integrity hash to check.
     pub skip_hash_check: bool,
+}
+
+impl RestoreSource {
+    /// Whether it brings back whatever the cluster had before, instead of data that the user has chosen.
+    pub fn is_rebuild(&self) -> bool {
+        self.is_optional && self.cluster_id.is_none()
+    }
 }
 
 /// Asks for a running cluster to be rolled back: the name of a backup, then words that make the request unique.
@@ -659,7 +668,7 @@ impl ClusterSpec {
             },
             disruption_budget: true,
             network_policy: true,
-            bootstrap: Bootstrap::New,
+            bootstrap: Bootstrap::Unspecified,
             repair: Repair {
                 leaves_cordoned_nodes: true,
                 automatic: true,

@@ -97,8 +97,10 @@ pub struct LeftVolumes {
 pub struct LeftContent {
     pub volume: String,
     pub cluster_id: Option<ClusterId>,
-    /// `None` if an earlier release has deleted its cluster, or nobody has.
+    /// `None` unless the operator has observed the cluster while it was deleted.
     pub last_write: Option<LastWrite>,
+    /// When the operator stopped its member.
+    pub stopped: Option<Timestamp>,
 }
 
 /// The last revision that was observed of a deleted cluster.
@@ -148,7 +150,7 @@ impl LeftVolumes {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Predecessor {
     pub volumes: LeftVolumes,
-    /// Members that run although their cluster is gone: a backup tool has restored them.
+    /// Members that run although their cluster is gone: they were orphaned, or a backup tool has restored them.
     pub running: Vec<String>,
     /// A backup tool has restored its record, so its users expect its data.
     pub restored: bool,
@@ -684,6 +686,14 @@ impl Member {
         is_drained || self.node.state != NodeState::Ready
     }
 
+    /// Whether its volume still exists, but on a node that is deleted or out of service. That proves that its process
+    /// has ended. The data may come back, because remediation controllers do both only to reboot a node.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let has_data = !self.volume.is_marked_for_deletion() && self.data != Data::Lost;
+        let is_fenced = matches!(self.node.state, NodeState::Deleted | NodeState::OutOfService);
+        has_data && is_fenced && self.volume.is_bound_to_node()
+    }
+
     /// What an unhealthy member is waiting for.
     pub(crate) fn health_detail(&self) -> String {
         match &self.process {
@@ -799,6 +809,7 @@ mod tests {
                 volume: "a".to_owned(),
                 cluster_id: Some(cluster_id),
                 last_write: Some(LastWrite { revision: 9, is_final }),
+                stopped: None,
             }],
         };
         let judge = |left: LeftVolumes, revision| {

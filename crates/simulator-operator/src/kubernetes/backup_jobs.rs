@@ -48,7 +48,8 @@ impl StoredBackup {
             (self.cluster_uid.as_deref(), self.parent.as_deref())
         };
         let manifest = json!({
-            "format": 1, "backup": self.name, "cluster": self.cluster, "clusterID": format!("{cluster_id:x}"), "clusterUID": uid,
+            "format": 1, "backup": self.name, "cluster": self.cluster, "namespace": crate::script::NAMESPACE,
+            "clusterID": format!("{cluster_id:x}"), "clusterUID": uid,
             "parent": parent, "memberID": "1", "etcdVersion": "3.7.3", "revision": self.data.revision(), "raftTerm": 1, "keys": 1,
             "hash": 1, "compactRevision": -1, "snapshotBytes": 1, "snapshotSha256": "", "artifact": key, "artifactBytes": 1,
             "artifactSha256": checksum, "compression": "none", "takenAt": self.taken, "verified": self.taken,

@@ -8,6 +8,8 @@
 //! shut-down N ...                       their nodes shut down gracefully, until `heal`
 //! power-off N ...                       the same without a report
 //! out-of-service N ...                  their nodes get that taint
+//! deregister N ...                      their Nodes are deleted, but the machines keep their disks
+//! unfence                               those taints are removed, and those Nodes register again
 //! image-changes allow|revert|once|CODE  admission allows them, undoes them, allows only the next, or rejects them with the code
 //! restrict-ports [jobs] [operator]      these reach only the ports 2379 and 2380 of members
 //! ```
@@ -43,6 +45,11 @@ pub(super) fn change_state(state: &mut State, words: &[&str]) -> Result<(), Stri
         ["out-of-service", members @ ..] => for_each_node(state, members, |state, node| {
             taint(state, kubernetes::OUT_OF_SERVICE, &[node]);
         }),
+        ["deregister", members @ ..] => for_each_node(state, members, |state, node| {
+            state.store.remove(&Key::new("nodes", "", node));
+            state.kubernetes.deregistered.push(node.to_owned());
+        }),
+        ["unfence"] => unfence(state),
         ["power-off", members @ ..] => for_each_node(state, members, kubernetes::power_off),
         ["label-node", key, nodes @ ..] => {
             edit_nodes(state, nodes, |node| node["metadata"]["labels"][*key] = json!("true"));
@@ -51,6 +58,19 @@ pub(super) fn change_state(state: &mut State, words: &[&str]) -> Result<(), Stri
         _ => return Err("unknown command".to_owned()),
     }
     Ok(())
+}
+
+fn unfence(state: &mut State) {
+    for (key, _) in state.store.list("nodes", None) {
+        state.store.edit(&key, |node| {
+            if let Some(taints) = node.pointer_mut("/spec/taints").and_then(Value::as_array_mut) {
+                taints.retain(|taint| taint["key"] != kubernetes::OUT_OF_SERVICE);
+            }
+        });
+    }
+    let nodes = std::mem::take(&mut state.kubernetes.deregistered);
+    let numbers = nodes.iter().filter_map(|node| node.strip_prefix("node-")?.parse().ok());
+    crate::world::add_nodes(&mut state.store, numbers);
 }
 
 fn taint(state: &mut State, key: &str, nodes: &[&str]) {

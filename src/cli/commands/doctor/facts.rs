@@ -136,4 +136,6 @@ pub(crate) struct Policy {
     pub schedule: String,
     pub is_suspended: bool,
     pub verify: Verify,
+    /// How it deletes backups before they reach `maxAge`.
+    pub short_retention: Option<String>,
 }

@@ -155,12 +155,14 @@ fn opened_by(spec: &EtcdClusterSpec) -> Option<String> {
 /// Summarizes the scheduled policies, the state of the continuous ones, and the most recently verified backup.
 /// `problem` and `warning` come from the cluster's status, so [`add_status`] sets them.
 fn backups(objects: &[EtcdBackup]) -> Backups {
+    let now = timestamp_of(std::time::SystemTime::now());
     let policies = objects.iter().filter_map(|object| {
         Some(Policy {
             name: object.name_any(),
             schedule: object.spec.schedule.clone()?,
             is_suspended: object.spec.suspend.unwrap_or(false),
             verify: object.spec.verify,
+            short_retention: crate::api::convert::short_retention(object, now),
         })
     });
 
@@ -172,7 +174,6 @@ fn backups(objects: &[EtcdBackup]) -> Backups {
             Some((object.name_any(), i64::try_from(at.0 / 1000).ok()?))
         });
 
-    let now = timestamp_of(std::time::SystemTime::now());
     let archives = objects
         .iter()
         .filter(|object| object.spec.continuous.is_some())

@@ -52,6 +52,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         security::config_maps_encrypted,
         security::reachable,
         security::backups,
+        security::retention,
         security::alerting,
         security::quota_with_compaction,
     ];

@@ -170,6 +170,8 @@ impl Sources {
                 backend.connect(&known).await
             }
         };
+        sources.stored.refuses_unencrypted = unchecked == Unchecked::Refuse && !options.keys.allow_unencrypted;
+
         let live = async { Live::connect(members?, &sources.filter).await };
         // Unreachable members are not an error yet, because the stores may have the requested history.
         sources.live = live.await.map_err(describe::error);

@@ -5,7 +5,7 @@
 use crate::api::EtcdBackup;
 use crate::backup::continuous::query::{self, Query, Response};
 use crate::backup::recovery::fetch::Unchecked;
-use crate::backup::recovery::restore::named_store;
+use crate::backup::recovery::restore::{ALLOW_UNENCRYPTED, named_store};
 use crate::backup::recovery::stores::ClusterStores;
 use crate::backup::storage::location::StoreLocation;
 use crate::cli::backend::{Backend, HistoryStore, KnownCluster};
@@ -13,7 +13,7 @@ use crate::cli::describe;
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
 use crate::planner::resolver::history::{self as resolver, Discarded, History};
-use crate::planner::resolver::{Defect, KnownStore, Request, Scope, Source, Subject, Survivor};
+use crate::planner::resolver::{Caveat, Defect, KnownStore, Request, Scope, Source, Subject, Survivor};
 use crate::planner::survey::Outcome;
 use anyhow::{Context, anyhow, bail};
 use history::Filter;
@@ -75,6 +75,8 @@ pub(super) struct Stored {
     stores: Vec<OpenStore>,
     /// The user has named one snapshot.
     file: Option<(StoreLocation, String, Unchecked)>,
+    /// The command writes what it reads, so data that may be forged is an error instead of a warning.
+    pub refuses_unencrypted: bool,
 }
 
 impl Stored {
@@ -88,6 +90,7 @@ impl Stored {
             observed: None,
             file: location.key.clone().map(|key| (location.clone(), key, unchecked)),
             stores: vec![OpenStore::new(known, Ok(Box::new(location)))],
+            ..Stored::default()
         }
     }
 
@@ -111,7 +114,7 @@ impl Stored {
             subject,
             observed: cluster.observed(),
             stores: all.stores.known.iter().filter_map(open).collect(),
-            file: None,
+            ..Stored::default()
         }
     }
 
@@ -146,6 +149,9 @@ impl Stored {
         'resolve: loop {
             out.set_len(0)?;
             let History { reads, caveats, unread } = self.resolve(span, &Request::State(target), out).await?;
+            if self.refuses_unencrypted && caveats.contains(&Caveat::Unencrypted) {
+                bail!("{}. {ALLOW_UNENCRYPTED}", Caveat::Unencrypted);
+            }
             for read in reads {
                 let store = self.stores.iter_mut().find(|store| store.known.id == read.store);
                 let store = store.context("the resolver has named an unknown store")?;

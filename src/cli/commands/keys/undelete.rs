@@ -32,7 +32,7 @@ pub struct Options {
     /// Restore all keys of this revision, time (RFC 3339) or time ago (10m), instead of the keys of one deletion
     #[arg(long, value_name = "WHEN", value_parser = parse_when)]
     at: Option<Target>,
-    /// Undo the deletion at this revision, as a plan lists it [default: the newest that has not been undone]
+    /// Undo the deletion at this revision, as a plan lists it [default: the newest]
     #[arg(long, value_name = "REVISION", conflicts_with = "at")]
     deletion: Option<i64>,
     /// Also replace the values of keys that exist now
@@ -74,7 +74,7 @@ pub(in crate::cli::commands) async fn run(
     let (choice, live) = (choice?, sources.live.map_err(|why| anyhow!(why))?);
     let writes = comparison::compare(&live, &choice, &filter, options.overwrite, &mut plan).await?;
     let limit = if output == Format::Wide { usize::MAX } else { LISTED_MAX };
-    // Without --deletion, the next call would select an older run if other clients have written the remaining keys.
+    // Without --deletion, the next call would select another run if keys are deleted meanwhile.
     let again = match options.at {
         Some(_) => "run the command again".to_owned(),
         None => format!("run the command again with --deletion {}", plan.revision + 1),

@@ -78,7 +78,7 @@ pub(super) async fn run(
 
     loop {
         if guide.serves().await {
-            return guide.finish().await;
+            return guide.print(true);
         }
         guide.must_be_meant_to_run()?;
         guide.report().await;
@@ -305,13 +305,6 @@ impl Guide<'_> {
 
     fn is_recovered(&self) -> bool {
         self.known.status.cluster_id != self.first_id
-    }
-
-    async fn finish(&self) -> anyhow::Result<()> {
-        if self.approved.is_some() && !self.is_recovered() {
-            super::withdraw_approval(self.backend, &self.known).await?;
-        }
-        self.print(true)
     }
 
     fn print(&self, done: bool) -> anyhow::Result<()> {

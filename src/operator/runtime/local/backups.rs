@@ -306,6 +306,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
         let policy = object.labels().get(convert::SCHEDULED_BY_LABEL).cloned();
         return Ok(SourceCluster {
             cluster: policy.unwrap_or_else(|| object.name_any()),
+            namespace: None,
             cluster_id: None,
             cluster_uid: None,
             parent: None,

@@ -209,13 +209,13 @@ impl Manifests {
             let layout = Layout::new(directory, name);
             if let Some(before) = old.clusters.get(name).filter(|before| before.spec != cluster.spec) {
                 // The previous file may itself have been rejected.
-                let accepted = ClusterRecord::load(&layout)
-                    .ok()
-                    .flatten()
-                    .and_then(|record| record.accepted());
+                let record = ClusterRecord::load(&layout).ok().flatten();
+                let accepted = record.as_ref().and_then(ClusterRecord::accepted);
                 let before = accepted.as_ref().map_or(&before.spec, |accepted| &accepted.spec);
                 let journal = journal::load(&layout).unwrap_or_default();
-                let found = convert::check_change(before, &cluster.spec, journal.cluster_id.is_some());
+                let has_members = record.is_some_and(|record| !record.volumes.is_empty());
+                let stage = convert::Stage::new(has_members, journal.cluster_id.is_some());
+                let found = convert::check_change(before, &cluster.spec, stage);
                 problems.extend(found.iter().map(|error| format!("  EtcdCluster {name}: {error}")));
                 problems.extend(recreation_advice(&layout, &found).map(|advice| format!("  {advice}")));
             }

@@ -106,11 +106,9 @@ impl LocalObserver {
         // An API server refuses forbidden changes. Here the file may have been edited while no operator was running.
         let mut rejected = None;
         if let Some(accepted) = self.record.accepted() {
-            let errors = convert::check_change(
-                &accepted.spec,
-                &cluster.spec,
-                journal::load(&self.layout)?.cluster_id.is_some(),
-            );
+            let has_id = journal::load(&self.layout)?.cluster_id.is_some();
+            let stage = convert::Stage::new(!self.record.volumes.is_empty(), has_id);
+            let errors = convert::check_change(&accepted.spec, &cluster.spec, stage);
             // A cluster without volumes has no data that the change could harm.
             if !errors.is_empty() && !self.record.volumes.is_empty() {
                 let advice = recreation_advice(&self.layout, &errors).map(|advice| format!(". {advice}"));

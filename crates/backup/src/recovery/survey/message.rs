@@ -107,15 +107,25 @@ enum Role {
 fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role> {
     let (identity, anchor) = match &question.subject {
         Subject::Known(identity) => (Some(identity), Some(identity.cluster_id)),
-        Subject::New { anchor } => (None, *anchor),
+        Subject::New { anchor, .. } => (None, *anchor),
     };
     let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), identity);
 
     // The heads are the branches from which the resolver may start. With an anchor, only its lineage counts. The limit
-    // keeps those in the cluster's own directory first, and then the newest ones.
+    // keeps those in the cluster's own namespace and directory first, and then the newest ones.
     let anchor = anchor.and_then(|id| graph.node(id));
     let mut heads = graph.tips(|node| anchor.is_none_or(|anchor| graph.are_related(anchor, node)));
-    heads.sort_by_key(|head| std::cmp::Reverse((head.directory() == Some(&question.cluster), head.end_time())));
+    heads.sort_by_cached_key(|head| {
+        let is_elsewhere = question
+            .subject
+            .namespace()
+            .is_some_and(|own| graph.is_elsewhere(head, own));
+        std::cmp::Reverse((
+            !is_elsewhere,
+            head.directory() == Some(&question.cluster),
+            head.end_time(),
+        ))
+    });
     heads.truncate(CANDIDATES_MAX);
     if let Some(anchor) = anchor {
         heads.extend([anchor, graph.head(anchor)]);

@@ -47,7 +47,7 @@ impl Node<'_> {
         self.span.map(|(_, to)| to).unwrap_or_default()
     }
 
-    fn has_snapshots(&self) -> bool {
+    pub fn has_snapshots(&self) -> bool {
         self.entries.iter().any(|(_, branch)| branch.has_snapshots)
     }
 
@@ -55,6 +55,10 @@ impl Node<'_> {
     pub fn directory(&self) -> Option<&str> {
         let mut names = self.entries.iter().map(|(_, branch)| branch.cluster.as_str());
         names.find(|name| !name.is_empty())
+    }
+
+    pub fn namespace(&self) -> Option<&str> {
+        self.entries.iter().find_map(|(_, branch)| branch.namespace.as_deref())
     }
 
     /// Whether only segments are stored of it, which do not say what it belongs to.
@@ -279,6 +283,17 @@ impl<'a> Graph<'a> {
         let mut all: Vec<&Node<'a>> = incarnations.flat_map(|index| self.branches(*index)).collect();
         all.sort_by_key(|node| (node.rank(), node.id));
         all
+    }
+
+    /// The namespaces that the branches of a lineage name, oldest first. The last one is the lineage's namespace.
+    pub fn namespaces(&self, node: &Node<'a>) -> Vec<&str> {
+        self.lineage(node).into_iter().filter_map(Node::namespace).collect()
+    }
+
+    /// Whether a lineage is known to have been only in other namespaces than this one.
+    pub fn is_elsewhere(&self, node: &Node<'a>, namespace: &str) -> bool {
+        let namespaces = self.namespaces(node);
+        !namespaces.is_empty() && !namespaces.contains(&namespace)
     }
 
     /// One branch of each lineage.

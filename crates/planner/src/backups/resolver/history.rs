@@ -29,6 +29,17 @@ pub struct History {
     pub unread: Vec<Unread>,
 }
 
+impl History {
+    fn of(resolver: &Resolver<'_>, reads: Vec<Read>) -> History {
+        let may_be_forged = |read: &Read| resolver.may_be_forged(&read.store, read.cluster_id, &read.route);
+        History {
+            caveats: Vec::from_iter(reads.iter().any(may_be_forged).then_some(Caveat::Unencrypted)),
+            unread: resolver.unread(None),
+            reads,
+        }
+    }
+}
+
 /// A part that belongs to the cluster.
 struct Owned<'a> {
     read: Read,
@@ -77,11 +88,7 @@ pub fn state(
         drop_discarded(&resolver, &mut owned, time);
     }
     let read = nearest(owned, target, &refusal.cause).ok_or(refusal)?;
-    Ok(History {
-        reads: vec![read],
-        caveats: Vec::new(),
-        unread,
-    })
+    Ok(History::of(&resolver, vec![read]))
 }
 
 /// Removes what a rollback before `time` has discarded.
@@ -244,11 +251,7 @@ pub fn changes(
     if reads.is_empty() {
         return Err(resolver.refuse(RefusalCause::NoUsableBackup));
     }
-    Ok(History {
-        reads,
-        caveats: Vec::new(),
-        unread: resolver.unread(None),
-    })
+    Ok(History::of(&resolver, reads))
 }
 
 /// The parts of each branch that belongs to the subject, oldest first.

@@ -63,15 +63,52 @@ impl fmt::Display for BackupRef {
 #[serde(rename_all = "camelCase")]
 pub enum Subject {
     Known(Identity),
-    /// A cluster without a record. `anchor` is a cluster id that the user has chosen.
+    /// A cluster without a record.
     New {
+        /// A cluster id that the user has chosen.
         anchor: Option<ClusterId>,
+        /// Set if the cluster asks only for its own earlier data, which is that of this namespace.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        namespace: Option<String>,
     },
 }
 
 impl Default for Subject {
     fn default() -> Subject {
-        Subject::New { anchor: None }
+        Subject::chosen(None)
+    }
+}
+
+impl Subject {
+    /// A cluster without a record that accepts the data of any namespace.
+    pub fn chosen(anchor: Option<ClusterId>) -> Subject {
+        Subject::New {
+            anchor,
+            namespace: None,
+        }
+    }
+
+    /// A cluster without a record that looks for its own earlier data.
+    pub fn returning_to(namespace: &str) -> Subject {
+        Subject::New {
+            anchor: None,
+            namespace: Some(namespace.to_owned()),
+        }
+    }
+
+    /// The cluster id that a user has chosen.
+    pub fn anchor(&self) -> Option<ClusterId> {
+        match self {
+            Subject::New { anchor, .. } => *anchor,
+            Subject::Known(_) => None,
+        }
+    }
+
+    pub fn namespace(&self) -> Option<&str> {
+        match self {
+            Subject::New { namespace, .. } => namespace.as_deref(),
+            Subject::Known(_) => None,
+        }
     }
 }
 
@@ -186,6 +223,9 @@ pub struct Branch {
     pub id: ClusterId,
     /// Name of the cluster.
     pub cluster: String,
+    /// That of its newest snapshot that names one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -270,6 +310,9 @@ pub struct Route {
     pub revision: i64,
     /// Unencrypted segments must not be used.
     pub is_encrypted_only: bool,
+    /// The last revision that comes from an unencrypted segment, although the store has a key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unencrypted_until: Option<i64>,
     /// For a time: the revisions a few seconds before and after it. Clocks that agree give ranges that overlap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub around: Option<(i64, i64)>,

@@ -116,6 +116,8 @@ pub enum Caveat {
     Untrusted {
         revision: i64,
     },
+    /// The plan uses unencrypted data although its store has a key, and nothing in Kubernetes vouches for that data.
+    Unencrypted,
     /// A manifest is damaged, but the store received its backup before the chosen state.
     ManifestDamaged {
         key: String,
@@ -195,6 +197,10 @@ impl fmt::Display for Caveat {
                 f,
                 "the store has newer data, up to revision {revision}, which is not verified or not encrypted"
             ),
+            Caveat::Unencrypted => f.write_str(
+                "the data is not encrypted although a key is given, so anyone who can write to the store may have \
+                 written it",
+            ),
             Caveat::ManifestDamaged { key } => write!(
                 f,
                 "the manifest of {key} cannot be read; the store lists that backup as older"
@@ -247,6 +253,10 @@ pub enum RefusalCause {
     },
     Forked {
         sides: Vec<String>,
+    },
+    /// The data that a returning cluster finds belongs to another namespace, or was continued there.
+    OtherNamespace {
+        choices: Vec<String>,
     },
     NoSuchBackup {
         name: String,
@@ -302,6 +312,12 @@ impl fmt::Display for RefusalCause {
                 "the lineage has forked, because several clusters have continued it. Choose one with \
                  restore.clusterID or --cluster-id: {}",
                 sides.join("; ")
+            ),
+            RefusalCause::OtherNamespace { choices } => write!(
+                f,
+                "the store has backups of a cluster with this name in another namespace. To restore one of these, set \
+                 restore.clusterID: {}. To start empty, set bootstrap: {{new: {{}}}}, and give the policy its own prefix",
+                choices.join("; ")
             ),
             RefusalCause::NoSuchBackup { name } => write!(f, "no usable backup {name} of this cluster was found"),
             RefusalCause::SeveralBackups { name, choices } => write!(

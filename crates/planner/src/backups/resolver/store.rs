@@ -23,6 +23,8 @@ pub struct KnownStore {
     pub scope: Scope,
     /// The only object, if the location has a key.
     pub key: Option<String>,
+    /// It is opened with an encryption key, so its unencrypted objects may be forged.
+    pub has_key: bool,
     /// `bootstrap.restore` names it.
     pub is_origin: bool,
     /// An `EtcdBackup` of the cluster has it as its destination.
@@ -164,6 +166,7 @@ impl KnownStore {
                 backup: window.base.clone(),
                 revision: window.first,
                 taken: window.from,
+                is_encrypted: self.has_key,
                 ..Snapshot::default()
             },
         };

@@ -82,9 +82,7 @@ fn check(subject: &Subject, stores: &[Option<&[Branch]>], request: &Request, exp
 }
 
 fn new(anchor: Option<u64>) -> Subject {
-    Subject::New {
-        anchor: anchor.map(ClusterId),
-    }
+    Subject::chosen(anchor.map(ClusterId))
 }
 
 fn known(id: u64, uid: &str) -> Subject {
@@ -112,6 +110,99 @@ fn unrelated_clusters_with_one_name_are_listed() {
         &Request::LATEST,
         "restored only if you name one",
     );
+}
+
+fn in_namespace(namespace: &str, branch: Branch) -> Branch {
+    Branch {
+        namespace: Some(namespace.to_owned()),
+        ..branch
+    }
+}
+
+#[test]
+fn returning_cluster_gets_only_the_data_of_its_namespace() {
+    const REFUSED: &str = "in another namespace";
+    let unnamed = branch(0xa, "x", None, 700, (1, 2));
+    let shop = in_namespace("shop", unnamed.clone());
+    let staging = in_namespace("staging", branch(0xb, "y", None, 5, (3, 4)));
+    let moved = in_namespace("staging", branch(0xc, "z", Some((0xa, 700, M + 700)), M + 701, (5, 6)));
+
+    for (store, in_shop, in_staging) in [
+        (vec![unnamed.clone()], "a@700", "a@700"),
+        (vec![shop.clone()], "a@700", REFUSED),
+        (vec![shop.clone(), staging.clone()], "a@700", "b@5"),
+        (vec![shop.clone(), moved], REFUSED, "c@1000000701"),
+        (vec![unnamed, staging], REFUSED, "several clusters (2)"),
+    ] {
+        check(
+            &Subject::returning_to("shop"),
+            &[Some(&store)],
+            &Request::LATEST,
+            in_shop,
+        );
+        check(
+            &Subject::returning_to("staging"),
+            &[Some(&store)],
+            &Request::LATEST,
+            in_staging,
+        );
+    }
+
+    check(
+        &new(None),
+        &[Some(core::slice::from_ref(&shop))],
+        &Request::LATEST,
+        "a@700",
+    );
+    let is_found = |namespace| {
+        with_sources(&[Some(core::slice::from_ref(&shop))], |sources| {
+            earlier_data(sources[0], namespace).is_some()
+        })
+    };
+    assert_eq!([is_found("shop"), is_found("staging")], [true, false]);
+}
+
+#[test]
+fn store_with_a_key_needs_kubernetes_to_vouch_for_unencrypted_data() {
+    let plain = branch(0xa, "x", None, 700, (1, 2));
+    let object = |revision, is_encrypted| StoredBackup {
+        snapshot: Snapshot {
+            is_encrypted,
+            ..branch(0xa, "x", None, revision, (1, 2)).routes[0].snapshot.clone()
+        },
+        ..StoredBackup::default()
+    };
+    let is_doubted = |subject: &Subject, backups: Vec<StoredBackup>, unencrypted_until| {
+        let store = KnownStore {
+            has_key: true,
+            is_origin: true,
+            backups,
+            ..KnownStore::default()
+        };
+        let mut branches = vec![plain.clone()];
+        branches[0].routes[0].unencrypted_until = unencrypted_until;
+        let inventory = Inventory {
+            branches,
+            ..Inventory::default()
+        };
+        let reading = Reading::Read(&inventory);
+        let resolution = resolve(subject, &[Source { store: &store, reading }], None, &Request::LATEST);
+        resolution.unwrap().caveats.contains(&Caveat::Unencrypted)
+    };
+
+    let (new, own) = (new(None), known(0xa, "x"));
+    assert!(is_doubted(&new, vec![], None));
+    assert!(!is_doubted(&new, vec![object(700, false)], None));
+    // The cluster has just added its key.
+    assert!(!is_doubted(&own, vec![], Some(750)));
+    // Its key is in use, so only objects vouch, and only for the segments before the key.
+    assert!(is_doubted(&own, vec![object(800, true)], None));
+    assert!(!is_doubted(
+        &own,
+        vec![object(700, false), object(800, true)],
+        Some(750)
+    ));
+    assert!(is_doubted(&own, vec![object(700, false), object(800, true)], Some(850)));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Proposes a recovery plan with its evidence and potential data loss.
 
+use mutant::Bug;
+
 use super::{QuorumLoss, archived, changed_survivors, input_hash, lost_for, replacement, stuck};
 use crate::facts::inquiry;
 use crate::ids::short_hash;
@@ -38,6 +40,8 @@ pub(super) fn propose(view: &ClusterView<'_>, journal: &mut Journal, loss: &Quor
     match proposal {
         Ok(mut proposal) => {
             proposal.decision.hung = loss.hung(view);
+            let stranded = stranded_objection(view, journal);
+            proposal.approval_reason = all_reasons([proposal.approval_reason.as_deref(), stranded.as_deref()]);
             decide(view, journal, proposal)
         }
         Err(NoProposal::Uninspected(member)) => Next::Take {
@@ -183,6 +187,7 @@ fn from_survivor(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_
 
     let hash = hash(
         view,
+        journal,
         loss,
         &format!("survivors {}{}", names.join(","), addition.concerns),
     );
@@ -243,6 +248,21 @@ fn missing_members_objection(
     }
 }
 
+/// A fenced node may only be rebooting, so its data is not given up by itself until `repair.after` has passed. The time
+/// counts from the fencing, which may come long after the node has failed.
+fn stranded_objection(view: &ClusterView<'_>, journal: &Journal) -> Option<String> {
+    let stranded = &journal.outage.stranded;
+    let waited = view.now.since(*stranded.values().max()?);
+    let left = view.spec.repair.after.saturating_sub(waited);
+    (!left.is_zero() && !mutant::planted(Bug::GiveUpFencedNodes)).then(|| {
+        format!(
+            "the nodes of {} may return with their volumes until repair.after has passed ({} left)",
+            Vec::from_iter(stranded.keys().map(String::as_str)).join(", "),
+            rounded(left)
+        )
+    })
+}
+
 /// The survivor led, or had caught up with a leader, after the lost members were gone, and the other voters cannot form
 /// a quorum without it: it took part in every later commit. Only this project's server qualifies, because
 /// `--force-new-cluster` of upstream etcd drops the end of the log.
@@ -285,16 +305,18 @@ pub(super) fn loss_bound(view: &ClusterView<'_>, journal: &Journal, complete: bo
     format!("{only_missing}writes since the last observation (revision {high}{ago}){tail}")
 }
 
-/// Identifies a plan: other survivors, proofs or member lists give another hash.
-pub(super) fn hash(view: &ClusterView<'_>, loss: &QuorumLoss<'_>, source: &str) -> String {
+/// Identifies a plan: another outage, or other survivors, proofs or member lists give another hash.
+pub(super) fn hash(view: &ClusterView<'_>, journal: &Journal, loss: &QuorumLoss<'_>, source: &str) -> String {
     let ids = |list: &mut dyn Iterator<Item = &ListedMember>| {
         let mut ids: Vec<String> = list.map(|l| l.id.to_string()).collect();
         ids.sort();
         ids.join(",")
     };
     let cluster = view.cluster_id().map_or(String::new(), |id| id.to_string());
+    let outage = journal.outage.id.filter(|_| !mutant::planted(Bug::ReuseApproval));
+    let outage = outage.map_or(String::new(), |id| format!("\noutage {id}"));
     short_hash(&format!(
-        "cluster {cluster} of {}\nvoters {}\ngone {}\nsilent {}\n{source}",
+        "cluster {cluster} of {}\nvoters {}\ngone {}\nsilent {}\n{source}{outage}",
         view.spec.uid,
         ids(&mut view.voters()),
         ids(&mut loss.gone.iter().map(|(l, _)| *l)),

@@ -200,7 +200,12 @@ fn from_salvage(
     stored: Option<Resolution>,
     remarks: &str,
 ) -> Result<Proposal, Reason> {
-    let hash = hash(view, loss, &format!("salvage {} {}", member.name, content.encode()));
+    let hash = hash(
+        view,
+        journal,
+        loss,
+        &format!("salvage {} {}", member.name, content.encode()),
+    );
     let data = RestoreData::Salvage {
         member: member.name.clone(),
         expected: content.clone(),
@@ -247,6 +252,7 @@ fn from_backup(
     };
     let hash = hash(
         view,
+        journal,
         loss,
         &format!("state {} {named:?}{}", restore.state(), inquiry::concerns(resolution)),
     );

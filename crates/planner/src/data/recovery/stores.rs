@@ -119,6 +119,9 @@ pub(super) fn replacement(view: &ClusterView<'_>, data: RestoreData, hash: &str)
 
 /// Why the state of the stores keeps a recovery from being automatic.
 pub(super) fn objection(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution) -> Option<String> {
+    if resolution.caveats.contains(&Caveat::Unencrypted) {
+        return Some("the data is not encrypted, and may be forged".to_owned());
+    }
     if !resolution.caveats.is_empty() {
         return Some("newer data was backed up than the plan restores, or the data is in doubt".to_owned());
     }

@@ -4,8 +4,10 @@
 //! - A cluster starts empty only if every store was read, and none holds anything of it.
 //! - A manifest that was applied before does not go back behind the cluster that came from it, unless that plan is
 //!   approved.
+//! - An optional restore does not pass over retained volumes that may have newer data, unless that plan is approved.
 //! - The result is recorded, so that a store that keeps growing does not restart the restore.
 
+use super::earlier;
 use crate::backups::continuous::Target;
 use crate::backups::resolver::{BackupRef, Caveat, Choice, RefusalCause, Request, Resolution, RestorePlan, Subject};
 use crate::cause::abridge;
@@ -13,7 +15,7 @@ use crate::facts::inquiry::{self, Answer, Inquiry};
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapRestore, Journal};
-use crate::vocabulary::reason::{Occasion, Reason, rounded};
+use crate::vocabulary::reason::{Occasion, Reason, UseVolumes, rounded};
 use crate::vocabulary::spec::{BackupSource, Bootstrap, RestoreSource};
 use crate::vocabulary::step::{CreateMode, RestoreData};
 use crate::vocabulary::survey::{Outcome, Purpose};
@@ -46,8 +48,10 @@ fn question(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -
     };
     Inquiry {
         purpose: Purpose::Recovery,
-        subject: Subject::New {
-            anchor: source.cluster_id,
+        subject: if source.is_rebuild() {
+            Subject::returning_to(&view.spec.namespace)
+        } else {
+            Subject::chosen(source.cluster_id)
         },
         request,
         since: view.spec.generation.to_string(),
@@ -159,8 +163,7 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
 
     // Whoever names a cluster id, a target or a single EtcdBackup expects data. A key comes from the source location,
     // which may still be empty.
-    let may_be_empty = source.is_optional
-        && source.cluster_id.is_none()
+    let may_be_empty = source.is_rebuild()
         && source.target.is_none()
         && matches!(
             inquiry.request,
@@ -173,6 +176,9 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     let resolution = match inquiry.resolve(view, journal, None) {
         Answer::Waiting(pending) => return Err(Unresolved::ReadingStores(pending)),
         Answer::Refused(refusal) if refusal.cause == RefusalCause::Empty && may_be_empty => {
+            if !view.state.predecessor.volumes.names.is_empty() {
+                return Err(Unresolved::Blocked(Box::new(earlier::found(view, None))));
+            }
             return Ok(RestoreData::Empty);
         }
         Answer::Refused(refusal) if missing_hint.is_empty() => return Err(unresolved(refusal.to_string())),
@@ -187,7 +193,14 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     let Choice::Backup(plan) = &resolution.choice else {
         return Err(unresolved(RefusalCause::NoUsableBackup.to_string()));
     };
-    if let Some(reason) = approval(view, journal, &resolution, plan) {
+    let is_rebuild = source.is_rebuild() && inquiry.request == Request::LATEST;
+    let objections = [
+        descendant(&resolution),
+        newer_volumes(view, plan).filter(|_| is_rebuild),
+        unencrypted(&resolution),
+        unread_store(view, journal, &resolution),
+    ];
+    if let Some(reason) = approval(view, &resolution, plan, objections.into_iter().flatten().collect()) {
         return Err(Unresolved::Blocked(Box::new(reason)));
     }
 
@@ -202,51 +215,101 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     Ok(RestoreData::Backup(plan))
 }
 
-/// Returns the plan that the user must approve, or `None` if the restore may start. Applying an old EtcdCluster
-/// manifest again could discard the writes of a *descendant*: a cluster that was restored from the same data before.
-fn approval(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution, plan: &RestorePlan) -> Option<Reason> {
-    let descendant = resolution.caveats.iter().find_map(|caveat| match caveat {
+/// Why a restore needs approval.
+struct Objection {
+    loss: String,
+    why: String,
+}
+
+/// Applying an old EtcdCluster manifest again could discard the writes of a *descendant*: a cluster that was restored
+/// from the same data before.
+fn descendant(resolution: &Resolution) -> Option<Objection> {
+    resolution.caveats.iter().find_map(|caveat| match caveat {
         Caveat::Descendant {
             cluster_id, revision, ..
-        } => Some((cluster_id, revision)),
-        _ => None,
-    });
-    let (loss_bound, approval_reason) = match (descendant, resolution.unread.first()) {
-        (Some((id, revision)), _) => (
-            format!("all writes of cluster id {id}, up to revision {revision}"),
-            "this manifest may be left from an earlier restore. To get the newest data instead, set bootstrap.restore \
-             to backupRef with the cluster's own policy, without target and clusterID"
+        } => Some(Objection {
+            loss: format!("all writes of cluster id {cluster_id}, up to revision {revision}"),
+            why: "this manifest may be left from an earlier restore. To get the newest data instead, set \
+                  bootstrap.restore to backupRef with the cluster's own policy, without target and clusterID"
                 .to_owned(),
-        ),
-        (None, Some(unread)) => {
-            // An unread store may hold a descendant. Once `repair.after` has passed, the restore starts without it.
-            let waited = view.now.since(journal.bootstrap.as_ref()?.at);
-            let left = view.spec.repair.after.checked_sub(waited)?;
-            (
-                format!("the writes that only {} has", unread.store),
-                format!(
-                    "that store is waited for until repair.after has passed ({} left)",
-                    rounded(left)
-                ),
-            )
-        }
-        (None, None) => return None,
-    };
+        }),
+        _ => None,
+    })
+}
 
+fn newer_volumes(view: &ClusterView<'_>, plan: &RestorePlan) -> Option<Objection> {
+    let volumes = &view.state.predecessor.volumes;
+    let newest = volumes.contents.first()?;
+
+    let has_all = if newest.cluster_id == plan.cluster_id {
+        // A cluster is fenced before its deletion only if it has an archive. Otherwise the revision at which it was
+        // stopped is all that can be known, and a snapshot with that revision shows that it was idle.
+        let is_archived = view.spec.backups.iter().any(|policy| policy.continuous.is_some());
+        let last_write = newest.last_write.filter(|last| last.is_final || !is_archived);
+        last_write.is_some_and(|last| last.revision <= plan.route.revision)
+    } else {
+        // Another cluster has taken this backup after the volume's cluster had ended.
+        newest
+            .stopped
+            .is_some_and(|stopped| stopped < plan.route.snapshot.taken)
+    };
+    (!has_all).then(|| Objection {
+        loss: format!(
+            "the writes after revision {} on the retained volumes",
+            plan.route.revision
+        ),
+        why: format!(
+            "an earlier cluster has left volumes that may have newer data. {}",
+            UseVolumes(volumes)
+        ),
+    })
+}
+
+fn unencrypted(resolution: &Resolution) -> Option<Objection> {
+    resolution.caveats.contains(&Caveat::Unencrypted).then(|| Objection {
+        loss: "all data, if the backup is forged".to_owned(),
+        why: "the data is not encrypted, and no EtcdBackup vouches for it".to_owned(),
+    })
+}
+
+/// An unread store may hold a descendant. Once `repair.after` has passed, the restore starts without it.
+fn unread_store(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution) -> Option<Objection> {
+    let unread = resolution.unread.first()?;
+    let waited = view.now.since(journal.bootstrap.as_ref()?.at);
+    let left = view.spec.repair.after.checked_sub(waited)?;
+    Some(Objection {
+        loss: format!("the writes that only {} has", unread.store),
+        why: format!(
+            "that store is waited for until repair.after has passed ({} left)",
+            rounded(left)
+        ),
+    })
+}
+
+/// Returns the plan that the user must approve, or `None` if the restore may start. One approval overrides all
+/// objections, so the plan names each of them.
+fn approval(
+    view: &ClusterView<'_>,
+    resolution: &Resolution,
+    plan: &RestorePlan,
+    objections: Vec<Objection>,
+) -> Option<Reason> {
     let hash = short_hash(&format!(
         "bootstrap {} {}{}",
         view.spec.uid,
         plan.state(),
         inquiry::concerns(resolution)
     ));
-    if view.spec.recovery.acknowledged.contains(&hash) {
+    if objections.is_empty() || view.spec.recovery.acknowledged.contains(&hash) {
         return None;
     }
+
+    let (losses, reasons): (Vec<_>, Vec<_>) = objections.into_iter().map(|found| (found.loss, found.why)).unzip();
     Some(Reason::RecoveryRequired {
         hash,
         plan: inquiry::describe(view, plan) + &inquiry::remarks(resolution),
-        loss_bound,
-        approval_reason,
+        loss_bound: losses.join(", and "),
+        approval_reason: reasons.join(", and because "),
         occasion: Occasion::Bootstrap,
         backup: Some(plan.route.snapshot.backup.clone()),
     })

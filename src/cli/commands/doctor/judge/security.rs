@@ -304,6 +304,28 @@ pub(super) fn backups(facts: &Facts) -> Finding {
     finding(section, check, verdict, seen, fix)
 }
 
+/// Checks that no policy deletes backups before they reach its `maxAge`.
+pub(super) fn retention(facts: &Facts) -> Finding {
+    let (section, check) = (Section::Security, "backups are kept as long as maxAge says");
+    let fix = "remove or raise spec.retention.keepLast in the EtcdBackup";
+    if !facts.backups.visible {
+        return unseen(section, check, "EtcdBackup objects cannot be read", fix);
+    }
+
+    let describe = |policy: &Policy| Some(format!("{}: {}", policy.name, policy.short_retention.as_ref()?));
+    let problems = Vec::from_iter(facts.backups.policies.iter().filter_map(describe));
+    if problems.is_empty() {
+        return finding(
+            section,
+            check,
+            Verdict::Pass,
+            "no keepLast ends before its maxAge".to_owned(),
+            fix,
+        );
+    }
+    finding(section, check, Verdict::Warn, problems.join("; "), fix)
+}
+
 /// Judges the age of the last verified backup. `active` is a policy that runs and verifies its backups.
 fn last_verified_backup(facts: &Facts, active: Option<&Policy>) -> (Verdict, String) {
     let newest = facts

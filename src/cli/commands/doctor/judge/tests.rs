@@ -131,6 +131,7 @@ fn healthy() -> Facts {
                 schedule: "0 3 * * *".to_owned(),
                 is_suspended: false,
                 verify: Verify::Restore,
+                short_retention: None,
             }],
             verified: Some(("daily-1".to_owned(), NOW - 3600)),
         },

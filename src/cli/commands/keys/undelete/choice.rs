@@ -21,7 +21,7 @@ use history::Excerpt;
 use history::deletions::{self, Criteria, DeletedKey, Deletions, Fate, Run, Shape};
 use history::excerpt::Offset;
 use history::undelete::Skip;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 /// Objects that are named for each run that was not chosen.
 const EXAMPLES: usize = 10;
@@ -66,7 +66,32 @@ fn group(excerpt: &Excerpt, run: &Run, keys: &[&DeletedKey], named: usize) -> an
     })
 }
 
-/// Chooses the run that `--deletion` names, or else the newest that is not undone, and describes it in `plan`.
+/// Lists the other runs that are not undone yet, newest first. The plan names every key of a later run, but only
+/// examples of an earlier one.
+fn list_other_runs(excerpt: &Excerpt, runs: &[Run], selected: usize, plan: &mut Plan) -> anyhow::Result<()> {
+    for (index, run) in runs.iter().enumerate().rev() {
+        let pending: Vec<_> = run.pending().collect();
+        if index > selected && !pending.is_empty() {
+            plan.deleted_later.push(group(excerpt, run, &pending, usize::MAX)?);
+        } else if index < selected && !pending.is_empty() {
+            plan.candidates.push(group(excerpt, run, &pending, EXAMPLES)?);
+        }
+    }
+    let others = plan.deleted_later.iter().chain(&plan.candidates);
+    plan.other_deletions = others.map(|other| other.description.clone()).collect();
+    Ok(())
+}
+
+/// A prefix that had only one key, with a lease, cannot be told from a released lock, so the user gets its revision.
+fn describe_released(released: &BTreeMap<Bytes, i64>) -> String {
+    let newest = released.iter().max_by_key(|(_, revision)| **revision);
+    newest.map_or(String::new(), |(key, revision)| {
+        let key = history::display::key(key);
+        format!(". {key} has a lease, and was deleted singly like a released lock: --deletion {revision} restores it")
+    })
+}
+
+/// Chooses the run that `--deletion` names, or else the newest, and describes it in `plan`.
 pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Plan) -> anyhow::Result<Choice> {
     let (filter, has_archive) = (sources.filter.clone(), sources.has_archive);
     let criteria = Criteria {
@@ -93,7 +118,12 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         })
         .await?;
 
-    let Deletions { runs, selected, .. } = search(sources, &excerpt, criteria.clone()).await?;
+    let Deletions {
+        runs,
+        selected,
+        released,
+        ..
+    } = search(sources, &excerpt, criteria.clone()).await?;
     let searched = source_names(&excerpt).join(", and in ");
     let selected = match (selected, options.deletion) {
         (Some(selected), _) => selected,
@@ -101,25 +131,23 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
             "--deletion: no deletion in {filter} at revision {revision} was found in {searched}; \
              --dry-run without it lists the candidates"
         ),
-        (None, None) if runs.is_empty() => bail!("no deletion in {filter} was found in {searched}"),
-        // All runs are undone. The plan shows that the newest one has nothing left to restore.
-        (None, None) => runs.len() - 1,
-    };
-
-    // The plan also lists the other runs that are not undone yet, newest first. It names every key of a later run, but
-    // only examples of an earlier one.
-    for (index, run) in runs.iter().enumerate().rev() {
-        let pending: Vec<_> = run.pending().collect();
-        if index > selected && !pending.is_empty() {
-            plan.deleted_later.push(group(&excerpt, run, &pending, usize::MAX)?);
-        } else if index < selected && !pending.is_empty() {
-            plan.candidates.push(group(&excerpt, run, &pending, EXAMPLES)?);
+        (None, None) if runs.is_empty() => {
+            bail!(
+                "no deletion in {filter} was found in {searched}{}",
+                describe_released(&released)
+            )
         }
-    }
-    let others = plan.deleted_later.iter().chain(&plan.candidates);
-    plan.other_deletions = others.map(|other| other.description.clone()).collect();
+        // The keys of the newest deletion came back, and have expired or were released since.
+        (None, None) => runs.len(),
+    };
+    list_other_runs(&excerpt, &runs, selected, plan)?;
 
-    let (run, start) = (&runs[selected], runs[selected].start);
+    let Some(run) = runs.get(selected) else {
+        plan.source = searched;
+        let keys = Vec::new();
+        return Ok(Choice { excerpt, keys });
+    };
+    let start = run.start;
     (plan.deletion, plan.revision) = (Some(describe(run)), start.revision - 1);
     plan.source = format!(
         "the last values before the deletion, from {}",
@@ -157,14 +185,16 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
 
     // The later changes show when the keys were deleted, and which objects an interrupted undelete has left without
     // owner references (detached). `state` already has the values, so unreadable changes cause only a warning.
-    let (revision, mut detached) = (state.revision, HashSet::new());
+    let (revision, mut detached, mut released) = (state.revision, HashSet::new(), BTreeMap::new());
     let reaches = move |excerpt: &Excerpt| anyhow::Ok(excerpt.parts.iter().any(|part| part.first <= revision));
     match sources.changes(Discarded::Omit, &reaches, &reaches).await {
         Ok(excerpt) => {
             // Runs are ordered oldest first. The first one that affects these keys is shown as the deletion, and the
             // others as later deletions, newest first.
             let mut is_first = true;
-            for run in search(sources, &excerpt, Criteria::default()).await?.runs {
+            let found = search(sources, &excerpt, Criteria::default()).await?;
+            released = found.released;
+            for run in found.runs {
                 let keys: Vec<_> = run.pending().filter(|key| state.keys.contains_key(&key.key)).collect();
                 if keys.is_empty() {
                     continue;
@@ -192,9 +222,9 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
     plan.restores_deleted_later = true;
     let candidate = |(key, offset): (Bytes, Offset)| Candidate {
         is_detached: detached.contains(&key),
+        skip: released.contains_key(&key).then_some(Skip::Released),
         key,
         offset,
-        skip: None,
     };
     Ok(Choice {
         keys: state.keys.into_iter().map(candidate).collect(),

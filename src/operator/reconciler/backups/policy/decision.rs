@@ -168,8 +168,23 @@ impl<'a> Facts<'a> {
         let unrestorable =
             (status.conditions.iter()).find(|known| known.kind == ConditionType::Restorable && known.is_false());
         let remark = blocked.or(unrestorable.map(|known| known.message.as_str()));
-        status.message = remark.map(str::to_owned).or_else(|| self.schedule_remark());
+        let remark = remark.map(str::to_owned).or_else(|| self.schedule_remark());
+        let remarks = Vec::from_iter(remark.into_iter().chain(self.exceeded_limit()));
+        status.message = (!remarks.is_empty()).then(|| remarks.join("; "));
         status
+    }
+
+    /// The warning if `maxAge` needs more backups than a policy keeps by default.
+    pub fn exceeded_limit(&self) -> Option<String> {
+        self.object
+            .spec
+            .retention
+            .as_ref()
+            .filter(|retention| retention.keep_last.is_none())?;
+        let problem = convert::short_retention(self.object, self.policy.created)?;
+        Some(format!(
+            "{problem}: take backups less often, or add a second policy for the older ones"
+        ))
     }
 
     fn note_schedule(&self, status: &mut EtcdBackupStatus) {

@@ -25,6 +25,7 @@ fn content(claim: &PersistentVolumeClaim) -> Option<LeftContent> {
         volume: claim.name_any(),
         cluster_id: state.cluster_id,
         last_write: state.last_write,
+        stopped: state.stopped,
     })
 }
 
