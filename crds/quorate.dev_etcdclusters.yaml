@@ -152,7 +152,7 @@ spec:
                 - enabled
                 type: object
               bootstrap:
-                description: Initial data of the cluster. Defaults to an empty key space. Applies only when the cluster is created.
+                description: 'Initial data of the cluster. Applies only when the cluster is created. Without it, the cluster starts empty, unless an earlier cluster with its name has left volumes or backups: it then waits until you set this field.'
                 properties:
                   adopt:
                     description: Take over a running etcd cluster.
@@ -260,7 +260,7 @@ spec:
                     - message: 'adopt.endpoints must be client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it'
                       rule: 'self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? ''https://'' : ''http://''))'
                   new:
-                    description: Start with an empty key space.
+                    description: Start with an empty key space, even if an earlier cluster has left data.
                     type: object
                   restore:
                     description: Restore a backup.
@@ -281,7 +281,7 @@ spec:
                         maxLength: 16
                         type: string
                       optional:
-                        description: Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Has no effect together with `clusterID`, `target`, or a `backupRef` that names a single backup.
+                        description: Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Backups from other namespaces are not restored. The cluster does not start empty with `clusterID`, `target`, or a `backupRef` that names a single backup.
                         type: boolean
                       revisionBump:
                         description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. By default they continue 1000000000 above the highest revision that the store has of the cluster.
@@ -599,8 +599,6 @@ spec:
                 x-kubernetes-validations:
                 - message: set exactly one of bootstrap.new, bootstrap.restore and bootstrap.adopt
                   rule: '[has(self.new), has(self.restore), has(self.adopt)].filter(x, x).size() == 1'
-                - message: 'bootstrap cannot change between an empty key space, a backup and a running cluster: create a new EtcdCluster instead'
-                  rule: has(self.restore) == has(oldSelf.restore) && has(self.adopt) == has(oldSelf.adopt)
               clients:
                 description: Clients with their own credentials, published in the format that their platform reads.
                 items:
@@ -3220,10 +3218,12 @@ spec:
         x-kubernetes-validations:
         - message: 'storage.size cannot shrink: use the current size or a larger one (if the volumes could not grow, status.volumeSize is their size)'
           rule: quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).asApproximateFloat() >= double(self.status.volumeSize))
-        - message: 'bootstrap applies only when the cluster is created and cannot be changed afterwards: restore the previous value, or create a new EtcdCluster'
-          rule: '!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(oldSelf.spec.bootstrap) || self.spec.bootstrap == oldSelf.spec.bootstrap || (has(self.spec.bootstrap.adopt) && has(oldSelf.spec.bootstrap.adopt)) || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional)'
-        - message: 'bootstrap applies only when the cluster is created and cannot be added or removed later: create a new EtcdCluster instead. Once a cluster runs, you can add an optional restore, and remove new or restore'
-          rule: 'has(self.spec.bootstrap) == has(oldSelf.spec.bootstrap) || (has(self.status) && has(self.status.clusterID) && (has(self.spec.bootstrap) ? (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional) : !has(oldSelf.spec.bootstrap.adopt)))'
+        - message: 'bootstrap.adopt cannot be added or removed: create a new EtcdCluster instead'
+          rule: (has(self.spec.bootstrap) && has(self.spec.bootstrap.adopt)) == (has(oldSelf.spec.bootstrap) && has(oldSelf.spec.bootstrap.adopt))
+        - message: 'bootstrap.restore cannot be added or removed while the first members start: wait until the cluster runs, or create a new EtcdCluster'
+          rule: '!has(self.status) || has(self.status.clusterID) || !has(self.status.members) || (has(self.spec.bootstrap) && has(self.spec.bootstrap.restore)) == (has(oldSelf.spec.bootstrap) && has(oldSelf.spec.bootstrap.restore))'
+        - message: 'bootstrap applies only when the cluster is created, so this restore would have no effect: create a new EtcdCluster, or set restore.optional to use it for the next one'
+          rule: '!has(self.status) || !has(self.status.clusterID) || !has(self.spec.bootstrap) || !has(self.spec.bootstrap.restore) || (has(self.spec.bootstrap.restore.optional) && self.spec.bootstrap.restore.optional) || (has(oldSelf.spec.bootstrap) && self.spec.bootstrap == oldSelf.spec.bootstrap)'
         - message: 'metadata.name may have at most 40 characters: member names, Services and certificates are derived from it'
           rule: self.metadata.name.size() <= 40
         - message: 'metadata.name must start with a letter and contain only a-z, 0-9 and -: it becomes the name of a Service'

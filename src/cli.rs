@@ -16,6 +16,7 @@ pub mod log;
 #[cfg(test)]
 mod manual_tests;
 mod readiness;
+mod scratch;
 pub mod status_page;
 mod uninstall;
 
@@ -124,6 +125,12 @@ pub async fn run(cli: Cli, exe: &Path) -> anyhow::Result<ExitCode> {
     ) {
         crate::system::pod_network::expect_delay();
     }
+
+    let unpacks_backups = match &cli.command {
+        Command::Cluster(command) => command.unpacks_backups(),
+        other => matches!(other, Command::Download(_)),
+    };
+    let _scratch = unpacks_backups.then(scratch::install);
 
     let done: anyhow::Result<()> = match cli.command {
         Command::Cluster(command) => return commands::run(command, cli.shared).await,

@@ -230,7 +230,7 @@ fn check_doctor(cluster: &LocalCluster) {
     let (_, stdout, stderr) = cluster.run_plugin(&["doctor", "-o", "json"]);
     let report: Value = serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}{stderr}"));
     let findings = report["findings"].as_array().expect("findings");
-    assert_eq!(findings.len(), 29 + usize::from(cfg!(debug_assertions)));
+    assert_eq!(findings.len(), 30 + usize::from(cfg!(debug_assertions)));
     for finding in findings {
         let (check, verdict) = (
             finding["check"].as_str().expect("a check"),

@@ -15,9 +15,13 @@ crate::local_cluster::define!();
 
 impl LocalCluster {
     fn apply(&self, spec: &str) {
+        self.apply_with(spec, "");
+    }
+
+    fn apply_with(&self, spec: &str, other_objects: &str) {
         self.write_manifest(&format!(
             "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {{name: db}}\n\
-             spec: {{updateStrategy: {{minReadySeconds: 0}}, {spec}}}\n"
+             spec: {{updateStrategy: {{minReadySeconds: 0}}, {spec}}}\n---\n{other_objects}"
         ));
     }
 
@@ -117,6 +121,127 @@ async fn revocation_works_with_upstream_etcd() {
     let mut cluster = LocalCluster::new();
     cluster.server = Some(tool("etcd"));
     revoke(cluster, "replicas: 3, engine: etcd, version: 3.7.3").await;
+}
+
+async fn lock_out_removed_client(mut cluster: LocalCluster, spec: &str) {
+    const OTHER: &str = "{name: other, password: {}, permissions: [{prefix: /a/}]}";
+    let with_app = format!(
+        "{spec}, auth: {{enabled: true}}, clients: [{OTHER}, {}]",
+        OTHER.replace("other", "app")
+    );
+    cluster.start(&with_app);
+    let (removed, other) = (cluster.secret("app"), cluster.secret("other"));
+    let mut connected = write(&removed, &removed, None)
+        .await
+        .expect("the user exists once the cluster is ready");
+    let mut bystander = write(&other, &other, None).await.unwrap();
+    let mut watch = bystander.watch("/a/k", None).await.unwrap();
+
+    cluster.apply(&format!("{spec}, auth: {{enabled: true}}, clients: [{OTHER}]"));
+    wait_for("the Secret is deleted", || {
+        !cluster.cluster().join("clients/app").exists()
+    });
+    cluster.apply(&with_app);
+    let successor = cluster.secret("app");
+    eventually("the successor writes", async || {
+        write(&successor, &successor, None).await
+    })
+    .await;
+
+    assert!(
+        write(&removed, &removed, None).await.is_none(),
+        "the removed client is back"
+    );
+    // Upstream etcd checks only handshakes.
+    if cluster.server.is_none() {
+        eventually("its connection ends", async || connected.get("/a/k", None).await.err()).await;
+    }
+    while watch.message().await.unwrap().unwrap().events().is_empty() {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_client_is_not_readmitted_by_its_successor() {
+    lock_out_removed_client(LocalCluster::new(), "replicas: 1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn upstream_etcd_refuses_a_removed_client() {
+    let mut cluster = LocalCluster::new();
+    cluster.server = Some(tool("etcd"));
+    lock_out_removed_client(cluster, "replicas: 1, engine: etcd, version: 3.7.3").await;
+}
+
+/// An anonymous client tries each member from its first moment on: in a new cluster, and after a rollback to data without
+/// users.
+async fn stay_closed(spec: &str, server: Option<std::path::PathBuf>) {
+    const AUTH: &str = "auth: {enabled: true, token: {type: Simple}}";
+    let [mut new, mut rolled_back] = [LocalCluster::new(), LocalCluster::new()];
+    (new.server, rolled_back.server) = (server.clone(), server);
+    let backup = "apiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata: {name: open}\n\
+        spec: {clusterRef: {name: db}, destination: {directory: {path: backups}}}\n";
+    let spec = format!("tls: {{insecure: true}}, {spec}");
+
+    let intruder = tokio::spawn(read_anonymously(new.cluster()));
+    new.start(&format!("{spec}, {AUTH}"));
+    assert!(!intruder.is_finished(), "the new cluster was open");
+    intruder.abort();
+
+    rolled_back.start(&spec);
+    rolled_back.apply_with(&spec, backup);
+    let status = rolled_back.cluster().join("backups/open.json");
+    wait_for("the backup", || {
+        std::fs::read_to_string(&status).is_ok_and(|text| text.contains("Completed"))
+    });
+    rolled_back.apply_with(&format!("{spec}, {AUTH}"), backup);
+    wait_for("authentication", || {
+        rolled_back.etcdctl(&["auth", "status"]).1.contains("true")
+    });
+    let intruder = tokio::spawn(read_anonymously(rolled_back.cluster()));
+    let (is_done, output) = rolled_back.quorate(&[
+        "restore",
+        "db",
+        "--in-place",
+        "--backup=open",
+        "--no-backup",
+        "--yes",
+        "--dir",
+    ]);
+    assert!(is_done, "{output}");
+    assert!(!intruder.is_finished(), "the restored cluster was open");
+    intruder.abort();
+}
+
+/// Returns once a read without credentials has succeeded.
+async fn read_anonymously(cluster: std::path::PathBuf) {
+    loop {
+        for member in std::fs::read_dir(cluster.join("members"))
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            let volume = std::fs::read(member.path().join("volume.json")).unwrap_or_default();
+            let volume: serde_json::Value = serde_json::from_slice(&volume).unwrap_or_default();
+            let endpoint = format!("http://127.0.0.1:{}", volume["ports"]["client"]);
+            if let Ok(mut client) = Client::connect([endpoint], None).await
+                && client.get("key", None).await.is_ok()
+            {
+                return;
+            }
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_with_authentication_is_never_open() {
+    stay_closed("replicas: 3", None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd"]
+async fn upstream_etcd_with_authentication_is_never_open() {
+    stay_closed("replicas: 3, engine: etcd, version: 3.7.3", Some(tool("etcd"))).await;
 }
 
 #[test]

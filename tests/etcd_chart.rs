@@ -101,7 +101,13 @@ fn names_match_those_that_a_parent_computes() {
     let objects = render(GATEWAY).expect("renders");
     let computed = json!({"secret": "app-etcd", "service": "app-etcd.team.svc.cluster.local:2379"});
     assert_eq!(objects.get("ConfigMap", "computed")["data"], computed);
-    assert!(objects.get("Secret", "app-etcd")["data"]["etcd-root-password"].is_string());
+    // A password that is generated here would change at each sync of a GitOps tool.
+    let secret = objects.get("Secret", "app-etcd");
+    assert!(secret["data"].is_null());
+    assert_eq!(
+        secret["metadata"]["annotations"]["quorate.dev/generate-password"],
+        "etcd-root-password"
+    );
     // The operator gives the client Service the name of the cluster.
     let spec = objects.spec();
     assert_eq!(

@@ -125,6 +125,42 @@ fn manifests_and_values_are_valid() {
     });
 }
 
+/// Whether a value has a bucket as the `destination` of its backups, and no encryption key beside it.
+fn stores_plaintext(value: &Value) -> bool {
+    let destination = &value["destination"];
+    let is_bucket = ["s3", "gcs", "azure"]
+        .iter()
+        .any(|kind| destination.get(kind).is_some());
+    let mut children = value.as_object().into_iter().flat_map(|object| object.values());
+    (is_bucket && destination.get("encryptionSecretRef").is_none()) || children.any(stores_plaintext)
+}
+
+#[test]
+fn backups_in_buckets_are_encrypted() {
+    // `yaml` is a part of `text`, which must also tell its reader to keep the key.
+    let check = |yaml: &str, text: &str| {
+        let documents = serde_yaml::Deserializer::from_str(yaml).map(serde::Deserialize::deserialize);
+        if documents.map_while(Result::ok).any(|value| stores_plaintext(&value)) {
+            return Err(format!("no encryptionSecretRef in {yaml}"));
+        }
+        let has_key = yaml.contains("destination:") && yaml.contains("encryptionSecretRef");
+        if has_key && !text.to_lowercase().contains("keep a copy") {
+            return Err(format!("nothing says to keep a copy of the key in {yaml}"));
+        }
+        Ok(())
+    };
+
+    check_pages(20, |path, page| {
+        let text = std::fs::read_to_string(root().join(path)).unwrap();
+        let yaml = page.blocks.iter().filter(|(language, _)| language == "yaml");
+        yaml.map(|(_, yaml)| check(yaml, &text)).collect()
+    });
+    for sample in std::fs::read_dir(root().join("config/samples")).unwrap() {
+        let text = std::fs::read_to_string(sample.unwrap().path()).unwrap();
+        check(&text, &text).unwrap();
+    }
+}
+
 /// The values of each field below `schema`, by its path. `None` if the field is no enum.
 fn collect_fields<'a>(schema: &'a Value, path: &str, found: &mut Vec<(String, Option<&'a Vec<Value>>)>) {
     let fields = schema.get("items").unwrap_or(schema)["properties"].as_object();

@@ -11,6 +11,9 @@ spec:
     name: db
   schedule: "0 3 * * *"
   destination:
+    # Create this key as docs/backups.md shows, and keep a copy outside the Kubernetes cluster. No restore works without it.
+    encryptionSecretRef:
+      name: backup-key
     azure:
       account: acme
       container: etcd-backups

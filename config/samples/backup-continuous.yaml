@@ -11,6 +11,7 @@ spec:
   retention:
     maxAge: 72h
   destination:
+    # Create this key as docs/backups.md shows, and keep a copy outside the Kubernetes cluster. No restore works without it.
     encryptionSecretRef:
       name: backup-key
     s3:

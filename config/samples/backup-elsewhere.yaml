@@ -12,6 +12,9 @@ spec:
     name: control-plane-etcd
   schedule: "*/30 * * * *"
   destination:
+    # Create this key as docs/backups.md shows, and keep a copy outside the Kubernetes cluster. No restore works without it.
+    encryptionSecretRef:
+      name: backup-key
     s3:
       endpoint: https://s3.storage.svc:9000
       bucket: etcd-backups

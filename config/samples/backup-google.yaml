@@ -13,6 +13,9 @@ spec:
     name: db
   schedule: "0 3 * * *"
   destination:
+    # Create this key as docs/backups.md shows, and keep a copy outside the Kubernetes cluster. No restore works without it.
+    encryptionSecretRef:
+      name: backup-key
     gcs:
       bucket: etcd-backups
       prefix: db/daily

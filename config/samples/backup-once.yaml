@@ -15,6 +15,9 @@ spec:
   clusterRef:
     name: db
   destination:
+    # Create this key as docs/backups.md shows, and keep a copy outside the Kubernetes cluster. No restore works without it.
+    encryptionSecretRef:
+      name: backup-key
     s3:
       endpoint: https://s3.example.org
       bucket: etcd-backups

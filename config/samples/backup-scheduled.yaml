@@ -11,6 +11,9 @@ spec:
   startingDeadlineSeconds: 1800
   immediate: true
   destination:
+    # Create this key as docs/backups.md shows, and keep a copy outside the Kubernetes cluster. No restore works without it.
+    encryptionSecretRef:
+      name: backup-key
     s3:
       bucket: etcd-backups
       prefix: db/hourly

@@ -31,6 +31,9 @@ spec:
   verify: Restore
   continuous: {}
   destination:
+    # Create this key as docs/backups.md shows, and keep a copy outside the Kubernetes cluster. No restore works without it.
+    encryptionSecretRef:
+      name: backup-key
     s3:
       bucket: etcd-backups
       prefix: control-plane

@@ -177,7 +177,7 @@ pub trait HistoryStore {
 #[async_trait(?Send)]
 impl HistoryStore for StoreLocation {
     async fn query(&mut self, query: &Query, out: &File) -> anyhow::Result<Response> {
-        Ok(query::run(self, query, out, &std::env::temp_dir()).await?)
+        Ok(query::run(self, query, out, &tempfile::env::temp_dir()).await?)
     }
 
     async fn close(&mut self) {}

@@ -104,6 +104,15 @@ pub enum Command {
     Report(report::Options),
 }
 
+impl Command {
+    pub(super) fn unpacks_backups(&self) -> bool {
+        matches!(
+            self,
+            Command::Restore(_) | Command::History(_) | Command::Get(_) | Command::Diff(_) | Command::Undelete(_)
+        )
+    }
+}
+
 /// Runs a command and returns the exit code.
 pub async fn run(command: Command, shared: SharedOptions) -> anyhow::Result<ExitCode> {
     let SharedOptions { selection, output } = shared;

@@ -18,19 +18,6 @@ pub fn age(then: Timestamp) -> String {
     }
 }
 
-/// Quotes a shell argument. Any client of the cluster can choose the text of a key.
-pub fn quoted(text: &str) -> String {
-    if !text.is_empty()
-        && text
-            .chars()
-            .all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character))
-    {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
-
 /// Removes the fraction from a time in RFC 3339.
 pub fn to_the_second(time: &str) -> String {
     parse_rfc3339(time).map_or_else(|| time.to_owned(), rfc3339)

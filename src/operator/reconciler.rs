@@ -59,6 +59,8 @@ const REQUEUE_SETTLED: Duration = Duration::from_secs(1);
 /// Requeue interval of a cluster that needs manual action: it may be an edit, or members may come back.
 const REQUEUE_BLOCKED: Duration = Duration::from_secs(5);
 const SPACE_REPORT_WAIT: Duration = Duration::from_secs(2);
+const SHARED_CA: &str = "the peer port accepts client certificates, so a client can pose as a member: give spec.tls.peer \
+    a CA of its own";
 
 /// The result of one reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -149,8 +151,17 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
 
     // Complaints are failures that do not stop the reconciliation. Each new one becomes a warning event.
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
-    complaints.extend(publish(runtime, &plan).await?);
+    // The data of a new or restored cluster may admit only root, and whoever waits for the status expects their user.
+    let has_access = plan.ensure.iter().any(|ensure| matches!(ensure, Ensure::Access { .. }));
+    let creates_users = has_access && !memory.credentials.are_applied;
+    if !creates_users {
+        complaints.extend(publish(runtime, &plan).await?);
+    }
     let secrets = apply_objects(runtime, memory, &plan, &mut complaints).await;
+    if creates_users {
+        complaints.extend(publish(runtime, &plan).await?);
+    }
+    complaints.extend(runtime.rotations().shares_provided_ca.then(|| SHARED_CA.to_owned()));
     memory.secrets_fail_since = secrets.has_failed().then(|| memory.secrets_fail_since.unwrap_or(now));
     complaints.extend(start_background_tasks(runtime, memory, &plan).await);
     memory.complaints(runtime, complaints).await;

@@ -21,7 +21,7 @@ stringData: {{accessKeyID: access, secretAccessKey: secret}}
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata: {{name: db}}
-spec: {{replicas: 1}}
+spec: {{replicas: 1, bootstrap: {{new: {{}}}}}}
 ---
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdBackup

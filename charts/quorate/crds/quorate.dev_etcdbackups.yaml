@@ -1382,8 +1382,7 @@ spec:
                 description: How many backups of the policy are kept; 7 if omitted. Older ones are deleted from the store, whatever their `deletionPolicy`.
                 properties:
                   keepLast:
-                    default: 7
-                    description: 'Maximum number of backups. Default: 7.'
+                    description: Maximum number of backups. Defaults to 7 without `maxAge`, and to 10000 with it.
                     format: int32
                     maximum: 2147483647.0
                     minimum: 1.0
@@ -1404,8 +1403,8 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: 'retention.minKeep may not exceed retention.keepLast: lower minKeep, or raise keepLast'
-                  rule: self.minKeep <= self.keepLast
+                - message: 'retention.minKeep may not exceed retention.keepLast, which is 7 by default without maxAge: lower minKeep, or raise keepLast'
+                  rule: 'has(self.keepLast) ? self.minKeep <= self.keepLast : has(self.maxAge) || self.minKeep <= 7'
               schedule:
                 description: Cron schedule with five fields, or `@daily` and the like. Makes this object a backup policy.
                 maxLength: 128

@@ -141,6 +141,9 @@ pub struct JournalRecord {
     #[serde(default, rename = "clientCAChange", skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub client_ca_change: Option<planner::credentials::CaChange>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub ca_separation: Option<planner::credentials::CaSeparation>,
     /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_started: Option<i64>,
@@ -491,6 +494,7 @@ impl From<&Journal> for JournalRecord {
             revocation: j.revocation.clone(),
             requests: j.requests.clone(),
             client_ca_change: j.client_ca_change,
+            ca_separation: j.ca_separation.clone(),
             fence: j.fence,
             failed_with_good_settings: Vec::new(),
             headway: j
@@ -608,6 +612,7 @@ impl From<&JournalRecord> for Journal {
             revocation: t.revocation.clone(),
             requests: t.requests.clone(),
             client_ca_change: t.client_ca_change,
+            ca_separation: t.ca_separation.clone(),
             fence: t.fence,
             set_aside: None,
             learner_progress: t
@@ -937,6 +942,10 @@ mod tests {
             client_ca_change: Some(planner::credentials::CaChange {
                 published: planner::Timestamp(1),
                 deadline: planner::Timestamp(2),
+            }),
+            ca_separation: Some(planner::credentials::CaSeparation {
+                stage: planner::credentials::SeparationStage::BothCas,
+                restarts: ["a".into()].into(),
             }),
             requests: serde_json::from_str(r#"{"revoke": ["a", "b"]}"#).unwrap(),
             revocation: Some(planner::revocation::Revocation {

@@ -67,6 +67,8 @@ keys! {
     /// `BACKUP TOKEN [at=REVISION|TIME] [until=TIME] [no-backup]`: offers a plan that rolls the cluster back, once for
     /// each new value.
     RESTORE_ANNOTATION = "quorate.dev/restore", Request Annotation on "EtcdCluster";
+    /// `KEY`: if `auth.rootPasswordSecretRef` names this entry and it is missing, the operator adds it.
+    GENERATE_PASSWORD = "quorate.dev/generate-password", Request Annotation on "Secret";
     /// `Join` lets external members join. `Leave` removes the operator's members. `Cancel` removes the external ones.
     HANDOVER_ANNOTATION = "quorate.dev/handover", Request Annotation on "EtcdCluster";
     /// `"true"`: pauses the cluster, like `spec.paused`.

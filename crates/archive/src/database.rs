@@ -20,8 +20,9 @@ use std::path::{Path, PathBuf};
 const KEYS: &[u8] = b"key";
 const LEASES: &[u8] = b"lease";
 const META: &[u8] = b"meta";
-const AUTH: &[u8] = b"auth";
-const USERS: &[u8] = b"authUsers";
+pub(crate) const AUTH: &[u8] = b"auth";
+pub(crate) const AUTH_ENABLED: &[u8] = b"authEnabled";
+pub(crate) const USERS: &[u8] = b"authUsers";
 const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
 /// Size of the records in one transaction.
 const BATCH_BYTES: usize = 8 << 20;
@@ -102,7 +103,7 @@ impl Snapshot {
         let (Some(auth), Some(stored)) = (read.bucket(AUTH)?, read.bucket(USERS)?) else {
             return Ok(None);
         };
-        if auth.get(b"authEnabled")?.is_none_or(|enabled| enabled[..] != [1]) {
+        if auth.get(AUTH_ENABLED)?.is_none_or(|enabled| enabled[..] != [1]) {
             return Ok(None);
         }
 

@@ -5,15 +5,16 @@
 //! change     one write or deletion          segment    the stored format, and the names of segments
 //! recorder   turns a watch into segments    timeline   what a set of segments can restore, merge and delete
 //! replay     reads segments in order        database   reads and writes snapshot files
-//! hash       etcd's HashKV in one pass
+//! hash       etcd's HashKV in one pass      authentication   closes a restored database to anonymous clients
 //! ```
-//! Only [`database`] uses the disk. Times are milliseconds since the Unix epoch, and enter as values.
+//! Only [`database`] and [`authentication`] use the disk. Times are milliseconds since the Unix epoch, and enter as values.
 //!
 //! Invariants:
 //! - A segment holds every change of its revisions, and is never modified.
 //! - A replay yields the records that the members stored, byte for byte, so the result has the live HashKV.
 //! - Memory depends on the number of keys and the size of one segment, not on the number of revisions.
 
+pub mod authentication;
 mod change;
 pub mod database;
 mod hash;

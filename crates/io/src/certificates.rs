@@ -2,13 +2,15 @@
 //!
 //! Invariants:
 //! 1. Clients and peers have separate CAs: a client certificate is never accepted on a peer port, or vice versa. Only
-//!    the CA of an adopted cluster may serve both, until one side is rotated.
+//!    the CA of an adopted cluster may serve both, until its last external member has left.
 //! 2. A certificate never outlives its CA.
 //! 3. The current time is passed in.
 
+mod issued;
 mod key;
 mod rotation;
 
+pub use issued::{Issued, Removal};
 pub use key::to_sec1;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -33,6 +35,8 @@ pub enum Error {
         subject: String,
         source: rcgen::Error,
     },
+    #[error("cannot write the list of revoked certificates: {0}")]
+    RevocationList(rcgen::Error),
     #[error("the stored certificate of {what} cannot be parsed: {reason}; delete it to have it reissued")]
     Unreadable { what: String, reason: String },
     #[error("tls.key is not an unencrypted RSA, ECDSA (P-256, P-384) or Ed25519 key: store the CA's key as PEM")]
@@ -299,6 +303,21 @@ pub fn has_issued(ca: &str, certificate: &str) -> bool {
     certificate.issuer() == ca.subject()
 }
 
+/// Whether a port that trusts the CAs in the bundle `trusted` accepts certificates from a CA in the bundle `issuers`.
+pub fn accepts_certificates_of(trusted: &str, issuers: &str) -> bool {
+    let accepts = |trusted: &X509Certificate<'_>, issuer: &X509Certificate<'_>| {
+        // Unrelated CAs often have the same name, so a name counts only for an intermediate CA.
+        let is_below = issuer.issuer() == trusted.subject() && issuer.issuer() != issuer.subject();
+        is_below || trusted.public_key().raw == issuer.public_key().raw
+    };
+    let is_accepted = |issuer: &X509Certificate<'_>| {
+        let mut cas = pem_blocks(trusted).into_iter();
+        cas.any(|ca| inspect(ca, "the CA", |trusted| accepts(trusted, issuer)).unwrap_or(false))
+    };
+    let mut cas = pem_blocks(issuers).into_iter();
+    cas.any(|ca| inspect(ca, "the CA", is_accepted).unwrap_or(false))
+}
+
 /// Whether a PEM certificate is valid for `name`, which may itself be a wildcard. `what` identifies it in errors.
 pub fn is_valid_for(certificate: &str, name: &str, what: &str) -> Result<bool, Error> {
     let any = name.split_once('.').map(|(_, rest)| format!("*.{rest}"));
@@ -419,6 +438,22 @@ fn serial() -> SerialNumber {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cas_are_compared_by_their_keys() {
+        let params = |name: &str| {
+            let mut params = CertificateParams::default();
+            params.distinguished_name = distinguished_name(DnType::CommonName, name);
+            params
+        };
+        let [key, other_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let [ca, renewed, namesake] = [&key, &key, &other_key].map(|key| params("ca").self_signed(key).unwrap().pem());
+        let intermediate = params("intermediate").signed_by(&other_key, &Issuer::new(params("ca"), &key));
+
+        assert!(accepts_certificates_of(&ca, &(namesake.clone() + &renewed)));
+        assert!(accepts_certificates_of(&ca, &intermediate.unwrap().pem()));
+        assert!(!accepts_certificates_of(&ca, &namesake));
+    }
 
     #[test]
     fn splits_a_bundle_into_certificates() {

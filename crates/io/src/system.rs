@@ -11,4 +11,5 @@ pub mod kube_client;
 pub mod pod_network;
 pub mod process;
 pub mod proxy;
+pub mod shell;
 pub mod stdout;

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 
 use crate::changes::program::SelectedProgram;
-use crate::changes::{program, quota, revocation, update};
+use crate::changes::{ca_separation, program, quota, revocation, update};
 use crate::data::{recovery, restorable, survey, verification};
 use crate::members::{bootstrap, deletion, migration, replacement, resources, retention};
 use crate::prelude::*;
@@ -70,6 +70,7 @@ struct Target {
 fn find_target(written: &ClusterSpec, state: &ClusterState, now: Timestamp) -> (Target, Decision) {
     // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
     let requested = Requests::of(&state.journal).remove_from(written, state.journal.updates.as_ref());
+    let requested = revocation::with_list(&requested, state);
     let safe_for_adoption = migration::restrained(&requested, &state.journal);
 
     // Another version or quota has to wait until it suits the members' data and volumes.
@@ -110,6 +111,7 @@ fn record_observation(view: &ClusterView<'_>, program: &SelectedProgram) -> Jour
     program.note(view, &mut journal);
     revocation::advance(view, &mut journal);
     revocation::note_ca_change(view, &mut journal);
+    ca_separation::advance(view, &mut journal);
     journal
 }
 

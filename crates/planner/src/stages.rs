@@ -11,7 +11,7 @@ use core::ops::ControlFlow::{self, Break, Continue};
 use mutant::Bug;
 
 use crate::changes::program::SelectedProgram;
-use crate::changes::{quota, revocation, rollout, update, volumes};
+use crate::changes::{ca_separation, quota, revocation, rollout, update, volumes};
 use crate::data::{commits, maintenance, recovery, verification};
 use crate::members::{
     bootstrap, deletion, denied, external, hibernation, membership, migration, processes, replacement,
@@ -137,6 +137,7 @@ impl Search<'_> {
     fn apply_changes(&mut self, program: &SelectedProgram, journal: &Journal) -> ControlFlow<Next> {
         let view = self.view;
         self.consider(Holds::Nothing, revocation::decide(view, journal))?;
+        self.consider(Holds::Nothing, ca_separation::decide(view, journal))?;
         // A member of the later version does not start until a downgrade is canceled.
         self.consider(Holds::Disruptions, program.prepare(view, journal))?;
 
@@ -165,6 +166,7 @@ impl Search<'_> {
             processes::wait_for_service(view),
             rollout::wait(view),
             revocation::wait(view, journal),
+            ca_separation::wait(journal),
             volumes::wait(view),
             update::wait(view).filter(|_| view.spec.rejected.is_none()),
         ];

@@ -9,6 +9,7 @@ mod file;
 mod flag;
 mod help;
 mod load;
+mod open_ports;
 mod parallelism;
 mod rotation;
 mod thread_layout;

@@ -13,6 +13,7 @@ mod client_check;
 mod pem;
 mod reload;
 mod reverse_lookup;
+mod revocation;
 mod self_signed;
 
 use std::fmt;
@@ -25,6 +26,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
 use self::reload::Reloading;
+pub use self::revocation::Admitted;
+use self::revocation::RevocationList;
 use crate::config::{Config, TlsFiles, Url};
 
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,6 +80,7 @@ pub struct Tls {
     protocol: Protocol,
     server: Reloading<ServerConfig>,
     client: Reloading<ClientConfig>,
+    revocations: Option<Arc<RevocationList>>,
 }
 
 impl fmt::Debug for Tls {
@@ -123,6 +127,7 @@ impl Tls {
         }
 
         let tls = Tls {
+            revocations: (!files.crl_file.is_empty()).then(|| RevocationList::new(&files.crl_file)),
             files,
             endpoint,
             protocol: Protocol::new(config)?,
@@ -219,20 +224,23 @@ impl Tls {
         Ok(Verifier::new(pem::roots(&self.files.trusted_ca_file)?, names))
     }
 
-    /// Checks what the handshake does not: revocation and, for peers, the address.
-    pub async fn check_client(&self, chain: &[CertificateDer<'_>], from: Option<SocketAddr>) -> Result<(), String> {
+    /// Checks what the handshake does not: revocation and, for peers, the address. Returns `None` if the certificate
+    /// cannot be revoked later.
+    pub async fn check_client(
+        &self,
+        chain: &[CertificateDer<'_>],
+        from: Option<SocketAddr>,
+    ) -> Result<Option<Admitted>, String> {
         let Some(leaf) = chain.first() else {
-            return Ok(());
+            return Ok(None);
         };
-        if !self.files.crl_file.is_empty() {
-            client_check::check_revocation(&self.files.crl_file, chain)?;
+        let admitted = self.revocations.as_ref().map(|list| list.admit(chain)).transpose()?;
+        if let (Endpoint::Peer, Some(from)) = (self.endpoint, from)
+            && !self.files.skip_client_san_verification
+        {
+            client_check::check_address(leaf, from.ip()).await?;
         }
-        match (self.endpoint, from) {
-            (Endpoint::Peer, Some(from)) if !self.files.skip_client_san_verification => {
-                client_check::check_address(leaf, from.ip()).await
-            }
-            _ => Ok(()),
-        }
+        Ok(admitted)
     }
 }
 

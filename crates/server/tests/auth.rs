@@ -489,17 +489,9 @@ async fn watches_require_permission_for_the_whole_range() {
             .unwrap();
         assert_eq!((response.canceled, response.cancel_reason.as_str()), (true, reason));
     }
-    // A watch outlives its token, but not its permission.
-    let change = AuthUserChangePasswordRequest {
-        name: "user".into(),
-        password: "new".into(),
-        ..Default::default()
-    };
-    member
-        .auth()
-        .user_change_password(with_token(&member.root, change))
-        .await
-        .unwrap();
+    // A watch outlives the changes of other users and roles, but not its permission.
+    let add_role = with_token(&member.root, AuthRoleAddRequest { name: "new".into() });
+    member.auth().role_add(add_role).await.unwrap();
     member.kv().put(with_token(&member.root, put("u0"))).await.unwrap();
     assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
     let revoke = AuthUserRevokeRoleRequest {
@@ -554,30 +546,78 @@ async fn validates_passwords() {
     member.inner.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn password_change_invalidates_tokens() {
-    let dir = tempfile::tempdir().unwrap();
-    let member = start_with_auth(dir.path(), |_| {}).await;
-    // A simple token consists of letters and the index of the entry before its own.
-    let (letters, index) = member.user.split_once('.').unwrap();
-    assert!(
-        letters.len() == 16 && index.parse::<u64>().unwrap() > 0,
-        "{}",
-        member.user
-    );
+async fn change_password(member: &AuthMember, name: &str) -> String {
     let change = AuthUserChangePasswordRequest {
-        name: "user".into(),
+        name: name.into(),
         password: "CANARY-changed".into(),
         ..AuthUserChangePasswordRequest::default()
     };
     let change = with_token(&member.root, change);
     member.auth().user_change_password(change).await.unwrap();
-    let error = member.kv().put(with_token(&member.user, put("u"))).await.unwrap_err();
-    assert_status(&error, Code::Unauthenticated, "etcdserver: invalid auth token");
-    let token = authenticate(&member.inner, "user", "CANARY-changed").await.unwrap();
-    member.kv().put(with_token(&token, put("u"))).await.unwrap();
+    authenticate(&member.inner, name, "CANARY-changed").await.unwrap()
+}
+
+async fn watch_own_key(member: &AuthMember, token: &str) -> tonic::Streaming<WatchResponse> {
+    let request = WatchRequest {
+        request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+            key: "u".into(),
+            ..WatchCreateRequest::default()
+        })),
+    };
+    let mut watch = WatchClient::new(member.inner.channel.clone());
+    let response = watch.watch(with_token(token, tokio_stream::iter([request]))).await;
+    let mut stream = response.unwrap().into_inner();
+    assert!(!stream.message().await.unwrap().unwrap().canceled);
+    stream
+}
+
+/// Returns the first token of `user`.
+async fn end_tokens_with_their_passwords(dir: &Path, flag: String) -> String {
+    let member = start_with_auth(dir, |config| config.auth_token = flag).await;
+    let assert_invalid = |error: Status| assert_status(&error, Code::Unauthenticated, "etcdserver: invalid auth token");
+    let list_users = async |token: &str| member.auth().user_list(with_token(token, AuthUserListRequest {})).await;
+    let mut of_user = watch_own_key(&member, &member.user).await;
+    let mut of_root = watch_own_key(&member, &member.root).await;
+
+    let user = change_password(&member, "user").await;
+    assert_invalid(member.kv().put(with_token(&member.user, put("u"))).await.unwrap_err());
+    member.kv().put(with_token(&user, put("u"))).await.unwrap();
+    assert_invalid(of_user.message().await.unwrap_err());
+    assert_eq!(of_root.message().await.unwrap().unwrap().events.len(), 1);
+    list_users(&member.root).await.unwrap();
+
+    let root = change_password(&member, "root").await;
+    assert_invalid(list_users(&member.root).await.unwrap_err());
+    let mut maintenance = MaintenanceClient::new(member.inner.channel.clone());
+    let snapshot = async {
+        let response = maintenance.snapshot(with_token(&member.root, SnapshotRequest {})).await;
+        response?.into_inner().message().await
+    };
+    assert_invalid(snapshot.await.unwrap_err());
+    list_users(&root).await.unwrap();
+
+    drop((of_user, of_root));
     member.inner.stop().await;
-    assert_no_password(dir.path());
+    assert_no_password(dir);
+    member.user
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn password_change_ends_simple_tokens_and_their_watches() {
+    let dir = tempfile::tempdir().unwrap();
+    let token = end_tokens_with_their_passwords(dir.path(), "simple".to_owned()).await;
+    // A simple token consists of letters and the index of the entry before its own.
+    let (letters, index) = token.split_once('.').unwrap();
+    assert!(letters.len() == 16 && index.parse::<u64>().unwrap() > 0, "{token}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn password_change_ends_signed_tokens_and_their_watches() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
+    std::fs::write(&secret, "s3cret").unwrap();
+    let flag = format!("jwt,sign-method=HS256,priv-key={}", secret.display());
+    end_tokens_with_their_passwords(&dir.path().join("data"), flag).await;
 }
 
 /// Searches all files for the passwords of these tests.

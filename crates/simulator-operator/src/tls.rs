@@ -19,6 +19,8 @@ struct PortTls {
     issuer: String,
     trusted_subjects: BTreeSet<String>,
     expires: SystemTime,
+    /// Serial numbers.
+    revoked: BTreeSet<Vec<u8>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +32,7 @@ pub struct CertificateSet {
 struct CertificateInfo {
     issuer: String,
     subject: String,
+    serial: Vec<u8>,
     expires: SystemTime,
 }
 
@@ -42,6 +45,7 @@ fn parse_certificates(pem: &str) -> Vec<CertificateInfo> {
             Some(CertificateInfo {
                 issuer: certificate.issuer().to_string(),
                 subject: certificate.subject().to_string(),
+                serial: certificate.raw_serial().to_vec(),
                 expires: UNIX_EPOCH + Duration::from_secs(not_after),
             })
         })
@@ -82,6 +86,7 @@ impl PortTls {
             certificate,
             issuer: info.issuer,
             expires: info.expires,
+            revoked: BTreeSet::new(),
         })
     }
 }
@@ -93,6 +98,14 @@ impl CertificateSet {
             client: PortTls::read(files, "server", "client-ca.crt"),
             peer: PortTls::read(files, "peer", "peer-ca.crt"),
         }
+    }
+
+    /// Loads the file of `--client-crl-file`, which must be DER.
+    pub fn with_revocations(mut self, list: &[u8]) -> Option<CertificateSet> {
+        let (_, list) = x509_parser::parse_x509_crl(list).ok()?;
+        let serials = list.iter_revoked_certificates().map(|one| one.raw_serial().to_vec());
+        self.client.as_mut()?.revoked = serials.collect();
+        Some(self)
     }
 
     pub fn has_expired(&self, now: SystemTime) -> bool {
@@ -113,8 +126,9 @@ impl CertificateSet {
             (None, None) => true,
             (Some(own), Some(access)) => {
                 let client = parse_certificates(&access.identity.certificate).into_iter().next();
-                let accepted =
-                    client.is_some_and(|client| own.trusted_subjects.contains(&client.issuer) && client.expires > now);
+                let accepted = client
+                    .filter(|client| !own.revoked.contains(&client.serial))
+                    .is_some_and(|client| own.trusted_subjects.contains(&client.issuer) && client.expires > now);
                 accepted && own.expires > now && subjects(&access.ca_bundle).contains(&own.issuer)
             }
             _ => false,
@@ -130,8 +144,21 @@ impl CertificateSet {
         }?;
         let (client, server) = tokio::io::duplex(1 << 16);
         let acceptor = acceptor(port, now).ok()?;
+        let revoked = port.revoked.clone();
+        let is_revoked = move |certificate: &CertificateDer<'_>| {
+            let parsed = x509_parser::parse_x509_certificate(certificate);
+            parsed.is_ok_and(|(_, parsed)| revoked.contains(parsed.raw_serial()))
+        };
         tokio::spawn(async move {
-            if let Ok(mut stream) = acceptor.accept(server).await {
+            if let Ok(mut stream) = acceptor.accept(server).await
+                && !stream
+                    .get_ref()
+                    .1
+                    .peer_certificates()
+                    .into_iter()
+                    .flatten()
+                    .any(is_revoked)
+            {
                 let mut request = [0_u8; 512];
                 let _ = stream.read(&mut request).await;
                 let _ = stream

@@ -25,8 +25,8 @@ pub async fn install(plane: &Plane, s3: &S3Server) -> anyhow::Result<String> {
     let helm = "upgrade --install quorate charts/quorate -n quorate-system --create-namespace --wait --timeout=280s";
     let helm = Vec::from_iter(helm.split(' '));
     plane.machines.k8s.run_tool("helm", &helm, TIMEOUT).await?.success()?;
-    let [create_secret] = page(plane)?.blocks("A kubeadm control plane")?;
-    plane.shell(1, &create_secret).await?;
+    let [create_secret, create_key] = page(plane)?.blocks("A kubeadm control plane")?;
+    plane.shell(1, &format!("{create_secret}\n{create_key}")).await?;
     let credentials = json!({
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s3-credentials"},
         "stringData": {"accessKeyID": ACCESS_KEY, "secretAccessKey": SECRET_KEY},

@@ -19,23 +19,23 @@ const REVIEWED: &[(&str, &str)] = &[
     ("backup", "cluster like name dry-run | no-wait timeout"),
     (
         "restore",
-        "cluster manifest in-place backup at into no-backup source cluster-id | secrets encryption-key yes dry-run no-wait timeout",
+        "cluster manifest in-place backup at into no-backup source cluster-id | secrets encryption-key allow-unencrypted yes dry-run no-wait timeout",
     ),
     (
         "history",
-        "names limit since stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key image",
+        "names limit since stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key allow-unencrypted image",
     ),
     (
         "get",
-        "names at stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key image",
+        "names at stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key allow-unencrypted image",
     ),
     (
         "diff",
-        "cluster prefix etcd-prefix kube-namespace from to stored file source cluster-id name-only | show-secrets secrets encryption-key image",
+        "cluster prefix etcd-prefix kube-namespace from to stored file source cluster-id name-only | show-secrets secrets encryption-key allow-unencrypted image",
     ),
     (
         "undelete",
-        "cluster prefix etcd-prefix kube-namespace at deletion overwrite dry-run stored file source cluster-id | settle yes secrets encryption-key image",
+        "cluster prefix etcd-prefix kube-namespace at deletion overwrite dry-run stored file source cluster-id | settle yes secrets encryption-key allow-unencrypted image",
     ),
     ("defrag", "cluster dry-run | no-wait timeout"),
     ("move-leader", "cluster member dry-run | no-wait timeout"),
@@ -50,9 +50,9 @@ const REVIEWED: &[(&str, &str)] = &[
     ("report", "cluster output-file"),
     (
         "download",
-        "source artifact cluster-id at output-file | secrets encryption-key volume spool",
+        "source artifact cluster-id at output-file | secrets encryption-key allow-unencrypted volume spool",
     ),
-    ("backups", "location | secrets encryption-key"),
+    ("backups", "location | secrets encryption-key allow-unencrypted"),
     ("demo", "keep verbose"),
     ("local up", "file status-page-port"),
     ("local object-store", "bucket"),

@@ -18,6 +18,7 @@ use crate::etcd_client::Listed;
 use crate::operator::reconciler::certificates::{CLIENT, PEER, Side};
 use crate::planner::spec::MinorVersion;
 use crate::system::files;
+use crate::system::shell::quoted;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use http::Uri;
@@ -277,16 +278,16 @@ impl NewMember {
         });
         let initial: Vec<String> = listed.chain(new).collect();
 
+        let (listen_peer, listen_client) = (quoted(&listen_url(peer_url)), quoted(&listen_url(client_url)));
+        let (has_tls, initial) = (peer_url.starts_with("https://"), quoted(&initial.join(",")));
+        let [name, peer_url, client_url] = [name, peer_url, client_url].map(|text| quoted(text));
         let mut start = format!(
-            "etcd --name={name} --data-dir={name}.etcd --initial-cluster-state=existing --initial-cluster={} \
-             --initial-advertise-peer-urls={peer_url} --listen-peer-urls={} --advertise-client-urls={client_url} \
-             --listen-client-urls={}",
-            initial.join(","),
-            listen_url(peer_url),
-            listen_url(client_url)
+            "etcd --name={name} --data-dir={name}.etcd --initial-cluster-state=existing --initial-cluster={initial} \
+             --initial-advertise-peer-urls={peer_url} --listen-peer-urls={listen_peer} \
+             --advertise-client-urls={client_url} --listen-client-urls={listen_client}"
         );
-        if peer_url.starts_with("https://") {
-            let directory = directory.map_or_else(|| "DIRECTORY".to_owned(), |path| path.display().to_string());
+        if has_tls {
+            let directory = directory.map_or_else(|| "DIRECTORY".to_owned(), |path| quoted(&path.to_string_lossy()));
             let _ = write!(
                 start,
                 " --peer-cert-file={directory}/peer.crt --peer-key-file={directory}/peer.key \
@@ -485,6 +486,12 @@ async fn issue(backend: &dyn Backend, known: &KnownCluster, new: &NewMember, dir
                 known.name, side.name
             )
         })?;
+        ensure!(
+            !ca.is_revoking,
+            "the {} CA of {} is being replaced, so these certificates would soon stop working: try again in a few minutes",
+            side.name,
+            known.name
+        );
         let identity = ca.issue(&new.name, &names, Usage::Member, &policy, now)?;
         write_side(directory, side, &ca.bundle(), &identity)?;
     }

@@ -2,13 +2,13 @@
 //!
 //! A revision is proven if a replay of the archive up to that revision had the same hash as a snapshot.
 
-use super::quoted;
 use crate::api::EtcdBackup;
 use crate::api::continuous::ArchiveDeletion;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionType;
 use crate::planner::Timestamp;
 use crate::planner::reason::rounded;
+use crate::system::shell::quoted;
 use std::time::Duration;
 
 /// A status that is older than this is not evidence that the recorder works.

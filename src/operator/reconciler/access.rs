@@ -7,7 +7,7 @@
 
 use super::etcd;
 use super::runtime::Error;
-use crate::certificates::common_name_of;
+use crate::certificates::{Issued, common_name_of};
 use crate::etcd_client::login::Password;
 use crate::etcd_client::{self, Connections, Member, ServerError};
 use crate::planner::access::PasswordState;
@@ -51,6 +51,21 @@ impl Users {
             cluster,
         }
     }
+}
+
+/// The clients whose users may exist, and the error to report about the others. A user would also admit a removed client
+/// of the same name, so it waits until every member refuses that client's certificates.
+pub fn admitted(clients: &[Client], issued: &Issued) -> (Vec<Client>, Result<(), Error>) {
+    let is_admitted = |client: &Client| !issued.pending().contains_key(&client.name);
+    let (admitted, waiting): (Vec<_>, Vec<_>) = clients.iter().cloned().partition(is_admitted);
+    let Some(first) = waiting.first() else {
+        return (admitted, Ok(()));
+    };
+    let message = format!(
+        "client {} gets its user once every member refuses the removed client of that name",
+        first.name
+    );
+    (admitted, Err(Error::refused(message)))
 }
 
 /// What was last written to a cluster.

@@ -1,7 +1,7 @@
 //! The certificates of a cluster, however a runtime stores them.
 
 use crate::certificates::{Error, FirstCa, Policy, RotationStage, Signer, expiry, has_issued, pem_blocks};
-use crate::planner::credentials::{CaChange, RevokedCas};
+use crate::planner::credentials::{CaChange, RevocationList, RevokedCas, SeparationStage};
 use crate::planner::spec::TlsSide;
 use crate::planner::state::Certificate;
 use crate::system::environment::timestamp_of;
@@ -30,6 +30,12 @@ pub const PEER: Side = Side {
 /// File name of the certificate that a member of an adopted cluster presents when it connects to a peer, without its
 /// extension.
 pub const PEER_CLIENT: &str = "peer-client";
+
+/// File name of the list of revoked client certificates.
+pub const REVOCATION_LIST: &str = "client.crl";
+
+/// The token with which a peer CA is revoked because it has also signed client certificates.
+pub const SEPARATION_TOKEN: &str = "shared with clients";
 
 /// The field that names the Secret with the adopted CA of a side.
 pub fn first_ca_field(side: Side) -> &'static str {
@@ -60,6 +66,10 @@ pub fn policy(port: Side, side: &TlsSide) -> Policy {
 pub struct Rotations {
     pub revoked: RevokedCas,
     pub client_ca_change: Option<CaChange>,
+    pub revocation_list: RevocationList,
+    pub ca_separation: Option<SeparationStage>,
+    /// The peer port accepts client certificates, and the operator cannot replace the peer CA.
+    pub shares_provided_ca: bool,
 }
 
 impl Rotations {
@@ -71,6 +81,13 @@ impl Rotations {
             });
         } else if signer.ca.current.key.is_empty() {
             self.revoked = RevokedCas::Forgotten;
+        }
+        if signer.ca.revocation == SEPARATION_TOKEN {
+            self.ca_separation = Some(if signer.ca.is_revoking {
+                SeparationStage::BothCas
+            } else {
+                SeparationStage::OnlyNewCa
+            });
         }
         if let Some(period) = signer.ca.reload_period(&signer.policy)? {
             self.client_ca_change = Some(CaChange {

@@ -26,6 +26,8 @@ impl CredentialTracker {
     pub async fn observe(&mut self, observer: &impl Observer, rotations: Rotations, state: &mut ClusterState) {
         state.credentials.revoked_cas = self.are_applied.then_some(rotations.revoked);
         state.credentials.client_ca_change = rotations.client_ca_change;
+        state.credentials.revocation_list = rotations.revocation_list;
+        state.credentials.ca_separation = rotations.ca_separation;
         if let Some(own) = observer.connections().access()
             && let Some(first) = first_expiry("the client certificate", &own.identity.certificate, &own.ca_bundle)
         {

@@ -17,6 +17,7 @@
 //! 2. Only a recovery changes existing data. No operation keeps two databases on a volume.
 //! 3. Revisions never go back. A recovered or restored key space starts above every revision that was ever seen, with
 //!    its history marked as compacted, so that watchers get a compaction error instead of stale events.
+//! 4. If the cluster demands authentication, restored data has it enabled before a member can start from it.
 
 mod copies;
 mod recovery;
@@ -25,6 +26,7 @@ use super::volume::{LogRecord, SalvageRecord};
 use super::{REVISION_MARGIN, exit_log};
 use crate::backup::continuous::replay;
 use crate::backup::recovery::restore::Fetched;
+use crate::etcd_client::login::Password;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::resolver::Defect;
@@ -41,6 +43,8 @@ pub use recovery::{PrivatePorts, Recovered, is_being_replaced};
 const PROVENANCE: &str = "restored.json";
 const NEW_DATA: &str = "data.after";
 const SNAPSHOT: &str = "snapshot.db";
+/// etcd's default.
+const BCRYPT_COST: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -52,6 +56,10 @@ pub enum Error {
     Changed(Fingerprint),
     #[error("{name} does not start as a single member: {why}")]
     ServesNotAlone { name: String, why: String },
+    #[error("cannot hash the root password: {0}")]
+    Hash(#[from] bcrypt::BcryptError),
+    #[error("cannot enable authentication in the data: {0}")]
+    Authentication(archive::Error),
 }
 
 impl Error {
@@ -75,6 +83,8 @@ pub struct NewMember {
     pub peer_url: String,
     /// `--initial-cluster-token`.
     pub token: String,
+    /// A restore enables authentication with this password, unless the data has it enabled.
+    pub root_password: Option<Password>,
 }
 
 impl NewMember {
@@ -83,6 +93,7 @@ impl NewMember {
             name: name.to_owned(),
             peer_url: peer_url.to_owned(),
             token: token.to_owned(),
+            root_password: None,
         }
     }
 }
@@ -198,6 +209,10 @@ impl DataDir {
         };
         self.create_data(snapshot, &after, member, floor.bump_from(revision), skip_hash_check)
             .await?;
+        if let Some(password) = &member.root_password {
+            let hash = bcrypt::hash(password.expose(), BCRYPT_COST)?;
+            archive::authentication::enable(&after.join("member/snap/db"), &hash).map_err(Error::Authentication)?;
+        }
 
         let provenance = (!fetched.is_empty).then(|| Provenance {
             // A compaction may have removed the last record, so the database alone can show too low a revision.

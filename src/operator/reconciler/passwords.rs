@@ -4,7 +4,7 @@
 //! 1. A root password is stored before it is set in etcd, and the previous ones are kept until then: the operator can
 //!    always log in. With simple tokens they are kept for longer, because a restored backup accepts only the password
 //!    that it contains.
-//! 2. Users' Secrets are read, never changed.
+//! 2. A password in a user's Secret is read, never changed.
 //! 3. An error names the Secret and its key, never the content.
 //! 4. A client's generated password counts only if its Secret names the last revocation. So a Secret that cannot be
 //!    written does not delay a revocation, and never brings back a revoked password.
@@ -255,7 +255,8 @@ pub fn password_in(entries: Option<Entries>, reference: &SecretKey, field: &str)
     Password::new(&entry_in(entries, reference, field)?).map_err(|why| unusable(reference, field, why))
 }
 
-async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, Error> {
+/// The login that the operator has stored.
+pub async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, Error> {
     let entries = secrets.entries(Place::Login).await?.unwrap_or_default();
     Ok(Login::from_entries(|name| entries.get(name).cloned()))
 }

@@ -10,7 +10,7 @@ use crate::planner::{ClusterSpec, ClusterState};
 use std::time::Duration;
 
 /// The flags that a runtime adds for each member.
-const OWN_FLAGS: [&str; 23] = [
+const OWN_FLAGS: [&str; 24] = [
     "name",
     "data-dir",
     "listen-client-urls",
@@ -25,6 +25,7 @@ const OWN_FLAGS: [&str; 23] = [
     "key-file",
     "trusted-ca-file",
     "client-cert-auth",
+    "client-crl-file",
     "peer-cert-file",
     "peer-key-file",
     "peer-trusted-ca-file",
@@ -69,6 +70,7 @@ pub fn from_arguments(spec: &ClusterSpec, member: &Member, arguments: &[String])
             .map(|(flag, value)| (flag.to_owned(), value.to_owned()))
             .collect(),
         client_cert_auth: value("client-cert-auth").is_some(),
+        checks_revocations: value("client-crl-file").is_some(),
         tokens: value("auth-token")
             .filter(|_| !is_common("auth-token"))
             .and_then(|options| tokens(spec, options)),

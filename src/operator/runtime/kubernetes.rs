@@ -256,7 +256,15 @@ impl KubernetesRuntime {
     async fn ensure_object(&mut self, what: &Ensure) -> Result<(), Failure> {
         let render = Arc::clone(&self.observer.render);
         match what {
-            Ensure::Certificates { tls, members } => self.credentials().ensure_certificates(tls, members).await,
+            Ensure::Certificates {
+                tls,
+                members,
+                may_separate_cas,
+            } => {
+                self.credentials()
+                    .ensure_certificates(tls, members, *may_separate_cas)
+                    .await
+            }
             Ensure::Login(settings) => self.credentials().ensure_login(settings).await,
             Ensure::Access {
                 enabled,

@@ -31,6 +31,7 @@ pub mod passwords;
 pub mod ports;
 pub mod presence;
 pub mod records;
+mod removed_clients;
 pub mod secure;
 mod surveys;
 mod unreadable;
@@ -56,8 +57,8 @@ use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::survey::SurveyJob;
 use crate::planner::{ClusterSpec, ClusterState, Ensure, Journal, Next, Plan, Step, Timestamp};
 use crate::system::environment::timestamp_of;
-use crate::system::files;
 use crate::system::process::Programs;
+use crate::system::{files, shell};
 pub use observer::LocalObserver;
 use records::{ClusterRecord, Layout};
 use std::io::Write;
@@ -265,7 +266,11 @@ impl MemberRuntime for LocalRuntime {
 
     async fn ensure(&mut self, ensure: &Ensure) -> Result<(), Error> {
         match ensure {
-            Ensure::Certificates { tls, members } => {
+            Ensure::Certificates {
+                tls,
+                members,
+                may_separate_cas,
+            } => {
                 let has_members = !members.is_empty();
                 self.store_first_cas(tls, has_members).map_err(Error::runtime)?;
                 let running: Vec<Timestamp> = self.observer.start_times();
@@ -282,12 +287,19 @@ impl MemberRuntime for LocalRuntime {
                     .cloned()
                     .collect();
 
+                let shares_provided_ca = secure::separate_cas(&self.observer.layout, &desired, *may_separate_cas);
+                let shares_provided_ca = shares_provided_ca.map_err(Error::runtime)?;
                 let rotated =
                     secure::ensure(&self.observer.layout, &desired, tls, &members, &running).map_err(Error::runtime)?;
                 self.observer
                     .connections
                     .trust(secure::access(&self.observer.layout, tls).map_err(Error::runtime)?);
-                self.rotations = rotated.rotations;
+                let issued = self.revoke_removed_clients().map_err(Error::runtime)?;
+                self.rotations = Rotations {
+                    revocation_list: issued.map(|issued| issued.state()).unwrap_or_default(),
+                    shares_provided_ca,
+                    ..rotated.rotations
+                };
                 for message in rotated.messages {
                     log_event(
                         &self.observer.layout,
@@ -455,7 +467,7 @@ impl LocalRuntime {
             return Ok(());
         }
 
-        let mut text = format!("export ETCDCTL_ENDPOINTS={}\n", endpoints.join(","));
+        let mut text = format!("export ETCDCTL_ENDPOINTS={}\n", shell::quoted(&endpoints.join(",")));
         let external = if self.observer.desired.is_external() {
             self.observer.desired.external_source()
         } else {
@@ -549,7 +561,7 @@ pub async fn stop_directory(directory: &Path, programs: &Programs) -> Result<Vec
 
 /// Quotes a path for a POSIX shell.
 fn quoted(path: &Path) -> String {
-    format!("'{}'", path.display().to_string().replace('\'', "'\\''"))
+    shell::quoted(&path.display().to_string())
 }
 
 fn now() -> Timestamp {

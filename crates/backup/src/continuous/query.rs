@@ -87,7 +87,7 @@ pub async fn read_file(
     target: Target,
     mut writer: Writer,
 ) -> Result<(), Error> {
-    let (spool, uri) = (std::env::temp_dir(), location.store.uri(key));
+    let (spool, uri) = (tempfile::env::temp_dir(), location.store.uri(key));
     let directory = tempfile::tempdir_in(&spool).map_err(Error::unwritable(&spool))?;
     let path = directory.path().join("snapshot.db");
     let file = resolver::Snapshot {

@@ -174,6 +174,12 @@ impl Login {
         }
     }
 
+    /// The desired password. Without one, it is random, so that nobody can log in with it.
+    pub fn password_or_random(login: Option<Login>) -> Password {
+        let desired = login.and_then(|login| login.passwords.into_iter().next());
+        desired.unwrap_or_else(Password::random)
+    }
+
     /// Makes `password` the desired one, and keeps the others for the time until etcd has it.
     pub fn set_password(&mut self, password: Password) {
         self.passwords.retain(|known| *known != password);

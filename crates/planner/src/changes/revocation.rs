@@ -8,15 +8,16 @@
 //! - A revocation that has started is finished, even if its annotation is removed.
 //! - A request that is older than the cluster's journal revokes nothing.
 
+use alloc::borrow::Cow;
 use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use super::rollout;
 use crate::prelude::*;
-use crate::vocabulary::credentials::RevokedCas;
+use crate::vocabulary::credentials::{RevocationList, RevokedCas};
 use crate::vocabulary::revocation::{Revocation, Stage};
 use crate::vocabulary::spec::Engine;
-use crate::{ClusterView, Journal, Next, Reason, Step};
+use crate::{ClusterSpec, ClusterState, ClusterView, Journal, Next, Reason, Step};
 
 /// Moves the revocation in the journal to the stage that this observation justifies.
 pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
@@ -40,11 +41,7 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
         return;
     };
 
-    // A pod without a node has loaded no credentials yet.
-    let running = view
-        .members()
-        .filter(|member| member.may_run() && member.awaits_node_since().is_none());
-    let running: BTreeSet<String> = running.map(|member| member.name.clone()).collect();
+    let running = members_with_credentials(view);
     revocation.restarts.retain(|name| running.contains(name));
 
     // A new cluster id indicates a restore, which brings back old passwords. If a password suffices to log in, the
@@ -74,6 +71,26 @@ pub(crate) fn advance(view: &ClusterView<'_>, journal: &mut Journal) {
         (Stage::EndingConnections, _) if revocation.restarts.is_empty() => revocation.stage = Stage::Done,
         _ => {}
     }
+}
+
+/// The members that may have loaded credentials. A pod without a node has loaded none yet.
+pub(super) fn members_with_credentials(view: &ClusterView<'_>) -> BTreeSet<String> {
+    let running = view
+        .members()
+        .filter(|member| member.may_run() && member.awaits_node_since().is_none());
+    running.map(|member| member.name.clone()).collect()
+}
+
+/// The spec, with the fact that the cluster has a revocation list. The members keep checking it after the last client is
+/// removed, and while the operator has not read it yet.
+pub(crate) fn with_list<'a>(spec: &'a ClusterSpec, state: &ClusterState) -> Cow<'a, ClusterSpec> {
+    let updates = state.journal.updates.iter();
+    let mut settings = updates.flat_map(|updates| [&updates.working, updates.started()]);
+    let mut spec = Cow::Borrowed(spec);
+    if state.credentials.revocation_list != RevocationList::Unknown || settings.any(|one| one.checks_revocations) {
+        spec.to_mut().has_revocation_list = true;
+    }
+    spec
 }
 
 pub(crate) fn note_ca_change(view: &ClusterView<'_>, journal: &mut Journal) {

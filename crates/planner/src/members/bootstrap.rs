@@ -8,6 +8,7 @@
 //! - Nothing is decided while the cluster has any volume, retired or not, or a recorded cluster id, nor beside the
 //!   restored members or record of an earlier cluster with the same name.
 //! - Until a member has started, the decision is withdrawn if the spec or [earlier data](earlier) contradicts it.
+//! - A cluster that demands authentication starts from prepared data, so that it is never open.
 //! - Nothing is created before the decision was read back, and nothing is started before all members are created.
 //! - `--initial-cluster-state=new` is never used once a cluster id is recorded, that is, once a quorum has confirmed
 //!   it: a late initial member joins instead. If the id is lost with the journal, `new` is still harmless: it only
@@ -24,7 +25,7 @@ use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapDecision, Journal};
 use crate::vocabulary::spec::Bootstrap;
 use crate::vocabulary::state::{Data, Member, Origin};
-use crate::vocabulary::step::{CreateMode, StartMode, Step};
+use crate::vocabulary::step::{CreateMode, RestoreData, StartMode, Step};
 use crate::{ClusterView, Next, Reason};
 use earlier::Search;
 
@@ -53,10 +54,12 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if is_unstarted(view) && (must_choose || !fits(view, &decision)) {
         return Some(withdraw(view, journal));
     }
+    // The warning goes with the step that ends the search.
+    let is_last_step = has_prepared_data(view) || view.members().count() == decision.members.len();
     let reason = match search {
         Search::Found(reason) => return Some(Next::blocked(*reason)),
         Search::Reading(stores) => return Some(inquiry::wait(stores)),
-        Search::Unread(why) if view.members().count() == decision.members.len() => Reason::BootstrapUnchecked { why },
+        Search::Unread(why) if is_last_step => Reason::BootstrapUnchecked { why },
         Search::Unread(_) | Search::Nothing => reason(view),
     };
 
@@ -70,7 +73,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     if let Some(name) = decision.members.iter().find(|name| view.member(name).is_none()) {
         // A volume that disappears after the start belongs to a lost member, which is replaced once the others respond.
         if !any_started {
-            return Some(create(view, journal, &decision, name));
+            return Some(create(view, journal, &decision, name, reason));
         }
     }
 
@@ -127,14 +130,27 @@ pub(crate) fn is_unstarted(view: &ClusterView<'_>) -> bool {
         && view.state.retired.iter().all(|volume| volume.member_id.is_none())
 }
 
-/// Whether a decision and its volumes are those that `spec.bootstrap` needs. It may have been edited since.
+/// Whether the data of a single member is written before it starts. The others then join it as learners.
+fn has_prepared_data(view: &ClusterView<'_>) -> bool {
+    matches!(view.spec.bootstrap, Bootstrap::Restore(_)) || view.spec.auth == Some(true)
+}
+
+fn initial_count(view: &ClusterView<'_>) -> usize {
+    if has_prepared_data(view) {
+        1
+    } else {
+        view.spec.replicas as usize
+    }
+}
+
+/// Whether a decision and its volumes are those that the spec needs. It may have been edited since.
 fn fits(view: &ClusterView<'_>, decision: &BootstrapDecision) -> bool {
     let restores = matches!(view.spec.bootstrap, Bootstrap::Restore(_));
-    let has_right_count = decision.members.len() == if restores { 1 } else { view.spec.replicas as usize };
     let belongs = |member: &Member| {
-        decision.members.contains(&member.name) && matches!(member.volume.origin, Origin::Restored { .. }) == restores
+        let is_prepared = matches!(member.volume.origin, Origin::Restored { .. });
+        decision.members.contains(&member.name) && is_prepared == has_prepared_data(view)
     };
-    (has_right_count || view.members().next().is_some())
+    (decision.members.len() == initial_count(view) || view.members().next().is_some())
         && (restores || decision.restore.is_none())
         && view.members().all(belongs)
         && view.state.retired.is_empty()
@@ -189,16 +205,11 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         return Next::blocked(*reason);
     }
 
-    let count = match view.spec.bootstrap {
-        Bootstrap::Unspecified | Bootstrap::New => view.spec.replicas as usize,
-        // A backup is restored into one member; the others join as learners.
-        Bootstrap::Restore(_) => 1,
-        // Its members join a cluster that exists.
-        Bootstrap::Adopt => {
-            return Next::blocked(Reason::ClusterUnreachable);
-        }
-    };
-    let Some(members) = view.state.fresh_names.get(..count) else {
+    // Its members join a cluster that exists.
+    if view.spec.bootstrap == Bootstrap::Adopt {
+        return Next::blocked(Reason::ClusterUnreachable);
+    }
+    let Some(members) = view.state.fresh_names.get(..initial_count(view)) else {
         return Next::blocked(Reason::NoFreshName);
     };
 
@@ -216,24 +227,40 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     }
 }
 
-fn create(view: &ClusterView<'_>, journal: &mut Journal, decision: &BootstrapDecision, name: &str) -> Next {
+fn create(
+    view: &ClusterView<'_>,
+    journal: &mut Journal,
+    decision: &BootstrapDecision,
+    name: &str,
+    why: Reason,
+) -> Next {
+    let token = decision.token.clone();
     let create = match &view.spec.bootstrap {
-        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Adopt => CreateMode::Initial {
-            cluster: decision.members.clone(),
-            token: decision.token.clone(),
-        },
         Bootstrap::Restore(source) => match restore::data(view, journal, source) {
-            Ok(data) => restore::mode(source, data, &decision.token),
+            Ok(data) => restore::mode(source, data, &token),
             Err(unresolved) => return unresolved.into_next(),
         },
-    };
-    Next::Take {
-        step: Step::CreateMember {
-            name: name.to_string(),
-            create,
+        _ if has_prepared_data(view) => CreateMode::Restored {
+            data: RestoreData::Empty,
+            recovery: None,
+            token,
+            above_revision: None,
+            revision_bump: None,
+            skip_hash_check: false,
         },
-        reason: reason(view),
+        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Adopt => CreateMode::Initial {
+            cluster: decision.members.clone(),
+            token,
+        },
+    };
+
+    // A cluster that returns with its data is not refused, because that data may have authentication.
+    let has_data = matches!(&create, CreateMode::Restored { data, .. } if *data != RestoreData::Empty);
+    if view.spec.has_unprotected_tenants() && !has_data {
+        return Next::blocked(Reason::TenantsUnprotected);
     }
+    let name = name.to_string();
+    Next::take(Step::CreateMember { name, create }, why)
 }
 
 fn stuck(view: &ClusterView<'_>, decision: &BootstrapDecision) -> Reason {

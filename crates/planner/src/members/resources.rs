@@ -25,6 +25,7 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
         Ensure::Certificates {
             tls: Box::new(tls(spec, state)),
             members: view.own_members().map(|m| m.name.clone()).collect(),
+            may_separate_cas: !spec.has_external_members(&state.journal),
         },
         Ensure::UnboundVolumes,
         Ensure::PeerService,

@@ -5,7 +5,6 @@ use core::time::Duration;
 use super::conditions::Draft;
 use crate::changes::revocation;
 use crate::prelude::*;
-use crate::vocabulary::access::SecretFormat;
 use crate::vocabulary::credentials::{Authentication, CaChange};
 use crate::vocabulary::revocation::{Stage, user_managed_fields};
 use crate::vocabulary::values::{ConditionReason, ConditionType};
@@ -73,11 +72,9 @@ pub(crate) fn authentication_enabled(view: &ClusterView<'_>) -> Option<Draft> {
     if view.spec.auth == Some(true) {
         return None;
     }
-    let mut clients = view.spec.clients.iter();
-    let has_tenants = clients.any(|client| client.secret.format == SecretFormat::Kamaji);
     let consequence = match view.state.credentials.authentication {
         Some(Authentication::Enabled) if view.spec.auth.is_none() => return certificates_refused(view),
-        _ if has_tenants => "Kamaji's tenants can read and write each other's keys",
+        _ if view.spec.has_unprotected_tenants() => "Kamaji's tenants can read and write each other's keys",
         Some(Authentication::Disabled { users: 1.. }) => "the permissions of etcd's users have no effect",
         Some(_) | None => return None,
     };

@@ -1,5 +1,7 @@
 //! What is known about a cluster's certificates and users.
 
+use alloc::collections::BTreeSet;
+
 use super::access::{ADMINISTRATORS, ROOT};
 use super::spec::{ClusterSpec, Issuer};
 use crate::Timestamp;
@@ -10,6 +12,8 @@ pub struct Credentials {
     /// `None` until the Secrets and etcd's users are known to be up to date.
     pub revoked_cas: Option<RevokedCas>,
     pub client_ca_change: Option<CaChange>,
+    pub revocation_list: RevocationList,
+    pub ca_separation: Option<SeparationStage>,
     /// `None` if the members have not been queried.
     pub authentication: Option<Authentication>,
     /// Those of [`certificate_users`] whom authentication keeps out.
@@ -27,6 +31,32 @@ pub enum RevokedCas {
     Signing,
     /// The Secret of a CA was deleted. Its successor trusts the earlier CAs, even if they were being revoked.
     Forgotten,
+}
+
+/// The list of the certificates of removed clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RevocationList {
+    /// There is none, or it has not been read yet.
+    #[default]
+    Unknown,
+    Exists,
+    /// Some member may still accept a certificate in it.
+    Pending,
+}
+
+/// What the members' Secrets contain while a peer CA that has also signed client certificates is replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum SeparationStage {
+    BothCas,
+    OnlyNewCa,
+}
+
+/// Upstream etcd reads CAs only at its start, so its members restart in each [`SeparationStage`].
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct CaSeparation {
+    pub stage: SeparationStage,
+    /// The members that have yet to restart.
+    pub restarts: BTreeSet<String>,
 }
 
 /// A routine rotation of the client CA.

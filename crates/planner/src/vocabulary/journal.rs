@@ -86,6 +86,7 @@ pub struct Journal {
     pub requests: crate::vocabulary::requests::Requests,
     /// A restarted operator reports it before it has read the CA again.
     pub client_ca_change: Option<crate::vocabulary::credentials::CaChange>,
+    pub ca_separation: Option<crate::vocabulary::credentials::CaSeparation>,
     /// Failed steps; cleared when a step succeeds.
     pub failures: Vec<StepFailure>,
     /// The current step or wait and its start.
@@ -471,6 +472,9 @@ impl Journal {
             } => {
                 if let Some(revocation) = &mut self.revocation {
                     revocation.restarts.remove(&member.name);
+                }
+                if let Some(separation) = &mut self.ca_separation {
+                    separation.restarts.remove(&member.name);
                 }
             }
             Step::Record { .. }

@@ -86,6 +86,8 @@ pub enum Reason {
         why: String,
     },
     BootstrapWithdrawn,
+    /// A new cluster has a client with the format `Kamaji`, and no authentication.
+    TenantsUnprotected,
     /// An earlier cluster with the same name has left data, and the spec does not say whether to use it.
     EarlierData {
         volumes: LeftVolumes,
@@ -712,7 +714,7 @@ impl Reason {
             Reason::QuorumStuck { cause, .. } => cause.code(),
             Reason::BackupBeforeRestore { .. } => ConditionReason::BackupBeforeRestore,
             Reason::RestoreRefused { .. } => ConditionReason::RestoreRefused,
-            Reason::SpecRefused { .. } => ConditionReason::SpecRefused,
+            Reason::SpecRefused { .. } | Reason::TenantsUnprotected => ConditionReason::SpecRefused,
             Reason::Outdated { .. } => ConditionReason::Outdated,
             Reason::Downgrade { .. } => ConditionReason::Downgrade,
             Reason::DowngradeBackup { .. } => ConditionReason::DowngradeBackup,
@@ -825,8 +827,12 @@ impl fmt::Display for Reason {
                 )
             }
             Reason::BootstrapWithdrawn => {
-                f.write_str("no member has started, and spec.bootstrap has changed or earlier data was found")
+                f.write_str("no member has started, and the spec has changed or earlier data was found")
             }
+            Reason::TenantsUnprotected => f.write_str(
+                "a client has the format Kamaji, whose tenants could read and write each other's keys: set \
+                 spec.auth.enabled to true",
+            ),
             Reason::EarlierData { volumes, backups } => {
                 f.write_str(
                     "an earlier cluster with this name has left data, so no member starts until the spec chooses. ",

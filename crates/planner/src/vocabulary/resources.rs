@@ -17,6 +17,8 @@ pub enum Ensure {
     Certificates {
         tls: Box<Tls>,
         members: Vec<String>,
+        /// The operator runs all members, so it may replace a peer CA that has signed client certificates.
+        may_separate_cas: bool,
     },
     /// The root password, and the key with which members sign tokens.
     Login(Passwords),
@@ -218,6 +220,9 @@ pub fn template(spec: &ClusterSpec) -> String {
     );
     for (flag, value) in member_flags(spec) {
         text.push_str(&format!("--{flag}={value}\n"));
+    }
+    if spec.checks_revocations() {
+        text.push_str("--client-crl-file\n");
     }
     if let Some(tokens) = spec.signed_tokens() {
         let key = tokens.key.as_ref().map(|key| format!("{}/{}", key.name, key.key));

@@ -24,6 +24,9 @@ pub struct MemberSettings {
     /// See [`resources::member_flags`].
     pub flags: Vec<(String, String)>,
     pub client_cert_auth: bool,
+    /// It is not among `flags`, because a member also needs the file.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub checks_revocations: bool,
     pub tokens: Option<SignedTokens>,
     pub restart_token: String,
     pub pod: PodSettings,
@@ -36,6 +39,7 @@ impl MemberSettings {
             program: spec.program(),
             flags: resources::member_flags(spec),
             client_cert_auth: spec.tls.client_cert_auth,
+            checks_revocations: spec.checks_revocations(),
             tokens: spec.signed_tokens().cloned(),
             restart_token: spec.restart_token.clone(),
             pod: spec.pod.clone(),
@@ -81,7 +85,7 @@ impl MemberSettings {
 
     pub(crate) fn differs_only_in_restart_token(&self, other: &MemberSettings) -> bool {
         let is_equal = !self.differs_by_edit(other) && self.program == other.program && self.flags == other.flags;
-        is_equal && self.restart_token != other.restart_token
+        is_equal && self.checks_revocations == other.checks_revocations && self.restart_token != other.restart_token
     }
 
     /// The fields and flags that differ, for messages.
@@ -98,6 +102,7 @@ impl MemberSettings {
                 "tls.client.clientCertAuth",
                 self.client_cert_auth != other.client_cert_auth,
             ),
+            ("clients", self.checks_revocations && !other.checks_revocations),
             ("auth", self.tokens != other.tokens),
             ("quorate.dev/restart", self.restart_token != other.restart_token),
         ];

@@ -52,6 +52,8 @@ pub struct ClusterSpec {
     /// Additional etcd flags without dashes; never those that the operator sets.
     pub extra_args: BTreeMap<String, String>,
     pub pod: PodSettings,
+    /// Set by the planner if the cluster has had clients with certificates, which may have been revoked.
+    pub has_revocation_list: bool,
     /// Set by [`MemberSettings::apply_to`]. Members then get these flags and tokens instead of those of the spec.
     pub stored_settings: Option<Arc<MemberSettings>>,
     pub client_service: ClientService,
@@ -562,6 +564,20 @@ impl ClusterSpec {
             .is_none_or(|passwords| passwords.with_certificates)
     }
 
+    /// Whether members refuse the certificates of removed clients.
+    pub fn checks_revocations(&self) -> bool {
+        let demands_certificates = self.tls.client.is_some() && self.tls.client_cert_auth;
+        let has_list = self.has_revocation_list || (self.issues_client_certificates() && !self.clients.is_empty());
+        let stored = self.stored_settings.as_ref();
+        stored.map_or(demands_certificates && has_list, |stored| stored.checks_revocations)
+    }
+
+    /// Kamaji gives each of its tenants a certificate, and relies on etcd's permissions to keep them apart.
+    pub(crate) fn has_unprotected_tenants(&self) -> bool {
+        let mut formats = self.clients.iter().map(|client| client.secret.format);
+        self.auth != Some(true) && formats.any(|format| format == super::access::SecretFormat::Kamaji)
+    }
+
     /// `None`: members issue simple tokens.
     pub fn signed_tokens(&self) -> Option<&SignedTokens> {
         match &self.stored_settings {
@@ -661,6 +677,7 @@ impl ClusterSpec {
             extra_args: BTreeMap::new(),
             audit_log: None,
             pod: PodSettings::default(),
+            has_revocation_list: false,
             stored_settings: None,
             client_service: ClientService {
                 kind: "ClusterIP".into(),

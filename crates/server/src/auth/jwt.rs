@@ -22,6 +22,8 @@ use crate::error::Error;
 
 /// The default of the `ttl` option.
 const DEFAULT_TTL: Duration = Duration::from_secs(300);
+/// etcd ignores this claim.
+const PASSWORD_CLAIM: &str = "pwd";
 const OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 
 /// A signing method, as ring's parameters for it.
@@ -158,11 +160,11 @@ impl Jwt {
         })
     }
 
-    /// Issues a token for a user who authenticated at an auth revision.
+    /// Issues a token for a user who authenticated at an auth revision. `password` is the fingerprint of the password.
     ///
     /// # Errors
     /// There is no private key.
-    pub fn sign(&self, username: &str, auth_revision: u64) -> Result<String, Error> {
+    pub fn sign(&self, username: &str, auth_revision: u64, password: &str) -> Result<String, Error> {
         let Some(signer) = &self.signer else {
             return Err(Error::Internal(
                 "auth: token signing attempted with verify-only key".into(),
@@ -171,6 +173,7 @@ impl Jwt {
         let header = serde_json::json!({ "alg": self.name, "typ": "JWT" });
         let claims = serde_json::json!({
             "exp": (now() + self.ttl).as_secs(),
+            PASSWORD_CLAIM: password,
             "revision": auth_revision,
             "username": username,
         });
@@ -195,8 +198,9 @@ impl Jwt {
         })
     }
 
-    /// The user of a token; `None` if it is invalid or expired.
-    pub fn verify(&self, token: &str) -> Option<AuthInfo> {
+    /// The user of a token; `None` if it is invalid or expired, or if `has_password` denies that the user still has the
+    /// password with its fingerprint. The tokens of etcd and of the operator have no fingerprint.
+    pub fn verify(&self, token: &str, has_password: impl FnOnce(&AuthInfo, &str) -> bool) -> Option<AuthInfo> {
         let (message, signature) = token.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
         let json = |part: &str| -> Option<serde_json::Value> {
@@ -225,10 +229,14 @@ impl Jwt {
             }
         }
 
-        Some(AuthInfo {
+        let user = AuthInfo {
             username: claims.get("username")?.as_str()?.to_owned(),
             revision: claims.get("revision")?.as_f64()? as u64,
-        })
+        };
+        let password = claims.get(PASSWORD_CLAIM).and_then(serde_json::Value::as_str);
+        password
+            .is_none_or(|password| has_password(&user, password))
+            .then_some(user)
     }
 }
 

@@ -1,13 +1,19 @@
 //! Auth tokens (`--auth-token`): simple ones, which every member keeps in memory, and JWTs, which are not stored.
 //!
-//! Invariant: a simple token is random letters, drawn before the entry is proposed, and the index that precedes the
-//! entry, so every member derives the same token from the entry.
+//! Invariants:
+//! - A simple token is random letters, drawn before the entry is proposed, and the index that precedes the entry, so
+//!   every member derives the same token from the entry.
+//! - A token ends with the password for which it was issued. That is decided when a caller is identified, so all members
+//!   still apply entries alike.
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rand::distr::{Alphabetic, SampleString as _};
 use replica::state_machine::Error as Refusal;
 use replica::state_machine::auth::{Auth, AuthInfo};
+use ring::digest::{SHA256, digest};
 
 use super::jwt::Jwt;
 use crate::error::Error;
@@ -61,13 +67,14 @@ impl Tokens {
     }
 
     /// The token for an authenticated user; `simple_token` was created by applying the entry.
+    /// `hash` is the stored hash of the password that was verified.
     ///
     /// # Errors
     /// There is no private key, or tokens are disabled.
-    pub fn issue(&self, name: &str, auth_revision: u64, simple_token: String) -> Result<String, Error> {
+    pub fn issue(&self, name: &str, auth_revision: u64, hash: &[u8], simple_token: String) -> Result<String, Error> {
         match self {
             Tokens::Simple => Ok(simple_token),
-            Tokens::Jwt(jwt) => jwt.sign(name, auth_revision),
+            Tokens::Jwt(jwt) => jwt.sign(name, auth_revision, &fingerprint(hash)),
             Tokens::None => Err(Error::Refused(Refusal::AuthFailed)),
         }
     }
@@ -76,10 +83,20 @@ impl Tokens {
     pub fn verify(&self, table: &Auth, token: &str, now: Duration) -> Option<AuthInfo> {
         match self {
             Tokens::Simple => table.token_holder(token, now),
-            Tokens::Jwt(jwt) => jwt.verify(token),
+            Tokens::Jwt(jwt) => jwt.verify(token, |user, password| {
+                // A member that is behind may not have the password yet. One at the same revision has no other.
+                table.revision() <= user.revision
+                    // A deleted user has no permissions, and gets that error as in etcd.
+                    || table.user(&user.username).0.is_none_or(|stored| fingerprint(&stored.password) == password)
+            }),
             Tokens::None => None,
         }
     }
+}
+
+/// Identifies a password's hash. The hash has a random salt, so this does not help to guess the password.
+fn fingerprint(hash: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(&digest(&SHA256, hash).as_ref()[..12])
 }
 
 #[cfg(test)]

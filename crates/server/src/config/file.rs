@@ -2,10 +2,11 @@
 //! server/embed/config.go, configYAML).
 //!
 //! Invariants:
-//! - Unknown keys are ignored, as in etcd, and case does not matter. A value of the wrong type is an error that names
-//!   the key.
+//! - Unknown keys are ignored, as in etcd, unless that would [leave a port open](open_ports). Case does not matter. A
+//!   value of the wrong type is an error that names the key.
 //! - Durations are integers in nanoseconds, as in etcd, or strings in Go's syntax.
 
+use super::open_ports::{self, IgnoredDemand};
 use super::yaml::{self, Value};
 use super::{Config, TlsFiles, flag};
 
@@ -19,13 +20,14 @@ const COMMAND_LINE_ONLY: &[&str] = &[
     "socket-reuse-address",
 ];
 
-pub(super) fn read(path: &str) -> Result<Config, String> {
+/// `beside` are the demands of flags and variables, which the file replaces.
+pub(super) fn read(path: &str, beside: Vec<IgnoredDemand>) -> Result<Config, String> {
     let bytes = std::fs::read(path).map_err(|error| format!("open {path}: {error} (--config-file)"))?;
     let text = user_text::decode(&bytes).map_err(|error| format!("{path}: {error} (--config-file)"))?;
-    parse(&text).map_err(|error| format!("{path}: {error}"))
+    parse(&text, beside).map_err(|error| format!("{path}: {error}"))
 }
 
-pub(super) fn parse(text: &str) -> Result<Config, String> {
+pub(super) fn parse(text: &str, mut ignored: Vec<IgnoredDemand>) -> Result<Config, String> {
     let mut config = Config::default();
     let keys = match yaml::parse(text).map_err(|error| describe(text, &error))? {
         Value::Map(keys) => keys,
@@ -35,9 +37,10 @@ pub(super) fn parse(text: &str) -> Result<Config, String> {
     let default_cluster = config.initial_cluster.clone();
     for (key, value) in &keys {
         let key = key.to_ascii_lowercase();
+        ignored.extend(demand(format!("the top-level key {key}"), &key, value, false));
         match key.as_str() {
-            "client-transport-security" => parse_tls_section(&key, value, &mut config.client_tls)?,
-            "peer-transport-security" => parse_tls_section(&key, value, &mut config.peer_tls)?,
+            "client-transport-security" => parse_tls_section(&key, value, &mut config.client_tls, &mut ignored)?,
+            "peer-transport-security" => parse_tls_section(&key, value, &mut config.peer_tls, &mut ignored)?,
             "socket-options" => parse_socket_options(&key, value, &mut config)?,
             "discovery-config" => parse_discovery(&key, value, &mut config)?,
             // etcd 3.6 spells this key differently from its flag.
@@ -55,7 +58,13 @@ pub(super) fn parse(text: &str) -> Result<Config, String> {
     {
         config.initial_cluster.clear();
     }
+    open_ports::check(&config, &ignored)?;
     Ok(config)
+}
+
+fn demand(place: String, key: &str, value: &Value, in_peer_section: bool) -> Option<IgnoredDemand> {
+    let value = to_flag_value(flag::Kind::Bool, value).or_else(|| to_flag_value(flag::Kind::List, value))?;
+    IgnoredDemand::find(place, &key.replace('_', "-"), &value, in_peer_section)
 }
 
 /// A space that is none joins a key and its value to one text.
@@ -152,7 +161,12 @@ fn section(name: &str, value: &Value) -> Result<Vec<(String, Value)>, String> {
     }
 }
 
-fn parse_tls_section(name: &str, value: &Value, files: &mut TlsFiles) -> Result<(), String> {
+fn parse_tls_section(
+    name: &str,
+    value: &Value,
+    files: &mut TlsFiles,
+    ignored: &mut Vec<IgnoredDemand>,
+) -> Result<(), String> {
     for (key, value) in section(name, value)? {
         let wrong_type = |expected: &str| format!("{name}.{key}: expected {expected}");
         let text = || value.text().ok_or_else(|| wrong_type("a string"));
@@ -169,7 +183,7 @@ fn parse_tls_section(name: &str, value: &Value, files: &mut TlsFiles) -> Result<
             "allowed-cn" => files.allowed_cns = list()?,
             "allowed-hostname" => files.allowed_hostnames = list()?,
             "skip-client-san-verification" => files.skip_client_san_verification = boolean()?,
-            _ => {}
+            _ => ignored.extend(demand(format!("{name}.{key}"), &key, &value, name.starts_with("peer-"))),
         }
     }
     Ok(())

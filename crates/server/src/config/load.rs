@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use super::open_ports::IgnoredDemand;
 use super::{Config, DEFAULT_INITIAL_CLUSTER, Nanos, file, flag, validate};
 
 /// With these, the scripts in Bitnami's image enable authentication.
@@ -88,7 +89,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
         .or_else(|| file_variable.map(|(_, value)| value.clone()));
     match path {
         Some(path) => {
-            config = file::read(&path).map_err(Error::Invalid)?;
+            config = file::read(&path, demands(&config, environment)).map_err(Error::Invalid)?;
             notices.push(Notice::info(
                 "loaded server configuration, other configuration command line flags and environment variables will \
                  be ignored if provided",
@@ -119,6 +120,47 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
     apply_derived_defaults(&mut config, &mut notices);
     validate::validate(&config, &mut notices).map_err(Error::Invalid)?;
     Ok(Invocation::Run { config, notices })
+}
+
+/// The flags and variables that demand certificates. `flags` has the settings of the command line.
+fn demands(flags: &Config, environment: &[(String, String)]) -> Vec<IgnoredDemand> {
+    let mut found = Vec::new();
+    for (prefix, files) in [("", &flags.client_tls), ("peer-", &flags.peer_tls)] {
+        let hostnames = if prefix.is_empty() {
+            "client-cert-allowed-hostname"
+        } else {
+            "cert-allowed-hostname"
+        };
+        for (name, value) in [
+            ("client-cert-auth", files.client_cert_auth.to_string()),
+            ("trusted-ca-file", files.trusted_ca_file.clone()),
+            ("cert-allowed-cn", files.allowed_cns.concat()),
+            (hostnames, files.allowed_hostnames.concat()),
+        ] {
+            let name = format!("{prefix}{name}");
+            found.extend(IgnoredDemand::find(
+                format!("--{name} beside this file"),
+                &name,
+                &value,
+                false,
+            ));
+        }
+    }
+
+    for (variable, value) in environment {
+        let name = variable.strip_prefix("ETCD_").unwrap_or_default();
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        // Other programs, such as Calico, are given their own CA in variables with this prefix.
+        if flag::find(&name).is_some() {
+            found.extend(IgnoredDemand::find(
+                format!("{variable} beside this file"),
+                &name,
+                value,
+                false,
+            ));
+        }
+    }
+    found
 }
 
 /// Sets flags from `ETCD_*` variables (etcd pkg/flags.SetFlagsFromEnv).

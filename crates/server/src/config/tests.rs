@@ -6,6 +6,10 @@ fn args(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
+fn parse_file(text: &str) -> Result<Config, String> {
+    file::parse(text, Vec::new())
+}
+
 fn run(text: &str) -> Result<Config, Error> {
     run_with(text, &[])
 }
@@ -258,13 +262,83 @@ fn configuration_file_replaces_flags_and_environment() {
             "client-transport-security.cert-file: expected a string",
         ),
     ] {
-        assert_eq!(file::parse(yaml).unwrap_err(), error);
+        assert_eq!(parse_file(yaml).unwrap_err(), error);
     }
 }
 
 #[test]
+fn demand_for_certificates_is_never_ignored() {
+    const CLOSED: &str = "client-transport-security: {trusted-ca-file: ca}";
+    let dir = tempfile::tempdir().unwrap();
+    let error = |yaml: &str, flags: &str, environment: &[(&str, &str)]| {
+        let path = dir.path().join("etcd.yaml");
+        std::fs::write(&path, yaml).unwrap();
+        let result = run_with(&format!("--config-file {} {flags}", path.display()), environment);
+        result.err().map(|error| error.to_string()).unwrap_or_default()
+    };
+
+    let plain = format!("{CLOSED}\nlisten-client-urls: http://0.0.0.0:2379");
+    for (error, place, remedy) in [
+        (
+            error("client-cert-auth: true", "", &[]),
+            "top-level key client-cert-auth",
+            "client-transport-security",
+        ),
+        (
+            error("peer-trusted-ca-file: ca", "", &[]),
+            "peer-trusted-ca-file",
+            "set trusted-ca-file in the section peer-",
+        ),
+        (
+            error("peer-transport-security: {peer-client-cert-auth: yes}", "", &[]),
+            ".peer-client-cert-auth",
+            "section peer-",
+        ),
+        (
+            error("client-transport-security: {ca-file: ca}", "", &[]),
+            ".ca-file",
+            "set trusted-ca-file",
+        ),
+        (
+            error("name: a", "--client-cert-auth", &[]),
+            "--client-cert-auth",
+            "section client-",
+        ),
+        (
+            error(CLOSED, "", &[("ETCD_PEER_CLIENT_CERT_AUTH", "1")]),
+            "ETCD_PEER_CLIENT_CERT_AUTH",
+            "section peer-",
+        ),
+        (
+            error(&plain, "", &[]),
+            "client-transport-security",
+            "https in listen-client-urls",
+        ),
+    ] {
+        assert!(error.contains(place) && error.contains(remedy), "{place}: {error}");
+    }
+
+    assert_eq!(
+        error("client-cert-auth: false\ntrusted-ca-file:\ncert-file: c", "", &[]),
+        ""
+    );
+    assert_eq!(
+        error(
+            &format!("{CLOSED}\nclient-cert-auth: true"),
+            "--trusted-ca-file=ca",
+            &[]
+        ),
+        ""
+    );
+    assert_eq!(
+        error("name: a", "--client-cert-auth=false", &[("ETCD_CA_FILE", "ca")]),
+        ""
+    );
+}
+
+#[test]
 fn configuration_file_has_the_keys_of_older_versions() {
-    let config = file::parse(
+    let config = parse_file(
         "experimental-initial-corrupt-check: true\nexperimental-watch-progress-notify-interval: 5000000000\n\
          experimental-snapshot-catch-up-entries: 7\nlog-level: WARNING\nv2-deprecation: write-only-drop-data\n",
     )
@@ -282,7 +356,7 @@ fn configuration_file_has_the_keys_of_older_versions() {
 
 #[test]
 fn configuration_file_follows_the_rules_of_etcd() {
-    let config = file::parse(
+    let config = parse_file(
         "NAME: a\nname: b\npre-vote: off\nheartbeat-interval: 0144\nelection-timeout: 1e3\nsocket-options: {reuse-port: yes}\n\
          initial-cluster-state: ''\ndiscovery-endpoints: x\nv2-deprecation: x\nx: &x {auto-tls: true}\n\
          peer-transport-security:\n  <<: *x\n",
@@ -291,13 +365,13 @@ fn configuration_file_follows_the_rules_of_etcd() {
     assert_eq!((config.name.as_str(), config.pre_vote), ("b", false));
     assert_eq!((config.heartbeat_interval_ms, config.election_timeout_ms), (100, 1000));
     assert!(config.socket_reuse_port && config.new_cluster && config.peer_tls.auto);
-    let error = file::parse("discovery-config: {token: x}").map(|config| validate::validate(&config, &mut Vec::new()));
+    let error = parse_file("discovery-config: {token: x}").map(|config| validate::validate(&config, &mut Vec::new()));
     assert!(error.unwrap().unwrap_err().contains("--discovery-token"));
 }
 
 #[test]
 fn a_space_that_is_none_is_named() {
-    let error = file::parse("name:\u{a0}a\n").unwrap_err();
+    let error = parse_file("name:\u{a0}a\n").unwrap_err();
     assert!(error.contains("line 1") && error.contains("U+00A0"), "{error}");
 }
 

@@ -263,8 +263,12 @@ impl Api {
             };
 
             // The password was verified at this auth revision, and may have changed in a later one.
-            if auth.table.revision() == revision {
-                response.token = auth.tokens.issue(&request.name, revision, response.token)?;
+            if let (Some(user), current) = auth.table.user(&request.name)
+                && current == revision
+            {
+                response.token = auth
+                    .tokens
+                    .issue(&request.name, revision, &user.password, response.token)?;
                 member.fill_header(&mut response.header);
                 return Ok(response);
             }

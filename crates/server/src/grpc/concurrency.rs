@@ -254,7 +254,7 @@ impl Watcher {
             if let Some(events) = self.unread.0.next(member, UnreadEvents::read_decoded).await? {
                 return Ok((self.unread.1, events));
             }
-            match self.watchers.next().await {
+            match self.watchers.next().await? {
                 Delivery::Events { revision, events, .. } => return Ok((revision, events)),
                 Delivery::Unread { revision, events, .. } => self.unread = (events.into(), revision),
                 Delivery::Compacted { .. } => return Err(Error::Refused(Refusal::Compacted)),

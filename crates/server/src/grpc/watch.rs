@@ -113,7 +113,8 @@ impl Session {
                     Err(status) => return self.receive_error(status),
                 },
                 delivery = self.watchers.next() => {
-                    if let Err(status) = self.send(delivery).await {
+                    let sent = async { self.send(delivery.map_err(status)?).await };
+                    if let Err(status) = sent.await {
                         return status;
                     }
                 }

@@ -13,7 +13,7 @@ use super::socket::{ClientSocket, RawStream};
 use super::stream::MaybeTlsStream;
 use super::{Accepts, Listener, Socket};
 use crate::memory::Turn;
-use crate::tls::{Endpoint, HANDSHAKE_TIMEOUT, Tls};
+use crate::tls::{Admitted, Endpoint, HANDSHAKE_TIMEOUT, Tls};
 
 /// etcd client/pkg/transport/keepalive_listener.go
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
@@ -76,7 +76,7 @@ pub(super) async fn handshake(
     stream: ClientSocket,
     tls: Option<&Tls>,
     accepts: Accepts,
-) -> Option<(MaybeTlsStream, Connection)> {
+) -> Option<(MaybeTlsStream, Connection, Option<Admitted>)> {
     let remote = stream.remote;
     let is_plaintext = accepts == Accepts::Both && !starts_handshake(&stream.stream).await?;
     let Some(tls) = tls.filter(|_| !is_plaintext) else {
@@ -84,7 +84,7 @@ pub(super) async fn handshake(
             remote,
             ..Connection::default()
         };
-        return Some((Either::Left(stream), connection));
+        return Some((Either::Left(stream), connection, None));
     };
     match tls_handshake(stream, remote, tls).await {
         Ok(accepted) => accepted,
@@ -116,7 +116,7 @@ async fn tls_handshake(
     stream: ClientSocket,
     remote: Option<SocketAddr>,
     tls: &Tls,
-) -> Result<Option<(MaybeTlsStream, Connection)>, String> {
+) -> Result<Option<(MaybeTlsStream, Connection, Option<Admitted>)>, String> {
     let config = tls.server_config().map_err(|error| error.to_string())?;
     let handshake = tokio_rustls::TlsAcceptor::from(config)
         .accept_with(stream, |session| session.set_buffer_limit(Some(TLS_WRITE_BYTES)));
@@ -128,7 +128,7 @@ async fn tls_handshake(
         Err(_) => return Err("TLS handshake timed out".into()),
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    tls.check_client(chain, remote).await?;
+    let admitted = tls.check_client(chain, remote).await?;
     let common_name = chain.first().map(|leaf| ::tls::common_name(leaf).unwrap_or_default());
     let connection = Connection {
         remote,
@@ -136,7 +136,7 @@ async fn tls_handshake(
         common_name,
         ..Connection::default()
     };
-    Ok(Some((Either::Right(Box::new(stream)), connection)))
+    Ok(Some((Either::Right(Box::new(stream)), connection, admitted)))
 }
 
 fn handshake_error(error: &io::Error) -> String {

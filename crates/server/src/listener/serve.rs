@@ -267,12 +267,24 @@ async fn accept_loop<F, C>(
         connections.spawn(async move {
             let _permit = permit;
             // `handshake` logs why it rejects a client.
-            let Some((stream, connection)) = connection::handshake(socket, tls.as_deref(), accepts).await else {
+            let Some((stream, connection, admitted)) = connection::handshake(socket, tls.as_deref(), accepts).await else {
                 return;
             };
             let stream = ClientStream::new(stream, traffic, connection.has_calls.clone());
-            if let Err(error) = serve_connection(stream, connection, stop).await {
-                tracing::debug!(%error, ?remote, "connection ended with an error");
+            let revoked = async {
+                match admitted {
+                    Some(admitted) => admitted.revoked().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = revoked => tracing::warn!(remote_addr = ?remote, "closed a connection whose certificate is revoked"),
+                served = serve_connection(stream, connection, stop) => {
+                    if let Err(error) = served {
+                        tracing::debug!(%error, ?remote, "connection ended with an error");
+                    }
+                }
             }
         });
     }

@@ -4,31 +4,7 @@ use std::net::IpAddr;
 
 use super::reverse_lookup;
 use rustls::pki_types::CertificateDer;
-use x509_parser::prelude::{CertificateRevocationList, FromDer, GeneralName, X509Certificate};
-
-/// No certificate of the chain may be in the revocation list. As in etcd, only serial numbers are compared. The file is
-/// DER or PEM, and is read each time.
-pub(super) fn check_revocation(path: &str, chain: &[CertificateDer<'_>]) -> Result<(), String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
-    let der = match x509_parser::pem::parse_x509_pem(&bytes) {
-        Ok((_, pem)) => pem.contents,
-        Err(_) => bytes,
-    };
-    let (_, list) = CertificateRevocationList::from_der(&der).map_err(|error| format!("{path}: {error}"))?;
-    for certificate in chain {
-        let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
-        if list
-            .iter_revoked_certificates()
-            .any(|revoked| revoked.serial() == &parsed.tbs_certificate.serial)
-        {
-            return Err(format!(
-                "transport: certificate serial {:x} revoked",
-                parsed.tbs_certificate.serial
-            ));
-        }
-    }
-    Ok(())
-}
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// The certificate of a peer must be valid for the address that it connects from: by IP address, or by a name that
 /// resolves to it, or that the address resolves to. A certificate without names and addresses is valid for all.

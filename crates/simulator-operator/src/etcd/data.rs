@@ -1,6 +1,6 @@
 //! The data directory of a simulated member.
 
-use super::auth::AuthStore;
+use super::auth::{AuthStore, ROOT};
 use quorate::planner::spec::MinorVersion;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -115,6 +115,20 @@ impl DataDir {
             _ => None,
         });
         latest.unwrap_or_default()
+    }
+
+    /// What a restore does for a cluster that demands authentication.
+    pub fn enable_auth(&mut self, root_password: String) {
+        let mut store = AuthStore::clone(&self.auth());
+        if std::mem::replace(&mut store.enabled, true) {
+            return;
+        }
+        let root = store.users.entry(ROOT.to_owned()).or_default();
+        root.password = Some(root_password);
+        root.roles.insert(ROOT.to_owned());
+        store.revision += 1;
+        let kind = EntryKind::Auth(Arc::new(store));
+        self.append(Entry { term: 1, kind });
     }
 
     pub fn revision(&self) -> i64 {

@@ -54,7 +54,7 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
                 .get(&Key::new("persistentvolumeclaims", &key.namespace, claim_of(pod)?))?;
             attach_volume(state, &claim, &key.name);
             let data: RestoreData = serde_json::from_str(argument(pod, "--data")?).ok()?;
-            let source = match &data {
+            let mut source = match &data {
                 RestoreData::Backup(plan) => surveys::read(&state.etcd, plan),
                 RestoreData::Salvage { .. } => {
                     let changed = Defect {
@@ -67,6 +67,11 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
                 }
                 RestoreData::Empty => Ok(Ok((DataDir::new(0, 0), "an empty snapshot".to_owned()))),
             };
+            if let Ok(Ok((restored, _))) = &mut source
+                && arguments.contains(&"--enable-auth")
+            {
+                restored.enable_auth(root_password(state, key, pod)?);
+            }
             Some(source.map(|source| restore(&mut state.etcd, uid(&claim), (&data, source), key, pod).to_string()))
         }
         [_, command, ..] => {
@@ -77,6 +82,17 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
         }
         _ => Some(Err(format!("invalid arguments {arguments:?}"))),
     }
+}
+
+/// The password in the login that a pod mounts, or else one that nobody knows. `None` while that Secret is missing.
+fn root_password(state: &State, key: &Key, pod: &Value) -> Option<String> {
+    let volumes = field(pod, "/spec/volumes")?.as_array()?;
+    let Some(login) = volumes.iter().find(|volume| volume["name"] == "login") else {
+        return Some(uid(pod).to_owned());
+    };
+    let name = text(login, "/secret/secretName");
+    let secret = state.store.get(&Key::new("secrets", &key.namespace, name))?;
+    crate::api::object::secret_data(&secret)?.remove("password")
 }
 
 /// What a job lacks of its claim size and its memory.

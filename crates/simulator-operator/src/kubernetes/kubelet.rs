@@ -250,7 +250,15 @@ fn mounted_certificates(state: &State, key: &Key, pod: &Value) -> Result<Option<
     };
     let secret = state.store.get(&Key::new("secrets", &key.namespace, name));
     let files = secret.and_then(|secret| secret_data(&secret)).ok_or(SecretNotFound)?;
-    Ok(Some(CertificateSet::read(&files)))
+    let certificates = CertificateSet::read(&files);
+    let Some(name) = secrets.find(|name| name.ends_with("-revoked")) else {
+        return Ok(Some(certificates));
+    };
+
+    let secret = state.store.get(&Key::new("secrets", &key.namespace, name));
+    let list = secret.and_then(|secret| serde_json::from_value(secret["data"]["client.crl"].clone()).ok());
+    let certificates = list.and_then(|list: k8s_openapi::ByteString| certificates.with_revocations(&list.0));
+    certificates.map(Some).ok_or(SecretNotFound)
 }
 
 /// Records the owner of a pod's volume, and checks that no member uses it.

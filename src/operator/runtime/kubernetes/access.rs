@@ -7,6 +7,7 @@ mod copies;
 pub(super) mod network_policies;
 pub(super) mod ordinal_names;
 mod passwords;
+mod removed_clients;
 
 use crate::operator::reconciler::access::AccessSync;
 use crate::operator::reconciler::certificates::Rotations;
@@ -36,7 +37,7 @@ pub(crate) struct CredentialState {
     /// The certificates that cert-manager or the user provides for clients, by Secret.
     pub provided: BTreeMap<String, Certificate>,
     pub rotations: Rotations,
-    /// The stages of revoked CAs of which the pods were last notified.
+    /// The revoked certificates and the stages of revoked CAs of which the pods were last notified.
     announced: String,
 }
 

@@ -116,6 +116,11 @@ impl Names {
         format!("{}-{side}-ca", self.own)
     }
 
+    /// The Secret with the record of the certificates of `spec.clients`, and the list of those that are revoked.
+    pub fn issued_secret(&self) -> String {
+        format!("{}-revoked", self.own)
+    }
+
     /// The Secret with the operator's client certificate.
     pub fn operator_secret(&self) -> String {
         format!("{}-operator", self.own)

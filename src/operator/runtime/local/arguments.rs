@@ -80,6 +80,10 @@ pub fn arguments(
             all.push(format!("--trusted-ca-file={}", file("client-ca.crt")));
             all.push("--client-cert-auth=true".to_owned());
         }
+        if desired.checks_revocations() {
+            let list = super::removed_clients::list_file(layout);
+            all.push(format!("--client-crl-file={}", list.display()));
+        }
     }
     if desired.tls.peer.is_some() {
         all.push(format!("--peer-cert-file={}", file("peer.crt")));

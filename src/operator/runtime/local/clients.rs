@@ -2,12 +2,12 @@
 
 use super::LocalRuntime;
 use super::secure::{Error, pair};
-use crate::certificates::{CertificateAuthority, Identity, Signer, Usage};
+use crate::certificates::{CertificateAuthority, Identity, Issued, Signer, Usage};
 use crate::operator::reconciler::certificates::{CLIENT, policy};
 use crate::operator::reconciler::client_secret::{self, Credentials};
 use crate::operator::reconciler::passwords::Entries;
 use crate::operator::reconciler::runtime;
-use crate::planner::access::Client;
+use crate::planner::access::{Client, SecretFormat};
 use crate::system::files;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,13 +16,18 @@ use std::time::SystemTime;
 impl LocalRuntime {
     /// Writes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), runtime::Error> {
+        // A removed client loses its files only once its certificates are revoked.
+        let mut issued = self
+            .revoke_removed_clients()
+            .map_err(runtime::Error::runtime)?
+            .unwrap_or_default();
         let (mut kept, mut problems) = (BTreeSet::new(), Vec::new());
         for client in clients {
             let password = self.passwords.entries(&mut self.observer, client).await;
-            match password
-                .map_err(|error| error.to_string())
-                .and_then(|password| self.publish_client(client, password).map_err(|error| error.to_string()))
-            {
+            match password.map_err(|error| error.to_string()).and_then(|password| {
+                self.publish_client(client, password, &mut issued)
+                    .map_err(|error| error.to_string())
+            }) {
                 Ok(written) => {
                     self.passwords.note_published(client);
                     kept.extend(written);
@@ -40,7 +45,12 @@ impl LocalRuntime {
 
     /// Writes a client's credentials, with a certificate if the operator issues them. Returns the names of the
     /// directories that it wrote, one for each Secret.
-    fn publish_client(&self, client: &Client, password: Option<Entries>) -> Result<Vec<String>, Error> {
+    fn publish_client(
+        &self,
+        client: &Client,
+        password: Option<Entries>,
+        issued: &mut Issued,
+    ) -> Result<Vec<String>, Error> {
         let (layout, desired) = (&self.observer.layout, &self.observer.desired);
         let directory = layout.file("clients");
         let mut credentials = Credentials {
@@ -70,8 +80,12 @@ impl LocalRuntime {
             };
             let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
             let own = directory.join(name);
-            let old = pair(&own.join(certificate), &own.join(key))?;
-            credentials.identity = client_secret::identity(&signer, client, old)?;
+            let old = pair(&own.join(certificate), &own.join(key))?.filter(|old| !issued.is_revoked(old));
+            credentials.identity = client_secret::identity(&signer, client, old.clone())?;
+            let gets_ca_key = client.secret.format == SecretFormat::Kamaji;
+            issued.record(&client.name, &credentials.identity, old.as_ref(), gets_ca_key);
+            super::removed_clients::store(layout, issued)?;
+
             credentials.ca_bundle = signer.ca.bundle();
             credentials.ca_key = Some(signer.ca.signing(Usage::Client).key.clone());
         }

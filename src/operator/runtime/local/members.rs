@@ -14,6 +14,7 @@ use crate::operator::reconciler::data_dir::{Copies, DataDir, NewMember, PrivateP
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{Refusal, VolumeState};
 use crate::planner::resources::{member_variables, template};
+use crate::planner::spec::Bootstrap;
 use crate::planner::step::RestoreData;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::system::clock;
@@ -89,6 +90,7 @@ impl LocalRuntime {
             ..
         } = create
         {
+            let root_password = self.root_password_for_restore()?;
             let snapshot = stage.join("snapshot.db");
             let fetched = self.fetch(data, &snapshot).await;
             if fetched.is_err() {
@@ -99,7 +101,9 @@ impl LocalRuntime {
                 normal: fetched.provenance.warning.is_none(),
                 ..Event::normal(EventReason::BackupFound, format!("found {fetched}"))
             };
-            self.emit(&event).await;
+            if !fetched.is_empty || matches!(self.observer.desired.bootstrap, Bootstrap::Restore(_)) {
+                self.emit(&event).await;
+            }
 
             let dir = DataDir {
                 root: stage.clone(),
@@ -109,7 +113,10 @@ impl LocalRuntime {
                 above: *above_revision,
                 bump: *revision_bump,
             };
-            let restored = NewMember::new(member, &arguments::peer_url(&self.observer.desired, &ports), token);
+            let restored = NewMember {
+                root_password,
+                ..NewMember::new(member, &arguments::peer_url(&self.observer.desired, &ports), token)
+            };
             volume.state.provenance = dir
                 .restore(&restored, &snapshot, fetched, floor, *skip_hash_check)
                 .await?;

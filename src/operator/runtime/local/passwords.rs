@@ -3,8 +3,8 @@
 use super::{LocalObserver, LocalRuntime};
 use crate::backup::jobs::pod::MountedSecrets;
 use crate::backup::storage::location::Secrets;
-use crate::etcd_client::login::{Login, PASSWORD};
-use crate::operator::reconciler::access::Users;
+use crate::etcd_client::login::{Login, PASSWORD, Password};
+use crate::operator::reconciler::access::{Users, admitted};
 use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
 use crate::operator::reconciler::runtime::Error;
 use crate::planner::ClusterId;
@@ -53,6 +53,16 @@ impl LocalRuntime {
         self.store_root(settings, login)
     }
 
+    /// `None` unless the cluster demands authentication.
+    pub(super) fn root_password_for_restore(&self) -> Result<Option<Password>, Error> {
+        let desired = &self.observer.desired;
+        let login = Login::from_directory(&self.observer.layout.file(LOGIN));
+        if desired.passwords.is_some() && login.is_none() {
+            return Err(Error::runtime(passwords::Error::RootNotStored));
+        }
+        Ok((desired.auth == Some(true)).then(|| Login::password_or_random(login)))
+    }
+
     pub(super) async fn revoke_passwords(&mut self, token: &str) -> Result<(), Error> {
         let desired = Arc::clone(&self.observer.desired);
         let Some(settings) = &desired.passwords else {
@@ -79,7 +89,9 @@ impl LocalRuntime {
     ) -> Result<(), Error> {
         let desired = Arc::clone(&self.observer.desired);
         let passwords = self.passwords.all(&mut self.observer, &desired, is_revoking).await;
-        let users = Users::new(&desired, enabled, clients, passwords.map_err(Error::runtime)?, cluster);
+        let issued = super::removed_clients::stored(&self.observer.layout)?;
+        let (clients, waiting) = admitted(clients, &issued.unwrap_or_default());
+        let users = Users::new(&desired, enabled, &clients, passwords.map_err(Error::runtime)?, cluster);
 
         let (connections, endpoints) = (&self.observer.connections, self.observer.endpoints.values());
         self.access.ensure(connections, endpoints, users).await?;
@@ -93,7 +105,7 @@ impl LocalRuntime {
         {
             self.store_login(login)?;
         }
-        Ok(())
+        waiting
     }
 
     pub(super) fn store_login(&self, login: Login) -> Result<(), files::Error> {

@@ -6,9 +6,11 @@
 //! 2. The keys of the CAs are in `pki/` only.
 
 use super::records::Layout;
-use crate::certificates::{self, CertificateAuthority, Identity, RotationStage, Signer, Usage};
+use crate::certificates::{
+    self, CertificateAuthority, Identity, RotationStage, Signer, Usage, accepts_certificates_of,
+};
 use crate::etcd_client::Access;
-use crate::operator::reconciler::certificates::{CLIENT, PEER, Rotations, Side, policy, summary};
+use crate::operator::reconciler::certificates::{CLIENT, PEER, Rotations, SEPARATION_TOKEN, Side, policy, summary};
 use crate::planner::spec::{Engine, Issuer, Tls, TlsSide};
 use crate::planner::state::Certificate;
 use crate::planner::{ClusterSpec, Timestamp};
@@ -77,6 +79,35 @@ pub fn revoke(layout: &Layout, desired: &ClusterSpec, token: &str) -> Result<(),
         }
     }
     Ok(())
+}
+
+/// Starts to replace a peer CA that accepts client certificates, if that is allowed. Returns whether the peer port
+/// accepts them with a CA that the user provides.
+pub fn separate_cas(layout: &Layout, desired: &ClusterSpec, is_allowed: bool) -> Result<bool, Error> {
+    let (Some(peer), Some(client_cas)) = (&desired.tls.peer, files::read(&layout.file("pki").join("ca.crt"))?) else {
+        return Ok(false);
+    };
+    let client_cas = text(client_cas);
+    if let Issuer::Secret { name, .. } = &peer.issuer {
+        let peer_cas = files::read(&Path::new(name).join("ca.crt"))?.unwrap_or_default();
+        return Ok(accepts_certificates_of(&text(peer_cas), &client_cas));
+    }
+
+    let file = ca_file(layout, PEER);
+    if let Some(mut ca) = files::read_json::<CertificateAuthority>(&file)?
+        && is_allowed
+        && !ca.is_revoking
+        && accepts_certificates_of(&ca.bundle(), &client_cas)
+    {
+        ca.revoke(
+            SEPARATION_TOKEN,
+            &title(desired, PEER),
+            &policy(PEER, peer),
+            SystemTime::now(),
+        )?;
+        files::write_json(&file, &ca)?;
+    }
+    Ok(false)
 }
 
 fn title(desired: &ClusterSpec, side: Side) -> String {

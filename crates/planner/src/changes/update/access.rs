@@ -11,7 +11,7 @@ use crate::vocabulary::state::Member;
 use crate::vocabulary::update::Updates;
 use crate::{ClusterView, MemberSettings};
 
-const RESTRICTING_FLAGS: [&str; 2] = ["client-cert-allowed-hostname", "client-crl-file"];
+const RESTRICTING_FLAG: &str = "client-cert-allowed-hostname";
 
 impl Updates {
     /// A member can outlive the record of its settings, for example after a revert, so the difference is remembered.
@@ -31,7 +31,7 @@ impl Updates {
 
         (edit.client_cert_auth && may_ignore_certificates)
             || tokens.any(|(old, new)| old.key != new.key)
-            || new_flags.any(|(flag, _)| RESTRICTING_FLAGS.contains(&flag.as_str()))
+            || new_flags.any(|(flag, _)| flag == RESTRICTING_FLAG)
     }
 }
 

@@ -9,6 +9,7 @@ use super::{BROKEN_AFTER, new_members, probation};
 use crate::ClusterView;
 use crate::facts::room;
 use crate::fleet::Turn;
+use crate::vocabulary::credentials::RevocationList;
 use crate::vocabulary::limits::percent;
 use crate::vocabulary::state::{Data, Member, Process};
 use crate::vocabulary::update::Updates;
@@ -33,7 +34,12 @@ pub(super) fn of(view: &ClusterView<'_>, updates: &Updates, is_edit: bool) -> Ur
     };
     let is_stuck = |new: &Member| is_stuck_without_running(view, new) || (is_edit && is_unplaced(view, new));
 
-    if is_urgent {
+    // A removed client keeps its access until the members check the list.
+    let admits_removed_client = view.state.credentials.revocation_list == RevocationList::Pending
+        && view.spec.checks_revocations()
+        && !updates.started().checks_revocations;
+
+    if is_urgent || admits_removed_client {
         Urgency::AllMembers
     } else if new_members(view).any(is_stuck) {
         Urgency::NewMember

@@ -24,21 +24,21 @@ fn file(dir: &Path, name: &str, content: &str) -> String {
 
 fn round_trip(method: &str, private: &str, public: &str) {
     let signer = jwt(&[("sign-method", method), ("priv-key", private)]).unwrap();
-    let token = signer.sign("alice", 17).unwrap();
+    let token = signer.sign("alice", 17, "p").unwrap();
     let user = Some(AuthInfo {
         username: "alice".into(),
         revision: 17,
     });
-    assert_eq!(signer.verify(&token), user, "{method}");
+    assert_eq!(signer.verify(&token, |_, _| true), user, "{method}");
     let mut tampered = token.clone();
     tampered.insert(token.find('.').unwrap() + 3, 'x');
-    assert_eq!(signer.verify(&tampered), None);
-    assert_eq!(signer.verify(token.rsplit_once('.').unwrap().0), None);
+    assert_eq!(signer.verify(&tampered, |_, _| true), None);
+    assert_eq!(signer.verify(token.rsplit_once('.').unwrap().0, |_, _| true), None);
     if !public.is_empty() {
         let verifier = jwt(&[("sign-method", method), ("pub-key", public)]).unwrap();
-        assert_eq!(verifier.verify(&token), user, "{method}");
+        assert_eq!(verifier.verify(&token, |_, _| true), user, "{method}");
         assert_eq!(
-            verifier.sign("alice", 17).unwrap_err().to_string(),
+            verifier.sign("alice", 17, "p").unwrap_err().to_string(),
             "auth: token signing attempted with verify-only key"
         );
         jwt(&[("sign-method", method), ("pub-key", public), ("priv-key", private)]).unwrap();
@@ -53,16 +53,17 @@ fn hmac_tokens_round_trip() {
         round_trip(method, &secret, "");
     }
     let short = jwt(&[("sign-method", "HS256"), ("priv-key", &secret), ("ttl", "1ns")]).unwrap();
-    let token = short.sign("alice", 1).unwrap();
-    assert_eq!(short.verify(&token), None, "expired");
+    let token = short.sign("alice", 1, "p").unwrap();
+    assert_eq!(short.verify(&token, |_, _| true), None, "expired");
     // The flag determines the algorithm, not the token.
     let other = jwt(&[("sign-method", "HS512"), ("priv-key", &secret)]).unwrap();
     assert_eq!(
         other.verify(
             &jwt(&[("sign-method", "HS256"), ("priv-key", &secret)])
                 .unwrap()
-                .sign("a", 1)
-                .unwrap()
+                .sign("a", 1, "p")
+                .unwrap(),
+            |_, _| true
         ),
         None
     );
@@ -72,7 +73,7 @@ fn hmac_tokens_round_trip() {
         URL_SAFE_NO_PAD.encode("{}")
     );
     for garbage in ["", ".", "..", "a.b.c", "ä.ö.ü", &none] {
-        assert_eq!(other.verify(garbage), None, "{garbage:?}");
+        assert_eq!(other.verify(garbage, |_, _| true), None, "{garbage:?}");
     }
     let empty = file(dir.path(), "empty", "");
     assert!(jwt(&[("sign-method", "HS256"), ("priv-key", &empty)]).is_err());

@@ -2,11 +2,12 @@
 //!
 //! Invariants:
 //! - A client receives no event that was written after it lost the permission to read the key.
-//! - Permissions belong to the user: a watcher outlives the token and the password with which it was created.
+//! - Watchers outlive the expiry of their token, but not the password for which it was issued.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use disk::RealDisk;
 use proto::etcdserverpb::WatchCreateRequest;
 use replica::state_machine::mvcc::{Delivery, Notify, StreamOptions, WatchStream};
@@ -27,6 +28,8 @@ pub(in crate::grpc) struct ClientWatchers {
     notifier: Arc<Notifier>,
     /// Who has created the watchers.
     caller: Caller,
+    /// The hash of the caller's password at a time when the token was valid.
+    password: Option<Bytes>,
     client: ClientName,
     /// The auth revision at which all watchers were permitted; `None` without authentication.
     checked_at: Option<u64>,
@@ -59,6 +62,7 @@ impl ClientWatchers {
             stream: member.watches.open(options, notifier.clone(), member.uptime()),
             notifier,
             caller: Caller::AuthDisabled,
+            password: None,
             client: api.client.clone(),
             checked_at: member.auth.table.enforced_revision(),
             count: None,
@@ -75,12 +79,37 @@ impl ClientWatchers {
 
     fn set_caller(&mut self, caller: Caller) {
         (self.client, self.caller) = (self.api.client(&caller), caller);
+        // The caller was identified after the last check. A later change may have ended the token already.
+        let current = self.current_password();
+        self.password = current.and_then(|(hash, revision)| (Some(revision) == self.checked_at).then_some(hash));
         self.update_count();
+    }
+
+    /// The hash of the password of a caller who has a token, and the auth revision.
+    fn current_password(&self) -> Option<(Bytes, u64)> {
+        let (Caller::User(info), Some(_)) = (&self.caller, &self.metadata.token) else {
+            return None;
+        };
+        let (user, revision) = self.api.member.auth.table.user(&info.username);
+        Some((user?.password, revision))
+    }
+
+    /// Whether the password has changed, and the token is no longer valid. A member that was behind learns only now of
+    /// the password for which the token was issued.
+    fn has_login_ended(&mut self) -> bool {
+        let Some((hash, _)) = self.current_password() else {
+            return false;
+        };
+        if self.password.as_ref() != Some(&hash) && matches!(self.identify(), Caller::InvalidToken) {
+            return true;
+        }
+        self.password = Some(hash);
+        false
     }
 
     /// Creates a watcher. One that reads history may have to wait for the read limit.
     pub async fn create(&mut self, request: &WatchCreateRequest) -> Result<(), Error> {
-        self.check_permissions();
+        self.check_permissions()?;
         let caller = self.identify();
         let origin = self.api.origin(&caller);
         // The hub rejects a negative revision with an error that takes precedence.
@@ -150,18 +179,21 @@ impl ClientWatchers {
     }
 
     /// The next delivery. This is cancel safe.
-    pub async fn next(&mut self) -> Delivery {
+    ///
+    /// # Errors
+    /// `invalid auth token`, which ends the stream and makes its client log in again.
+    pub async fn next(&mut self) -> Result<Delivery, Error> {
         loop {
             // The delivery must be queued before the check, or it could be newer than a revocation.
             let is_ready = self.stream.queued() > 0;
-            if self.check_permissions() {
+            if self.check_permissions()? {
                 continue;
             }
             if is_ready && let Some(delivery) = self.stream.pop() {
                 if matches!(delivery, Delivery::Compacted { .. }) {
                     self.update_count();
                 }
-                return delivery;
+                return Ok(delivery);
             }
             self.notifier.0.notified().await;
         }
@@ -176,11 +208,15 @@ impl ClientWatchers {
     }
 
     /// Cancels the watchers that are no longer permitted. Returns whether users or roles have changed.
-    fn check_permissions(&mut self) -> bool {
+    fn check_permissions(&mut self) -> Result<bool, Error> {
         let revision = self.api.member.auth.table.enforced_revision();
-        if std::mem::replace(&mut self.checked_at, revision) == revision {
-            return false;
+        if self.checked_at == revision {
+            return Ok(false);
         }
+        if self.has_login_ended() {
+            return Err(Error::Refused(Refusal::InvalidAuthToken));
+        }
+        self.checked_at = revision;
 
         if !matches!(self.caller, Caller::User(_)) {
             // Authentication was enabled after the watchers were created. A certificate may name their user.
@@ -201,6 +237,6 @@ impl ClientWatchers {
             Some(reason(&error))
         });
         self.update_count();
-        true
+        Ok(true)
     }
 }

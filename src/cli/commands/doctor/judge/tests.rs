@@ -150,7 +150,7 @@ fn healthy_cluster_passes_all_checks() {
     assert_eq!(not_passed(&healthy()), Vec::new());
     let all = judge(&healthy());
     let names: BTreeSet<&str> = all.iter().map(|finding| finding.check).collect();
-    assert_eq!((all.len(), names.len()), (29, 29), "duplicate or missing checks");
+    assert_eq!((all.len(), names.len()), (30, 30), "duplicate or missing checks");
     for section in [Section::Health, Section::Tuning, Section::Monitoring, Section::Security] {
         assert!(all.iter().any(|finding| finding.section == section));
     }
@@ -486,7 +486,12 @@ const FAULTS: &[Fault] = &[
     (
         "unreadable backups",
         |f| f.backups = Backups::default(),
-        &[("backups", Verdict::Unseen, "EtcdBackup")],
+        &[("backups", Verdict::Unseen, "EtcdBackup"), ("maxAge", Verdict::Unseen, "keepLast")],
+    ),
+    (
+        "keepLast ends before maxAge",
+        |f| f.backups.policies[0].short_retention = Some("retention keeps at most 7 backups".to_owned()),
+        &[("maxAge", Verdict::Warn, "keepLast")],
     ),
     (
         "no alerts",

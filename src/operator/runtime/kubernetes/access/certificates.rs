@@ -16,9 +16,11 @@ mod cert_manager;
 mod revocation;
 
 use super::CredentialManager;
-use crate::certificates::{Identity, Signer, Usage, pem_blocks};
+use crate::certificates::{Identity, Issued, Signer, Usage, accepts_certificates_of, pem_blocks};
 use crate::etcd_client::Access;
-use crate::operator::reconciler::certificates::{CLIENT, PEER, PEER_CLIENT, Rotations, Side, first_expiry, summary};
+use crate::operator::reconciler::certificates::{
+    CLIENT, PEER, PEER_CLIENT, Rotations, SEPARATION_TOKEN, Side, first_expiry, summary,
+};
 use crate::operator::reconciler::client_secret::{self, Credentials};
 use crate::operator::runtime::kubernetes::api_client::apply::Creation;
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -71,8 +73,13 @@ pub(crate) enum CertificateOrigin {
 }
 
 impl CredentialManager<'_> {
-    /// Issues and renews all certificates.
-    pub(crate) async fn ensure_certificates(&mut self, tls: &Tls, members: &[String]) -> Result<(), Failure> {
+    /// Issues, renews and revokes all certificates.
+    pub(crate) async fn ensure_certificates(
+        &mut self,
+        tls: &Tls,
+        members: &[String],
+        may_separate_cas: bool,
+    ) -> Result<(), Failure> {
         for gone in self.state.members.iter().filter(|member| !members.contains(member)) {
             self.observer.secrets.known.remove(&Names::member_secret(gone));
         }
@@ -80,13 +87,27 @@ impl CredentialManager<'_> {
 
         let external = self.observer.external_addresses().names;
         let mut member_files: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
-        let (mut rotations, mut revoked_bundles) = (Rotations::default(), String::new());
+        let (mut rotations, mut revoked, mut client_cas) = (Rotations::default(), String::new(), String::new());
+        // If the list cannot be written, certificates are still renewed.
+        let issued = self.revoke_removed_clients().await;
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings else { continue };
-            let source = self.source(side, settings, members).await?;
+            let mut source = self.source(side, settings, members).await?;
+            if side == CLIENT {
+                client_cas = source.bundle();
+            } else if accepts_certificates_of(&source.bundle(), &client_cas) {
+                match &source {
+                    CertificateOrigin::Own(signer) if may_separate_cas && !signer.ca.is_revoking => {
+                        self.revoke_ca(side, settings, SEPARATION_TOKEN).await?;
+                        source = self.source(side, settings, members).await?;
+                    }
+                    CertificateOrigin::Own(_) => {}
+                    CertificateOrigin::Provided(_) => rotations.shares_provided_ca = true,
+                }
+            }
             if let CertificateOrigin::Own(signer) = &source {
                 rotations.add(signer)?;
-                revoked_bundles.extend(signer.ca.is_revoking.then(|| signer.ca.bundle()));
+                revoked.extend(signer.ca.is_revoking.then(|| signer.ca.bundle()));
             }
 
             let (certificate, key) = (format!("{}.crt", side.leaf), format!("{}.key", side.leaf));
@@ -134,10 +155,16 @@ impl CredentialManager<'_> {
             .retain(|member, _| members.contains(member));
 
         self.observer.load_client_certificate().await?;
+        let mut issued = issued?;
+        revoked.extend(issued.iter().flat_map(Issued::revoked_serials));
+        // Pods must not wait for the kubelet's periodic update of their Secrets, but those must be written first.
         result?;
+        self.refresh_mounted_secrets(&revoked).await;
+        if let Some(issued) = &mut issued {
+            self.confirm_removals(issued).await?;
+            rotations.revocation_list = issued.state();
+        }
         self.state.rotations = rotations;
-        // During a revocation, pods must not wait for the kubelet's periodic update of their Secrets.
-        self.refresh_mounted_secrets(&revoked_bundles).await;
         Ok(())
     }
 
@@ -256,6 +283,17 @@ impl CertificateOrigin {
     /// Identifies the certificate of a client in the spec among those of members and of the operator.
     pub(crate) fn client_key(client: &str) -> String {
         format!("client {client}")
+    }
+
+    /// The CAs that the members trust on this side.
+    fn bundle(&self) -> String {
+        match self {
+            CertificateOrigin::Own(signer) => signer.ca.bundle(),
+            CertificateOrigin::Provided(provided) => {
+                let any = provided.values().next();
+                any.map(|access| access.ca_bundle.clone()).unwrap_or_default()
+            }
+        }
     }
 
     /// The private key of the CA that signs, if it is the cluster's own.

@@ -5,6 +5,7 @@
 //! 2. Owner references do not cross namespaces, so the operator itself deletes Secrets in other namespaces: with their
 //!    client, and before the cluster is released.
 //! 3. Nothing is published in another namespace unless the operator's settings allow it.
+//! 4. A certificate is recorded before it is published, so that it can be revoked.
 
 use super::CredentialManager;
 use super::certificates::CertificateOrigin;
@@ -13,7 +14,7 @@ use crate::api::events::EventReason;
 use crate::api::keys::{CLIENT_NAME, CLIENT_OF};
 use crate::api::schedule::rfc3339;
 use crate::api::status::ClientStatus;
-use crate::certificates::{Identity, Signer};
+use crate::certificates::{Identity, Issued, Signer};
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::CLIENT;
 use crate::operator::reconciler::client_secret::{self, Credentials, SecretContent};
@@ -24,7 +25,7 @@ use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::manifests::render::Render;
 use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
 use crate::operator::runtime::kubernetes::observation::secrets;
-use crate::planner::access::Client;
+use crate::planner::access::{Client, SecretFormat};
 use crate::planner::state::Certificate;
 use crate::planner::{ClusterSpec, Timestamp};
 use crate::system::clock::{self, Instant};
@@ -111,6 +112,8 @@ impl PublishedClients {
 impl CredentialManager<'_> {
     /// Publishes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(crate) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
+        // A removed client loses its Secrets only once its certificates are revoked.
+        let mut record = self.revoke_removed_clients().await?.unwrap_or_default();
         let mut problems = Vec::new();
         let mut in_use = InUse::default();
         let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
@@ -127,7 +130,7 @@ impl CredentialManager<'_> {
         }
 
         for client in clients {
-            match self.publish_client(client, source.as_ref()).await {
+            match self.publish_client(client, source.as_ref(), &mut record).await {
                 Ok(secrets) => in_use.secrets.extend(secrets),
                 Err(failure) => {
                     // A client that cannot be published keeps its existing Secrets.
@@ -189,6 +192,7 @@ impl CredentialManager<'_> {
         &mut self,
         client: &Client,
         source: Option<&CertificateOrigin>,
+        record: &mut Issued,
     ) -> Result<Vec<SecretKey>, Failure> {
         let namespace = self.namespace_of(client)?;
         let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
@@ -196,7 +200,8 @@ impl CredentialManager<'_> {
         let old_identity = old
             .data
             .as_ref()
-            .and_then(|data| secrets::identity(data, certificate, key));
+            .and_then(|data| secrets::identity(data, certificate, key))
+            .filter(|old| !record.is_revoked(old));
 
         // Clients that log in only with a password get the CA bundle, but no certificate.
         let source = if self.observer.render.desired.issues_client_certificates() {
@@ -207,6 +212,16 @@ impl CredentialManager<'_> {
         let (issued, certificate) = match source {
             Some(source) => {
                 let issued = source.client(client, old_identity.clone())?;
+                if record.is_revoked(&issued.identity) {
+                    // cert-manager still has the certificate of a removed client with this name.
+                    let certificate = self.observer.render.names.client_certificate(&client.name);
+                    self.delete_certificate(&certificate).await?;
+                    return Err(Failure::Other("its certificate is being issued again".to_owned()));
+                }
+                let gets_ca_key = client.secret.format == SecretFormat::Kamaji;
+                record.record(&client.name, &issued.identity, old_identity.as_ref(), gets_ca_key);
+                self.store_issued(record).await?;
+
                 let previous = old_identity.as_ref().map(|identity| Previous {
                     certificate: &identity.certificate,
                     annotations: old.annotations(),

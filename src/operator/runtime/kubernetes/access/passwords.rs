@@ -1,14 +1,20 @@
 //! The Secrets with the root password and the token key.
 
 use super::CredentialManager;
+use crate::api::keys::GENERATE_PASSWORD;
 use crate::etcd_client::login::Login;
-use crate::operator::reconciler::access::Users;
+use crate::operator::reconciler::access::{Users, admitted};
 use crate::operator::reconciler::passwords::{self, Entries, Place, SecretReader};
+use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::observation::secrets::entries;
 use crate::planner::ClusterId;
-use crate::planner::access::{Client, Passwords};
+use crate::planner::access::{Client, PasswordSource, Passwords, SecretKey};
 use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use kube::api::Patch;
+use serde_json::json;
 use std::sync::Arc;
 
 const BASIC_AUTH: &str = "kubernetes.io/basic-auth";
@@ -24,6 +30,9 @@ impl SecretReader for CredentialManager<'_> {
 
 impl CredentialManager<'_> {
     pub(crate) async fn ensure_login(&mut self, settings: &Passwords) -> Result<(), Failure> {
+        if let PasswordSource::Secret(reference) = &settings.root {
+            self.fill_requested_password(reference).await?;
+        }
         let login = passwords::desired_login(self, settings).await?;
         let name = self.observer.render.names.root_secret();
         match passwords::root_entries(settings, &login) {
@@ -34,6 +43,31 @@ impl CredentialManager<'_> {
             Some(_) | None => {}
         }
         self.store_login(login).await
+    }
+
+    /// Adds the root password to a user's Secret that lacks it, and asks for that by an annotation. A chart cannot
+    /// generate it for GitOps tools, which would get another one each time. If a tool removes the entry, the same
+    /// password returns.
+    async fn fill_requested_password(&mut self, reference: &SecretKey) -> Result<(), Failure> {
+        let is_requested = |secret: &Secret| {
+            let has_entry = secret.data.iter().any(|data| data.contains_key(&reference.key));
+            !has_entry && secret.annotations().get(GENERATE_PASSWORD) == Some(&reference.key)
+        };
+        let Some(secret) = self.observer.secret(&reference.name).await?.filter(is_requested) else {
+            return Ok(());
+        };
+
+        let password = Login::password_or_random(passwords::stored(self).await?);
+        let patch = json!({
+            "metadata": {"resourceVersion": secret.resource_version()},
+            "stringData": {&reference.key: password.expose()},
+        });
+        let secrets = self.writer.api::<Secret>();
+        let patched = secrets
+            .patch(&reference.name, &apply::merge(), &Patch::Merge(patch))
+            .await?;
+        self.remember_secret(patched);
+        Ok(())
     }
 
     pub(super) async fn revoke_login(&mut self, settings: &Passwords, token: &str) -> Result<(), Failure> {
@@ -59,7 +93,8 @@ impl CredentialManager<'_> {
         let mut cache = std::mem::take(&mut self.state.passwords);
         let passwords = cache.all(self, &desired, is_revoking).await;
         self.state.passwords = cache;
-        let users = Users::new(&desired, enabled, clients, passwords?, cluster);
+        let (clients, waiting) = admitted(clients, &self.stored_issued().await?.unwrap_or_default());
+        let users = Users::new(&desired, enabled, &clients, passwords?, cluster);
 
         let (connections, endpoints) = (&self.observer.connections, self.observer.endpoints.values());
         let synced = self.state.access.ensure(connections, endpoints, users).await;
@@ -72,7 +107,7 @@ impl CredentialManager<'_> {
         {
             self.store_login(login).await?;
         }
-        Ok(())
+        waiting.map_err(|error| Failure::Other(error.to_string()))
     }
 
     async fn store_login(&mut self, login: Login) -> Result<(), Failure> {

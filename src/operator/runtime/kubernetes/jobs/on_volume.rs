@@ -133,6 +133,11 @@ impl VolumeJobs<'_> {
             serde_json::to_string(data).map_err(Error::runtime)?
         ));
 
+        if render.desired.auth == Some(true) {
+            job.arguments.push("--enable-auth".to_owned());
+            job.mounts.extend(render.root_password_mount());
+        }
+
         match data {
             RestoreData::Salvage { member: damaged, .. } => self.mount_damaged(&mut job, damaged).await?,
             RestoreData::Backup(plan) => {

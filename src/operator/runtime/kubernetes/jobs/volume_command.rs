@@ -5,6 +5,7 @@ use crate::backup::jobs::pod;
 use crate::backup::recovery::restore;
 use crate::backup::recovery::survey::{self, message};
 use crate::backup::storage::location::{StoreContext, StoreLocation};
+use crate::etcd_client::login::Login;
 use crate::operator::reconciler::data_dir::{self, Copies, DataDir, NewMember, PrivatePorts, RevisionFloor};
 use crate::operator::runtime::kubernetes::manifests::cluster_jobs::DAMAGED;
 use crate::planner::backup::Provenance;
@@ -89,6 +90,9 @@ pub enum DataCommand {
         /// Accept a file without a hash at its end.
         #[arg(long)]
         skip_hash_check: bool,
+        /// Enable authentication in the data, with the root password of the mounted login.
+        #[arg(long)]
+        enable_auth: bool,
         /// What to restore, as the operator has planned it, in JSON.
         #[arg(long)]
         data: String,
@@ -162,6 +166,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             above_revision,
             revision_bump,
             skip_hash_check,
+            enable_auth,
             data,
         } => {
             // An earlier attempt has finished: the directory is complete before it is renamed into place.
@@ -194,7 +199,11 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                 above: *above_revision,
                 bump: *revision_bump,
             };
-            let member = NewMember::new(name, peer_url, token);
+            let login = Login::from_directory(Path::new(pod::LOGIN));
+            let member = NewMember {
+                root_password: enable_auth.then(|| Login::password_or_random(login)),
+                ..NewMember::new(name, peer_url, token)
+            };
             json(&Restored::of(
                 dir.restore(&member, &snapshot, fetched, floor, *skip_hash_check)
                     .await?,

@@ -4,11 +4,13 @@
 //! is bound.
 
 use super::job::{JobPod, Mount, StoreAccess};
-use super::render::{MOUNT, Render};
+use super::render::{MOUNT, Render, read_only_mount, secret_file};
 use crate::api::keys::SURVEY;
 use crate::api::parts::PodTemplate;
 use crate::backup::jobs::mounts;
+use crate::backup::jobs::pod::LOGIN;
 use crate::backup::recovery::stores::Access;
+use crate::etcd_client::login::PASSWORD;
 use crate::operator::runtime::kubernetes::names::{JOB_OF, MEMBER, Names, ROLE, WORK};
 use crate::planner::resources::short_hash;
 use crate::planner::survey::{Purpose, SurveyJob};
@@ -52,6 +54,13 @@ impl Render {
             )),
             ..JobPod::default()
         }
+    }
+
+    /// Gives a job the root password, if the cluster has one. Its pod waits until that is stored.
+    pub(crate) fn root_password_mount(&self) -> Option<Mount> {
+        self.desired.passwords.as_ref()?;
+        let volume = secret_file("login", self.names.login_secret(), PASSWORD);
+        Some((volume, read_only_mount("login", LOGIN)))
     }
 
     /// A job that surveys a store. It runs where the pods of the store's `EtcdBackup` do, or else where a restore

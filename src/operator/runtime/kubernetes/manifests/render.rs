@@ -10,7 +10,7 @@ use super::pod_security;
 use super::pod_settings::PodFields;
 use crate::api::parts::PodTemplate;
 use crate::api::{EtcdCluster, EtcdClusterSpec};
-use crate::operator::reconciler::certificates::PEER_CLIENT;
+use crate::operator::reconciler::certificates::{PEER_CLIENT, REVOCATION_LIST};
 use crate::operator::reconciler::volume::VolumeState;
 use crate::operator::runtime::kubernetes::names::{
     CLIENT_PORT, CLUSTER_UID, FENCE_PORT, FENCED, INITIAL_CLUSTER, INITIAL_STATE, MEMBER, METRICS_PORT, Names,
@@ -44,6 +44,8 @@ pub const DATA: &str = "/var/lib/etcd/data";
 const TLS: &str = "/etc/etcd/tls";
 /// Mount path of the key that signs tokens.
 const TOKEN_KEY: &str = "/run/quorate/token";
+/// Mount path of the list of revoked client certificates.
+const REVOKED: &str = "/run/quorate/revoked";
 /// Time to transfer the leadership and close all files.
 const TERMINATION_GRACE_SECONDS: i64 = 30;
 /// Nodes may send new connections to a terminating pod for this long. Until then the member keeps serving, so that a
@@ -416,22 +418,13 @@ impl Render {
             mount_path: MOUNT.into(),
             ..VolumeMount::default()
         }];
-        if self.has_tls() {
-            mounts.push(VolumeMount {
-                name: "tls".into(),
-                mount_path: TLS.into(),
-                read_only: Some(true),
-                ..VolumeMount::default()
-            });
-        }
-        if self.desired.signed_tokens().is_some() {
-            mounts.push(VolumeMount {
-                name: "token-key".into(),
-                mount_path: TOKEN_KEY.into(),
-                read_only: Some(true),
-                ..VolumeMount::default()
-            });
-        }
+        mounts.extend(self.has_tls().then(|| read_only_mount("tls", TLS)));
+        let (has_key, has_list) = (
+            self.desired.signed_tokens().is_some(),
+            self.desired.checks_revocations(),
+        );
+        mounts.extend(has_key.then(|| read_only_mount("token-key", TOKEN_KEY)));
+        mounts.extend(has_list.then(|| read_only_mount("revoked", REVOKED)));
         mounts
     }
 
@@ -467,22 +460,14 @@ impl Render {
 
         if let Some(tokens) = self.desired.signed_tokens() {
             // Only the key: members do not need the root password.
-            let file = tokens.method.key_file();
-            let item = KeyToPath {
-                key: file.clone(),
-                path: file,
-                mode: None,
-            };
-            volumes.push(Volume {
-                name: "token-key".into(),
-                secret: Some(SecretVolumeSource {
-                    secret_name: Some(self.names.login_secret()),
-                    items: Some(vec![item]),
-                    default_mode: Some(0o440),
-                    ..SecretVolumeSource::default()
-                }),
-                ..Volume::default()
-            });
+            volumes.push(secret_file(
+                "token-key",
+                self.names.login_secret(),
+                &tokens.method.key_file(),
+            ));
+        }
+        if self.desired.checks_revocations() {
+            volumes.push(secret_file("revoked", self.names.issued_secret(), REVOCATION_LIST));
         }
         volumes
     }
@@ -516,6 +501,9 @@ impl Render {
             if self.desired.tls.client_cert_auth {
                 all.push(format!("--trusted-ca-file={TLS}/client-ca.crt"));
                 all.push("--client-cert-auth=true".to_owned());
+            }
+            if self.desired.checks_revocations() {
+                all.push(format!("--client-crl-file={REVOKED}/{REVOCATION_LIST}"));
             }
         }
 
@@ -710,6 +698,34 @@ fn service_port(name: &str, port: i32, protocol: &str) -> ServicePort {
         app_protocol: Some(protocol.into()),
         protocol: Some("TCP".into()),
         ..ServicePort::default()
+    }
+}
+
+/// A volume with one entry of a Secret.
+pub(super) fn secret_file(volume: &str, secret: String, entry: &str) -> Volume {
+    let item = KeyToPath {
+        key: entry.to_owned(),
+        path: entry.to_owned(),
+        mode: None,
+    };
+    Volume {
+        name: volume.into(),
+        secret: Some(SecretVolumeSource {
+            secret_name: Some(secret),
+            items: Some(vec![item]),
+            default_mode: Some(0o440),
+            ..SecretVolumeSource::default()
+        }),
+        ..Volume::default()
+    }
+}
+
+pub(super) fn read_only_mount(volume: &str, path: &str) -> VolumeMount {
+    VolumeMount {
+        name: volume.into(),
+        mount_path: path.into(),
+        read_only: Some(true),
+        ..VolumeMount::default()
     }
 }
 

@@ -29,12 +29,12 @@ impl CredentialManager<'_> {
     }
 
     /// A kubelet updates mounted Secrets about once a minute, or when their pod changes. So the pods of members and
-    /// jobs are annotated whenever `revoked_bundles` changes. A failure only delays the revocation.
-    pub(super) async fn refresh_mounted_secrets(&mut self, revoked_bundles: &str) {
-        if self.state.announced == revoked_bundles {
+    /// jobs are annotated whenever `revoked` changes. A failure only delays the revocation.
+    pub(super) async fn refresh_mounted_secrets(&mut self, revoked: &str) {
+        if self.state.announced == revoked {
             return;
         }
-        revoked_bundles.clone_into(&mut self.state.announced);
+        revoked.clone_into(&mut self.state.announced);
         let render = Arc::clone(&self.observer.render);
         for selector in [
             render.names.selector_text(),
@@ -46,7 +46,7 @@ impl CredentialManager<'_> {
                 .list(&ListParams::default().labels(&selector))
                 .await;
             for pod in pods.into_iter().flatten() {
-                let annotations = json!({ SECRETS_CHANGED: short_hash(revoked_bundles) });
+                let annotations = json!({ SECRETS_CHANGED: short_hash(revoked) });
                 if let Err(error) = self.writer.patch_metadata(&pod, "annotations", annotations).await {
                     tracing::info!(%error, "cannot annotate a pod, so its Secrets are updated later");
                 }
