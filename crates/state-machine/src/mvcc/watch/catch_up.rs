@@ -29,6 +29,8 @@ use crate::error::Error;
 const STEP_EVENTS_MAX: usize = 1 << 20;
 /// The most views before compactions that are kept for watchers with full queues.
 const OVERTAKING_MAX: usize = 16;
+/// While such a view pins its pages, the file may grow by half, or by this much. A volume can be smaller than the quota.
+const GROWTH_BYTES_MIN: u64 = 64 << 20;
 
 /// Limits of one step.
 #[derive(Debug, Clone, Copy)]
@@ -76,7 +78,11 @@ pub(super) fn step<D: Disk>(shared: &Arc<Shared<D>>, budget: StepBudget) -> Resu
     let (group, revisions, view) = {
         let mut watchers = shared.watchers();
         let (view, overtaking) = shared.backlog.views(shared, watchers.clock.now(), OVERTAKING_MAX + 1);
-        match plan_overtaken(&watchers, &overtaking, shared.backlog.needs_pages(), budget) {
+        let has_grown = |Overtaking { file_bytes, .. }: &Overtaking<D>| {
+            shared.with(|state| state.backend.size()) > file_bytes + GROWTH_BYTES_MIN.max(file_bytes / 2)
+        };
+        let needs_pages = shared.backlog.needs_pages() || overtaking.first().is_some_and(has_grown);
+        match plan_overtaken(&watchers, &overtaking, needs_pages, budget) {
             Overtaken::Waiting => {}
             Overtaken::Undispatched => return Ok(CatchUpStatus::More),
             Overtaken::Finished(revision) => {

@@ -64,6 +64,8 @@ pub(super) struct Overtaking<D: Disk> {
     pub view: ReadView<D>,
     /// The time of the first step after the compaction.
     pub since: Option<Uptime>,
+    /// The size of the file at the compaction.
+    pub file_bytes: u64,
 }
 
 struct Batch<D: Disk> {
@@ -120,6 +122,7 @@ impl<D: Disk> Backlog<D> {
                 revision,
                 view,
                 since: None,
+                file_bytes: shared.with(|state| state.backend.size()),
             });
             self.notify_driver();
         }

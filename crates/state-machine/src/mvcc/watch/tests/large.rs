@@ -304,6 +304,20 @@ fn compaction_does_not_wait_while_memory_or_pages_are_short() {
 }
 
 #[test]
+fn compaction_does_not_wait_while_the_file_grows_much() {
+    for (megabytes, is_cancelled) in [(8, false), (72, true)] {
+        let (mut fixture, _, stream) = overtaken(false);
+        let value = "v".repeat(1 << 20);
+        for _ in 0..megabytes {
+            fixture.put("other", &value);
+        }
+        fixture.backend.commit().unwrap();
+        fixture.catch_up();
+        assert_eq!(read_slowly(&fixture, &stream, 0, 0).1, is_cancelled);
+    }
+}
+
+#[test]
 fn compaction_between_dispatch_and_catch_up_keeps_previous_values() {
     let (mut fixture, account) = with_account(AMPLE_BYTES);
     fill(&mut fixture, MANY_KEYS, 1);
