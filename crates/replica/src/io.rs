@@ -108,7 +108,12 @@ pub enum Output<D: Disk> {
     /// Send these to the members that they name.
     Send(Vec<Message>),
     /// Send a `MsgSnap` and then the database as of its index; return [`Input::SnapshotSent`].
-    SendSnapshot { message: Message, database: FileView<D> },
+    SendSnapshot {
+        message: Message,
+        database: FileView<D>,
+        /// The size of the entries that the follower gets if the transfer fails; `None` if they would not do.
+        entry_bytes: Option<u64>,
+    },
     /// The database with everything that was applied before [`Input::TakeSnapshot`]. One answer for all requests.
     SnapshotTaken(FileView<D>),
     /// A defragmentation has finished or failed. The database is usable in either case.
@@ -140,6 +145,9 @@ pub enum Output<D: Disk> {
     /// For the log: this peer has started from other data, because only one of the two was restored, or from another
     /// snapshot.
     OtherOrigin(u64),
+    /// This member has started empty, and forms a cluster with one that does not tell its origin. They must compare
+    /// their data. Precedes [`Output::Published`].
+    UncheckedOrigin,
     /// The cluster knows this member's attributes: clients may be served.
     Published,
     /// The state was replaced by a snapshot from the leader.

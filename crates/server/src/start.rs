@@ -158,7 +158,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         let check = corruption::check_before_start(kv.clone(), transport.client(), &members);
         opening.track(check).await?;
     }
-    let restored_peers = corruption::restored::peers(member_id, kv.current_revision(), &replica.members());
+    let first_peers = corruption::restored::peers(member_id, kv.current_revision(), &replica.members());
 
     let settings = run::Settings {
         clock,
@@ -198,7 +198,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
         [client_tls, peer_tls],
         stop,
         ended,
-        restored_peers,
+        first_peers,
     ))
 }
 

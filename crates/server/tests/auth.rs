@@ -586,6 +586,12 @@ async fn end_tokens_with_their_passwords(dir: &Path, flag: String) -> String {
     assert_eq!(of_root.message().await.unwrap().unwrap().events.len(), 1);
     list_users(&member.root).await.unwrap();
 
+    // The same password is no change.
+    let mut kept = watch_own_key(&member, &user).await;
+    let user = change_password(&member, "user").await;
+    member.kv().put(with_token(&user, put("u"))).await.unwrap();
+    assert_eq!(kept.message().await.unwrap().unwrap().events.len(), 1);
+
     let root = change_password(&member, "root").await;
     assert_invalid(list_users(&member.root).await.unwrap_err());
     let mut maintenance = MaintenanceClient::new(member.inner.channel.clone());
@@ -596,7 +602,7 @@ async fn end_tokens_with_their_passwords(dir: &Path, flag: String) -> String {
     assert_invalid(snapshot.await.unwrap_err());
     list_users(&root).await.unwrap();
 
-    drop((of_user, of_root));
+    drop((of_user, of_root, kept));
     member.inner.stop().await;
     assert_no_password(dir);
     member.user

@@ -185,6 +185,30 @@ async fn three_different_snapshots_raise_an_alarm_and_replace_nothing() {
     }
 }
 
+async fn alarm_names(cluster: &Cluster, n: usize) {
+    let id = cluster.status(n).await.header.unwrap().member_id;
+    eventually("CORRUPT names the member", async || {
+        let mut alarms = cluster.alarms(n).await.into_iter();
+        alarms.find(|alarm| (alarm.alarm(), alarm.member_id) == (AlarmType::Corrupt, id))
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn empty_member_notices_that_etcd_was_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = snapshot(dir.path(), "db", &["a"]).await;
+    let programs = [tool("etcd"), tool("etcd"), quorate()];
+    let mut cluster = prepare(programs, [Some(&file), Some(&file), None]);
+    cluster.start(0, &[]);
+    cluster.start(1, &[]);
+    cluster.put(0, "new", b"value").await.unwrap();
+
+    cluster.start(2, &[]);
+    alarm_names(&cluster, 2).await;
+}
+
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn leader_that_only_etcd_has_elected_replaces_nothing() {
@@ -194,11 +218,8 @@ async fn leader_that_only_etcd_has_elected_replaces_nothing() {
     cluster.start(0, &[]);
     cluster.start(1, &[]);
     cluster.move_leader(0).await;
-    cluster.put(0, "new", b"value").await.unwrap();
 
     cluster.start(2, &[]);
-    let alarm = eventually("an alarm is raised", async || cluster.alarms(0).await.pop()).await;
-    let empty_id = cluster.status(0).await.header.unwrap().member_id;
-    assert_eq!((alarm.alarm(), alarm.member_id), (AlarmType::Corrupt, empty_id));
+    alarm_names(&cluster, 0).await;
     assert_eq!(first_value(&cluster, 2).await.as_deref(), Some("a"));
 }

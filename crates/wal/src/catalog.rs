@@ -182,6 +182,12 @@ impl Catalog {
         base
     }
 
+    /// The size of the spans with entries after this one.
+    pub fn bytes_after(&self, index: u64) -> u64 {
+        let later = self.spans.iter().rev().take_while(|span| span.last > index);
+        later.map(Span::bytes).sum()
+    }
+
     /// Forgets the entries up to this one.
     pub fn discard(&mut self, last: u64) {
         let last = last.min(self.last());

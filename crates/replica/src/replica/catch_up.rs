@@ -1,8 +1,8 @@
 //! Reads the entries that followers lack from the write-ahead log, unless a snapshot is cheaper.
 //!
 //! Invariants:
-//! - A snapshot replaces available entries at most once while a follower is behind. If it fails, the follower gets
-//!   the entries.
+//! - A snapshot replaces available entries at most once while a follower is behind. If it fails, or its link turns out
+//!   to be slow, the follower gets the entries.
 //! - One block is read at a time.
 //! - While clients write, reads from a slow disk leave most of its time to the log. But they stay about twice as fast
 //!   as the writes, or the follower would never catch up.
@@ -58,6 +58,8 @@ pub(super) struct CatchUp {
     written_at: Uptime,
     /// Whether each follower waits for its compactions, as of its last response to a heartbeat.
     waits_for_compactions: BTreeMap<u64, bool>,
+    /// For each follower, the size of the entries that its next snapshot replaces.
+    pub replaced_bytes: BTreeMap<u64, u64>,
 }
 
 /// Marks a response to a heartbeat: this member waits for its compactions. etcd ignores the field `vote` there.
@@ -77,8 +79,11 @@ impl<D: Disk> Replica<D> {
     pub(super) fn send_cheaper_snapshots(&mut self, now: Uptime) -> Result<(), Fatal> {
         let followers = self
             .receiving_followers(now)
-            .filter(|(id, progress)| self.is_snapshot_cheaper(*id, last_known_entry(progress)));
-        for id in followers.map(|(id, _)| id).collect::<Vec<_>>() {
+            .map(|(id, progress)| (id, last_known_entry(progress)))
+            .filter(|(id, last)| self.is_snapshot_cheaper(*id, *last));
+        for (id, last) in followers.collect::<Vec<_>>() {
+            let entry_bytes = self.raft.storage().stored.bytes_after(last);
+            self.catch_up.replaced_bytes.insert(id, entry_bytes);
             self.send_snapshot(id)?;
         }
         Ok(())

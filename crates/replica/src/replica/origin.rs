@@ -10,7 +10,7 @@
 //! - Only an established leader replaces a member's data, with a snapshot.
 //! - etcd and earlier releases make no such check, and no member does if no origin can have a majority. A commit
 //!   proves nothing then. Unless a majority has announced the leader's origin, a restored member gets the entries, and
-//!   the server's comparison of restored data raises the CORRUPT alarm.
+//!   the server's comparison of restored data raises the CORRUPT alarm. An empty member asks for that comparison too.
 
 use std::collections::BTreeMap;
 
@@ -164,6 +164,13 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(super) fn record_origin(&mut self, message: &Message) {
+        let is_unchecked = matches!(message.r#type(), MessageType::MsgApp | MessageType::MsgVoteResp)
+            && message.log_term <= FIRST_TERM
+            && Origin::decode(message.reject_hint) == Origin::Unchecked;
+        if is_unchecked && self.origins.own == Origin::Empty && !self.is_established() {
+            self.outputs.push_back(Output::UncheckedOrigin);
+        }
+
         if !has_announcement(message) {
             return;
         }
@@ -247,8 +254,11 @@ impl<D: Disk> Replica<D> {
             Treatment::CheckedEntries
         } else if has_unchecked {
             Treatment::UncheckedEntries
+        } else if has_silent {
+            // That voter may run etcd, and have elected a member with other data.
+            Treatment::CheckedEntries
         } else {
-            // The majority of the first commit shares this origin, even if some of its members are down now.
+            // All voters check origins, so the majority of the first commit shares this one.
             Treatment::Snapshot
         }
     }

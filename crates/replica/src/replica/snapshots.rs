@@ -230,6 +230,7 @@ impl<D: Disk> Replica<D> {
         }
 
         for mut message in to_send {
+            let entry_bytes = self.catch_up.replaced_bytes.remove(&message.to);
             // Peers ignore a message of an old term, and its database would be sent for nothing.
             if message.term != self.raft.term() || !self.is_leader() {
                 self.raft.report_snapshot(message.to, SnapshotStatus::Failure)?;
@@ -246,6 +247,7 @@ impl<D: Disk> Replica<D> {
             self.outputs.push_back(Output::SendSnapshot {
                 message,
                 database: self.state.snapshot(),
+                entry_bytes,
             });
         }
 

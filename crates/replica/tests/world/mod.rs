@@ -264,7 +264,7 @@ impl World {
                 assert!(messages.iter().all(|message| message.to != id));
                 self.queue.extend(messages);
             }
-            Output::SendSnapshot { message, database } => self.send_snapshot(id, message, database.stream(4096)),
+            Output::SendSnapshot { message, database, .. } => self.send_snapshot(id, message, database.stream(4096)),
             Output::Applied(results) => self.node(id).results.extend(results),
             Output::Configured { id: change, result } => {
                 self.node(id).configured.insert(change, result);
@@ -282,6 +282,7 @@ impl World {
             | Output::ClusterChanged
             | Output::EntriesUnavailable(_)
             | Output::OtherOrigin(_)
+            | Output::UncheckedOrigin
             | Output::Compacted(_) => {}
         }
     }

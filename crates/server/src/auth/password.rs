@@ -70,6 +70,19 @@ impl Passwords {
         .await?
     }
 
+    /// As [`Passwords::hash`], but keeps the `stored` hash if it is one of this password with the same cost. Scripts set
+    /// passwords at each run, and a new hash would end the user's signed tokens and watches.
+    pub async fn rehash(&self, password: String, stored: Vec<u8>) -> Result<String, Error> {
+        let has_same_cost = stored.starts_with(format!("$2a${:02}$", self.cost).as_bytes());
+        let (new, is_unchanged) = tokio::join!(self.hash(password.clone()), self.verify(password, stored.clone()));
+        let new = new?;
+        Ok(if is_unchanged? && has_same_cost {
+            STANDARD.encode(stored)
+        } else {
+            new
+        })
+    }
+
     pub async fn verify(&self, password: String, hash: Vec<u8>) -> Result<bool, Error> {
         self.run_blocking(hash.clone(), move || {
             let hash = String::from_utf8(hash).unwrap_or_default();

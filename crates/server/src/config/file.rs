@@ -41,6 +41,13 @@ pub(super) fn parse(text: &str, mut ignored: Vec<IgnoredDemand>) -> Result<Confi
         match key.as_str() {
             "client-transport-security" => parse_tls_section(&key, value, &mut config.client_tls, &mut ignored)?,
             "peer-transport-security" => parse_tls_section(&key, value, &mut config.peer_tls, &mut ignored)?,
+            // A misspelled TLS section.
+            _ if key.contains("security") => {
+                let is_for_peers = key.starts_with("peer");
+                for (inner, value) in section(&key, value).unwrap_or_default() {
+                    ignored.extend(demand(format!("{key}.{inner}"), &inner, &value, is_for_peers));
+                }
+            }
             "socket-options" => parse_socket_options(&key, value, &mut config)?,
             "discovery-config" => parse_discovery(&key, value, &mut config)?,
             // etcd 3.6 spells this key differently from its flag.

@@ -52,6 +52,14 @@ pub(super) fn check(config: &Config, ignored: &[IgnoredDemand]) -> Result<(), St
             ));
         }
 
+        let restricts_names = !files.allowed_cns.is_empty() || !files.allowed_hostnames.is_empty();
+        if restricts_names && !demands_certificates(files) {
+            return Err(format!(
+                "allowed-cn and allowed-hostname in {section} have no effect, so the {side} port would accept \
+                 connections without a certificate: set trusted-ca-file in that section"
+            ));
+        }
+
         // A plain URL beside a secure one is intended, and so is one that only this machine can reach.
         let is_plain = urls.iter().all(|url| !url.scheme.is_secure());
         if demands_certificates(files) && is_plain && !urls.iter().all(is_local) {

@@ -231,7 +231,7 @@ fn configuration_file_replaces_flags_and_environment() {
         "name: f\nheartbeat-interval: 200\nelection-timeout: 2000\nlisten-client-urls: https://127.0.0.1:1,http://127.0.0.1:2\n\
          advertise-client-urls: http://127.0.0.1:2\nwatch-progress-notify-interval: 5000000000\ncipher-suites: [A, B]\n\
          feature-gates: InitialCorruptCheck=true\nunknown-key: 1\ndiscovery-fallback: proxy\nlog-level: INFO\nclient-transport-security:\n  cert-file: c\n  key-file: k\n  \
-         client-cert-auth: true\npeer-transport-security:\n  auto-tls: true\n  allowed-cn: [x]\n",
+         client-cert-auth: true\npeer-transport-security:\n  auto-tls: true\n  client-cert-auth: true\n  allowed-cn: [x]\n",
     )
     .unwrap();
     let text = format!("--name a --snapshot-count 5 --config-file {}", path.display());
@@ -308,6 +308,16 @@ fn demand_for_certificates_is_never_ignored() {
             error(CLOSED, "", &[("ETCD_PEER_CLIENT_CERT_AUTH", "1")]),
             "ETCD_PEER_CLIENT_CERT_AUTH",
             "section peer-",
+        ),
+        (
+            error("client-transport-security: {allowed-cn: [a]}", "", &[]),
+            "allowed-cn",
+            "set trusted-ca-file",
+        ),
+        (
+            error("client_transport_security: {client-cert-auth: true}", "", &[]),
+            "client_transport",
+            "section client-",
         ),
         (
             error(&plain, "", &[]),

@@ -113,7 +113,9 @@ impl Auth for Api {
             request.hashed_password = if password.is_empty() {
                 canonical_hash(request.hashed_password)
             } else {
-                self.member.auth.passwords.hash(password).await?
+                let (user, _) = self.member.auth.table.user(&request.name);
+                let stored = user.map(|user| user.password.to_vec()).unwrap_or_default();
+                self.member.auth.passwords.rehash(password, stored).await?
             };
             propose!(self, &caller, AuthUserChangePassword, auth_user_change_password: request)
         })

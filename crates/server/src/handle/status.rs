@@ -29,6 +29,8 @@ pub struct Status {
     pub quota: i64,
     /// The member's attributes are published; clients are served from then on.
     pub published: bool,
+    /// See [`replica::Output::UncheckedOrigin`].
+    pub has_unchecked_origin: bool,
     pub leader_changes: u64,
     pub proposals_pending: u64,
     /// Proposals that timed out or were dropped.
@@ -65,6 +67,7 @@ pub(crate) struct SharedStatus {
     pub needs_pinned_pages: AtomicBool,
     pub evicts_readers: AtomicBool,
     pub published: AtomicBool,
+    pub has_unchecked_origin: AtomicBool,
     pub leader_changes: AtomicU64,
     pub proposals_pending: AtomicU64,
     pub proposals_failed: AtomicU64,

@@ -28,6 +28,8 @@ pub struct OutgoingSnapshot {
     pub message: Message,
     /// The size of `database` in bytes.
     pub size: u64,
+    /// The size of the entries that would do instead, if there are any.
+    pub entry_bytes: Option<u64>,
     /// A consistent image of the backend file. Dropping it releases the read transaction.
     pub database: Box<dyn Iterator<Item = std::io::Result<Bytes>> + Send>,
 }

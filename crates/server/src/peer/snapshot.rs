@@ -5,6 +5,7 @@
 //! stops when the connection ends.
 
 mod effort;
+mod pace;
 
 use std::io;
 use std::time::Instant;
@@ -21,6 +22,7 @@ use tokio_util::codec::LengthDelimitedCodec;
 use tokio_util::io::StreamReader;
 
 use self::effort::Effort;
+use self::pace::Pace;
 use super::protocol::PeerBody;
 use crate::handle::{Database, OutgoingSnapshot};
 
@@ -59,6 +61,7 @@ pub fn encode(outgoing: OutgoingSnapshot, is_framed: bool, on_sent: impl Fn(u64)
         }
 
         let (mut effort, mut started) = (Effort::default(), Instant::now());
+        let mut pace = Pace::new(outgoing.size);
         for chunk in outgoing.database {
             let bytes = chunk.as_ref().map_or(0, Bytes::len);
             let level = if effort.compresses() {
@@ -67,13 +70,21 @@ pub fn encode(outgoing: OutgoingSnapshot, is_framed: bool, on_sent: impl Fn(u64)
                 COPY_LEVEL
             };
             let chunk = chunk.and_then(|chunk| if is_framed { compress(&chunk, level) } else { Ok(chunk) });
-            let ready = Instant::now();
+            let (sent_bytes, ready) = (chunk.as_ref().map_or(0, Bytes::len), Instant::now());
             if !send(chunk) {
                 return;
             }
             let sent = Instant::now();
             effort.record(bytes as u64, ready - started, sent - ready);
+            pace.record(bytes as u64, sent_bytes as u64, sent - ready);
             started = sent;
+
+            if outgoing.entry_bytes.is_some_and(|bytes| pace.is_slower_than(bytes)) {
+                let reason = "the link is slow, so the member gets the entries instead of the snapshot";
+                tracing::info!(to = format!("{:x}", outgoing.message.to), "{reason}");
+                send(Err(io::Error::other(reason)));
+                return;
+            }
         }
     });
     StreamBody::new(ReceiverStream::new(stream).map(|chunk| chunk.map(Frame::data))).boxed_unsync()

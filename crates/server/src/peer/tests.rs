@@ -226,6 +226,7 @@ async fn sends_a_snapshot_and_reports_success() {
     a.transport.send_snapshot(OutgoingSnapshot {
         message,
         size: database.len() as u64,
+        entry_bytes: None,
         database: Box::new(chunks.into_iter()),
     });
     loop {
@@ -397,6 +398,7 @@ async fn snapshot_fails_and_releases_its_database_if_the_receiver_hangs() {
         node.transport.send_snapshot(OutgoingSnapshot {
             message: snapshot_message(),
             size: 0,
+            entry_bytes: None,
             database,
         });
         while !matches!(next_command(&node), Command::SnapshotSent { ok: false, .. }) {}
@@ -417,6 +419,7 @@ async fn partial_snapshot_is_removed_if_the_sender_hangs() {
     a.transport.send_snapshot(OutgoingSnapshot {
         message: snapshot_message(),
         size: 0,
+        entry_bytes: None,
         database: Box::new(chunks.into_iter()),
     });
     while !matches!(next_command(&a), Command::SnapshotSent { ok: false, .. }) {}

@@ -54,12 +54,17 @@ impl RunLoop {
                     .store(self.replica.committed(), Ordering::Release);
                 self.peers.send(messages);
             }
-            Output::SendSnapshot { message, database } => {
+            Output::SendSnapshot {
+                message,
+                database,
+                entry_bytes,
+            } => {
                 let size = database.size();
                 let chunks = database.stream(SNAPSHOT_CHUNK_BYTES);
                 self.peers.send_snapshot(OutgoingSnapshot {
                     message,
                     size,
+                    entry_bytes,
                     database: Box::new(chunks.map(|chunk| chunk.map_err(io::Error::other))),
                 });
             }
@@ -92,6 +97,7 @@ impl RunLoop {
                 "a peer has started from other data, and the members wait for a majority with the same data: start the \
                  remaining members, or restore all members from one snapshot"
             ),
+            Output::UncheckedOrigin => self.shared.status.has_unchecked_origin.store(true, Ordering::Release),
             Output::Published => self.shared.status.published.store(true, Ordering::Release),
             Output::Restored => {
                 // No output follows for a compaction that is already complete in the received database.

@@ -125,7 +125,7 @@ pub(super) async fn serve_clients(
 }
 
 /// Resolves when the log contains this member's attributes.
-async fn published(handle: &Handle) {
+pub(super) async fn published(handle: &Handle) {
     while !handle.status().published {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

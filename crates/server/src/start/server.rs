@@ -43,7 +43,7 @@ impl Server {
         [client_tls, peer_tls]: [Option<Arc<Tls>>; 2],
         stop: watch::Sender<bool>,
         ended: oneshot::Receiver<ExitReason>,
-        restored_peers: Vec<u64>,
+        first_peers: corruption::restored::FirstPeers,
     ) -> Server {
         let stop_peers = watch::Sender::new(false);
         let mut peer_tasks = JoinSet::new();
@@ -55,7 +55,7 @@ impl Server {
         monitors.spawn(super::memory::monitor(member.clone()));
         monitors.spawn(versions::monitor(member.clone()));
         monitors.spawn(corruption::monitor(member.clone()));
-        monitors.spawn(corruption::restored::check(member.clone(), restored_peers));
+        monitors.spawn(corruption::restored::check(member.clone(), first_peers));
         monitors.spawn(scrub::repeat(member.clone()));
         monitors.spawn(leaderless::report(member.clone()));
         monitors.spawn(super::consumption::share(member.clone()));

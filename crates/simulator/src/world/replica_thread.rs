@@ -105,7 +105,7 @@ impl World {
                     self.send(pid, message);
                 }
             }
-            Output::SendSnapshot { message, database } => {
+            Output::SendSnapshot { message, database, .. } => {
                 let delay = self.config.latency + self.random.around(self.config.transfer);
                 self.trace
                     .log(self.now, || format!("sending a snapshot to {:x}", message.to));
@@ -135,6 +135,7 @@ impl World {
             Output::Defragmented(Ok(()))
             | Output::LeadershipConfirmed(_)
             | Output::OtherOrigin(_)
+            | Output::UncheckedOrigin
             | Output::Space(_)
             | Output::EntriesUnavailable(_)
             | Output::Compacted(_) => {}

@@ -181,7 +181,7 @@ impl ClientWatchers {
     /// The next delivery. This is cancel safe.
     ///
     /// # Errors
-    /// `invalid auth token`, which ends the stream and makes its client log in again.
+    /// `invalid auth token`, which ends the stream. Its client has to log in again.
     pub async fn next(&mut self) -> Result<Delivery, Error> {
         loop {
             // The delivery must be queued before the check, or it could be newer than a revocation.

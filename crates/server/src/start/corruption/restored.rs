@@ -18,6 +18,7 @@ use replica::state_machine::membership::Member as StoredMember;
 use super::monitor::{fetch_hash, raise_alarm};
 use crate::error::Error;
 use crate::member::Member;
+use crate::start::serve::published;
 
 /// A peer reads its whole database in this time.
 const HASH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -33,16 +34,32 @@ enum Verdict {
     Unknown,
 }
 
-/// The other members of a cluster that was restored and has not run yet. Empty for any other cluster.
-pub(in crate::start) fn peers(own_id: u64, revision: i64, members: &[StoredMember]) -> Vec<u64> {
-    // Without a restore, there is no data before a member has published its client URLs.
-    let is_restored = revision > 1 && members.iter().all(|member| member.client_urls.is_empty());
-    let peers = members.iter().map(|member| member.id).filter(|id| *id != own_id);
-    if is_restored { peers.collect() } else { Vec::new() }
+/// The other members of a cluster that has not run yet.
+#[derive(Debug)]
+pub(in crate::start) struct FirstPeers {
+    ids: Vec<u64>,
+    /// This member has data, which only a restore can have brought.
+    is_restored: bool,
 }
 
-/// Compares the data whenever one of the `unchecked` peers has started, and raises the CORRUPT alarm if it differs.
-pub(in crate::start) async fn check(member: Arc<Member>, mut unchecked: Vec<u64>) {
+pub(in crate::start) fn peers(own_id: u64, revision: i64, members: &[StoredMember]) -> FirstPeers {
+    let is_new = members.iter().all(|member| member.client_urls.is_empty());
+    let ids = members.iter().map(|member| member.id);
+    FirstPeers {
+        ids: ids.filter(|id| is_new && *id != own_id).collect(),
+        is_restored: revision > 1,
+    }
+}
+
+/// Compares the data whenever one of the peers has started, and raises the CORRUPT alarm if it differs.
+pub(in crate::start) async fn check(member: Arc<Member>, peers: FirstPeers) {
+    published(&member.handle).await;
+    // The replica of an empty member knows whether all others are empty too, unless they do not tell their origin.
+    if !peers.is_restored && !member.handle.status().has_unchecked_origin {
+        return;
+    }
+
+    let mut unchecked = peers.ids;
     while !unchecked.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
         let members = member.handle.members();
