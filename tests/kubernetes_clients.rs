@@ -10,7 +10,7 @@ use kube::api::{
 use kube::client::ClientBuilder;
 use kube::{Api, Client, ResourceExt};
 use quorate::api::{EtcdCluster, crds};
-use quorate::certificates::{CertificateAuthority, Policy, Usage, is_valid_for};
+use quorate::certificates::{CertificateAuthority, Issued, Policy, Usage, is_valid_for};
 use quorate::operator::controller::guard::Guard;
 use quorate::operator::controller::{Options, run_in};
 use quorate::system::environment::SystemEnvironment;
@@ -239,7 +239,7 @@ async fn issue(certificates: &Api<DynamicObject>, secrets: &Api<Secret>, ca: &Ce
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs kube-apiserver"]
-async fn secrets_of_cert_manager_belong_to_the_cluster() {
+async fn secrets_of_cert_manager_end_with_the_cluster_but_their_record_stays() {
     let cluster = Cluster::open().await;
     let _operator = cluster.start_operator(&[]).await;
     let ca = CertificateAuthority::create("issuer", &Policy::default(), SystemTime::now()).unwrap();
@@ -285,4 +285,21 @@ async fn secrets_of_cert_manager_belong_to_the_cluster() {
         .map(ResourceExt::name_any)
         .collect();
     assert!(left.is_empty(), "{left:?}");
+
+    // The issuer's CA is still valid, so the next cluster must refuse the client that it no longer has.
+    let record = secrets.get("db-issued-certificates").await.unwrap();
+    assert!(record.owner_references().is_empty());
+    let spec = json!({"replicas": 1, "bootstrap": {"new": {}}, "tls": {"client": issuer, "peer": issuer}});
+    let uid = cluster.create(spec).await.get("db").await.unwrap().uid().unwrap();
+    eventually("the new cluster revokes the client's certificate", async || {
+        let all = secrets.list(&ListParams::default()).await.unwrap();
+        let is_owned = |secret: &&Secret| secret.owner_references().iter().any(|owner| owner.uid == uid);
+        let record = all
+            .iter()
+            .filter(is_owned)
+            .find_map(|secret| entry(secret, "issued.json"))?;
+        let record: Issued = serde_json::from_str(&record).unwrap();
+        (record.revoked_serials().count() == 1).then_some(())
+    })
+    .await;
 }

@@ -39,6 +39,7 @@ use crate::api::status::ConditionStatus;
 use crate::api::status::ConditionType;
 use crate::etcd_client::usage::{self, Usage};
 use crate::planner::Timestamp;
+use crate::planner::credentials::RevocationList;
 use crate::planner::state::AlarmKind;
 use crate::planner::step::{CreateMode, RestoreData};
 use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Plan, Reason, Step, forecast, plan};
@@ -175,6 +176,13 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
             if let Some(journal) = secrets.journal_after(step, &plan.journal, since, now) {
                 runtime.persist(&journal).await?;
             }
+            REQUEUE_SETTLED
+        }
+        // This plan was made before the list turned out to be missing. The next one starts the member without it.
+        Next::Take {
+            step: Step::StartMember { .. } | Step::RestartMember { .. },
+            ..
+        } if plan.settings.checks_revocations && runtime.rotations().revocation_list == RevocationList::Missing => {
             REQUEUE_SETTLED
         }
         Next::Take { step, reason } => return take_step(runtime, memory, &plan, step, reason).await,

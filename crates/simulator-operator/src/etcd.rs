@@ -90,6 +90,8 @@ pub struct Etcd {
     bootstrapped: BTreeMap<String, BTreeSet<u64>>,
     /// Uids of EtcdClusters whose recovery may lose writes.
     pub data_loss_accepted: BTreeSet<String>,
+    /// Since when nodes with local volumes are out of service or deleted.
+    pub fenced_since: Option<Instant>,
     /// Snapshots by their key in the store.
     pub backups: BTreeMap<String, StoredBackup>,
     /// The keys of the objects in that store that record restores.

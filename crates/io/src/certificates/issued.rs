@@ -60,9 +60,9 @@ impl std::fmt::Display for Removal {
 
 impl Issued {
     /// Records the credentials that a client is about to get, and those that it has.
-    pub fn record(&mut self, client: &str, new: &Identity, old: Option<&Identity>, gets_ca_key: bool) {
+    pub fn record(&mut self, client: &str, new: &Identity, old: Option<&Identity>, may_have_others: bool) {
         let old = old.filter(|old| !self.is_revoked(old));
-        if gets_ca_key || (old.is_some() && !self.present.contains_key(client)) {
+        if may_have_others || (old.is_some() && !self.present.contains_key(client)) {
             self.incomplete.insert(client.to_owned());
         }
 
@@ -121,12 +121,14 @@ impl Issued {
     pub fn without_credentials(&self) -> Issued {
         Issued {
             certificates: self.certificates.clone(),
+            incomplete: self.incomplete.clone(),
             ..Issued::default()
         }
     }
 
     /// Adds the certificates that were recorded with the CA.
     pub fn merge(&mut self, other: Issued) {
+        self.incomplete.extend(other.incomplete);
         for (serial, certificate) in other.certificates {
             let is_revoked = certificate.is_revoked;
             self.certificates.entry(serial).or_insert(certificate).is_revoked |= is_revoked;

@@ -81,16 +81,19 @@ pub(super) fn members_with_credentials(view: &ClusterView<'_>) -> BTreeSet<Strin
     running.map(|member| member.name.clone()).collect()
 }
 
-/// The spec, with the fact that the cluster has a revocation list. The members keep checking it after the last client is
-/// removed, and while the operator has not read it yet.
+/// The spec, with what is known of the revocation list. The members keep checking it after the last client is removed,
+/// and while the operator has not read it yet. They run without one that cannot be created.
 pub(crate) fn with_list<'a>(spec: &'a ClusterSpec, state: &ClusterState) -> Cow<'a, ClusterSpec> {
     let updates = state.journal.updates.iter();
     let mut settings = updates.flat_map(|updates| [&updates.working, updates.started()]);
-    let mut spec = Cow::Borrowed(spec);
-    if state.credentials.revocation_list != RevocationList::Unknown || settings.any(|one| one.checks_revocations) {
-        spec.to_mut().has_revocation_list = true;
-    }
-    spec
+    let has_list = match state.credentials.revocation_list {
+        RevocationList::Unknown if !settings.any(|one| one.checks_revocations) => return Cow::Borrowed(spec),
+        list => list != RevocationList::Missing,
+    };
+    Cow::Owned(ClusterSpec {
+        has_revocation_list: Some(has_list),
+        ..spec.clone()
+    })
 }
 
 pub(crate) fn note_ca_change(view: &ClusterView<'_>, journal: &mut Journal) {

@@ -39,6 +39,8 @@ pub enum RevocationList {
     /// There is none, or it has not been read yet.
     #[default]
     Unknown,
+    /// It cannot be created, for example because of a quota.
+    Missing,
     Exists,
     /// Some member may still accept a certificate in it.
     Pending,

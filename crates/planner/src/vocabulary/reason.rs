@@ -841,9 +841,11 @@ impl fmt::Display for Reason {
                     write!(f, "{}. ", UseVolumes(volumes))?;
                 }
                 if let Some((name, description)) = backups {
+                    // An optional restore asks before it takes the data of another namespace, or passes over newer volumes.
                     write!(
                         f,
-                        "To restore the backups ({description}), set bootstrap: {{restore: {{backupRef: {{name: {name}}}}}}}. "
+                        "To restore the backups ({description}), set bootstrap: {{restore: {{backupRef: {{name: {name}}}, \
+                         optional: true}}}}. "
                     )?;
                 }
                 f.write_str("To start empty, set bootstrap: {new: {}}")

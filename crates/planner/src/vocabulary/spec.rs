@@ -52,8 +52,8 @@ pub struct ClusterSpec {
     /// Additional etcd flags without dashes; never those that the operator sets.
     pub extra_args: BTreeMap<String, String>,
     pub pod: PodSettings,
-    /// Set by the planner if the cluster has had clients with certificates, which may have been revoked.
-    pub has_revocation_list: bool,
+    /// Set by the planner, if it knows whether there is a list of revoked client certificates.
+    pub has_revocation_list: Option<bool>,
     /// Set by [`MemberSettings::apply_to`]. Members then get these flags and tokens instead of those of the spec.
     pub stored_settings: Option<Arc<MemberSettings>>,
     pub client_service: ClientService,
@@ -567,7 +567,8 @@ impl ClusterSpec {
     /// Whether members refuse the certificates of removed clients.
     pub fn checks_revocations(&self) -> bool {
         let demands_certificates = self.tls.client.is_some() && self.tls.client_cert_auth;
-        let has_list = self.has_revocation_list || (self.issues_client_certificates() && !self.clients.is_empty());
+        let needs_list = self.issues_client_certificates() && !self.clients.is_empty();
+        let has_list = self.has_revocation_list.unwrap_or(needs_list);
         let stored = self.stored_settings.as_ref();
         stored.map_or(demands_certificates && has_list, |stored| stored.checks_revocations)
     }
@@ -677,7 +678,7 @@ impl ClusterSpec {
             extra_args: BTreeMap::new(),
             audit_log: None,
             pod: PodSettings::default(),
-            has_revocation_list: false,
+            has_revocation_list: None,
             stored_settings: None,
             client_service: ClientService {
                 kind: "ClusterIP".into(),

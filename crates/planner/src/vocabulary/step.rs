@@ -93,7 +93,7 @@ impl fmt::Display for RestoreData {
             }
             RestoreData::Backup(plan) => write!(f, "backup {}", plan.route.snapshot.backup),
             RestoreData::Salvage { member, .. } => write!(f, "the salvaged data of {member}"),
-            RestoreData::Empty => f.write_str("an empty snapshot, because the stores hold no backup of this cluster"),
+            RestoreData::Empty => f.write_str("an empty snapshot"),
         }
     }
 }

@@ -14,6 +14,7 @@ use quorate::backup::restore::provenance;
 use quorate::planner::backup::Provenance;
 use quorate::planner::resolver::Defect;
 use quorate::planner::step::RestoreData;
+use quorate::system::clock;
 use serde_json::{Value, json};
 
 /// The termination message of a pod that succeeded or failed; `None` while it waits.
@@ -208,8 +209,9 @@ fn restore(
     result
 }
 
-/// A recovery from one member is allowed if a majority lost its data, or if a user accepted the loss. It is also allowed if the others
-/// cannot form a quorum without that member, but then it must lose nothing.
+/// A recovery from one member is allowed if a majority lost its data, if fenced nodes have stayed away for the default of
+/// `repair.after`, or if a user accepted the loss. It is also allowed if the others cannot form a quorum without that
+/// member, but then it must lose nothing.
 fn check_recovery(etcd: &mut Etcd, owner: String, data: &DataDir) {
     let has_data = |id: &u64| {
         etcd.volumes.values().any(|volume| {
@@ -223,7 +225,10 @@ fn check_recovery(etcd: &mut Etcd, owner: String, data: &DataDir) {
         .iter()
         .filter(|id| **id == data.member_id || has_data(id))
         .count();
-    if intact > voters.len() / 2 && !etcd.data_loss_accepted.contains(&owner) {
+    let are_given_up = etcd
+        .fenced_since
+        .is_some_and(|since| clock::since(since).as_secs() >= 300);
+    if intact > voters.len() / 2 && !are_given_up && !etcd.data_loss_accepted.contains(&owner) {
         if intact - 1 <= voters.len() / 2 {
             return;
         }

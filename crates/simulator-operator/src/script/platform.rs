@@ -19,6 +19,7 @@ use crate::api::admission::{Expansion, ImageChange};
 use crate::api::object::Key;
 use crate::kubernetes;
 use crate::world::State;
+use quorate::system::clock;
 use serde_json::{Value, json};
 
 pub(super) fn change_state(state: &mut State, words: &[&str]) -> Result<(), String> {
@@ -44,10 +45,12 @@ pub(super) fn change_state(state: &mut State, words: &[&str]) -> Result<(), Stri
         ["taint", key, nodes @ ..] => taint(state, key, nodes),
         ["out-of-service", members @ ..] => for_each_node(state, members, |state, node| {
             taint(state, kubernetes::OUT_OF_SERVICE, &[node]);
+            state.etcd.fenced_since = Some(clock::now());
         }),
         ["deregister", members @ ..] => for_each_node(state, members, |state, node| {
             state.store.remove(&Key::new("nodes", "", node));
             state.kubernetes.deregistered.push(node.to_owned());
+            state.etcd.fenced_since = Some(clock::now());
         }),
         ["unfence"] => unfence(state),
         ["power-off", members @ ..] => for_each_node(state, members, kubernetes::power_off),
@@ -61,6 +64,7 @@ pub(super) fn change_state(state: &mut State, words: &[&str]) -> Result<(), Stri
 }
 
 fn unfence(state: &mut State) {
+    state.etcd.fenced_since = None;
     for (key, _) in state.store.list("nodes", None) {
         state.store.edit(&key, |node| {
             if let Some(taints) = node.pointer_mut("/spec/taints").and_then(Value::as_array_mut) {

@@ -121,6 +121,11 @@ impl Names {
         format!("{}-revoked", self.own)
     }
 
+    /// The Secret with a copy of that record, if the CA belongs to cert-manager. It outlives the cluster, as the CA does.
+    pub fn issuer_record(&self) -> String {
+        format!("{}-issued-certificates", self.cluster)
+    }
+
     /// The Secret with the operator's client certificate.
     pub fn operator_secret(&self) -> String {
         format!("{}-operator", self.own)

@@ -5,6 +5,7 @@ use super::{Change, is_active, is_complete, is_managed};
 use crate::ClusterView;
 use crate::fleet::{RolloutPhase, RolloutStatus};
 use crate::prelude::*;
+use crate::vocabulary::credentials::RevocationList;
 use crate::vocabulary::state::Member;
 use crate::vocabulary::update::{Candidate, Decision, Hold, Rollout, UnappliedEdit, Updates};
 
@@ -105,9 +106,14 @@ fn rollout_status(view: &ClusterView<'_>, updates: &Updates, change: &Change, pr
 }
 
 fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) -> Option<UnappliedEdit> {
+    // An operator upgrade may bring the revocation list, but the removal of a client is an edit.
+    let admits_removed_client = view.state.credentials.revocation_list == RevocationList::Pending
+        && view.spec.checks_revocations()
+        && !updates.working.checks_revocations;
     let waiting = (change.is_user_edit() && !change.has_started(updates)).then_some(&change.settings);
     let edit = waiting.unwrap_or(updates.started());
-    let is_edit = waiting.is_some() || updates.rollout.candidate().is_some_and(Candidate::is_user_edit);
+    let is_edit =
+        admits_removed_client || waiting.is_some() || updates.rollout.candidate().is_some_and(Candidate::is_user_edit);
     let fields = match edit.differences(&updates.working) {
         fields if is_edit && !fields.is_empty() => fields,
         // After a revert, nothing else is known about the settings that are being replaced.
@@ -118,6 +124,6 @@ fn unapplied_edit(view: &ClusterView<'_>, updates: &Updates, change: &Change) ->
     let lacks_it = |member: &Member| member.may_run() && !member.has(edit);
     view.own_voters().any(lacks_it).then(|| UnappliedEdit {
         fields,
-        admits_other_clients: updates.may_admit_more_than(edit),
+        admits_other_clients: admits_removed_client || updates.may_admit_more_than(edit),
     })
 }

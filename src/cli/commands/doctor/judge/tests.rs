@@ -486,7 +486,10 @@ const FAULTS: &[Fault] = &[
     (
         "unreadable backups",
         |f| f.backups = Backups::default(),
-        &[("backups", Verdict::Unseen, "EtcdBackup"), ("maxAge", Verdict::Unseen, "keepLast")],
+        &[
+            ("backups", Verdict::Unseen, "EtcdBackup"),
+            ("maxAge", Verdict::Unseen, "keepLast"),
+        ],
     ),
     (
         "keepLast ends before maxAge",

@@ -16,6 +16,7 @@ mod cert_manager;
 mod revocation;
 
 use super::CredentialManager;
+use super::removed_clients::Record;
 use crate::certificates::{Identity, Issued, Signer, Usage, accepts_certificates_of, pem_blocks};
 use crate::etcd_client::Access;
 use crate::operator::reconciler::certificates::{
@@ -27,6 +28,7 @@ use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::Names;
 use crate::operator::runtime::kubernetes::observation::secrets::{identity, text};
 use crate::planner::access::SecretFormat;
+use crate::planner::credentials::RevocationList;
 use crate::planner::spec::{Issuer, Tls, TlsSide};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -89,7 +91,12 @@ impl CredentialManager<'_> {
         let mut member_files: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
         let (mut rotations, mut revoked, mut client_cas) = (Rotations::default(), String::new(), String::new());
         // If the list cannot be written, certificates are still renewed.
-        let issued = self.revoke_removed_clients().await;
+        let record = self.revoke_removed_clients().await;
+        if matches!(record, Ok(Record::Missing(_))) {
+            // The members' Secrets may fail for the same reason.
+            self.state.rotations.revocation_list = RevocationList::Missing;
+            rotations.revocation_list = RevocationList::Missing;
+        }
         for (side, settings) in [(CLIENT, &tls.client), (PEER, &tls.peer)] {
             let Some(settings) = settings else { continue };
             let mut source = self.source(side, settings, members).await?;
@@ -155,7 +162,10 @@ impl CredentialManager<'_> {
             .retain(|member, _| members.contains(member));
 
         self.observer.load_client_certificate().await?;
-        let mut issued = issued?;
+        let mut issued = match record? {
+            Record::Stored(issued) => Some(issued),
+            Record::Unneeded | Record::Missing(_) => None,
+        };
         revoked.extend(issued.iter().flat_map(Issued::revoked_serials));
         // Pods must not wait for the kubelet's periodic update of their Secrets, but those must be written first.
         result?;

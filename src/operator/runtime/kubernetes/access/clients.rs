@@ -10,6 +10,7 @@
 use super::CredentialManager;
 use super::certificates::CertificateOrigin;
 use super::copies::{self, Copies, Previous};
+use super::removed_clients::Record;
 use crate::api::events::EventReason;
 use crate::api::keys::{CLIENT_NAME, CLIENT_OF};
 use crate::api::schedule::rfc3339;
@@ -26,6 +27,7 @@ use crate::operator::runtime::kubernetes::manifests::render::Render;
 use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
 use crate::operator::runtime::kubernetes::observation::secrets;
 use crate::planner::access::{Client, SecretFormat};
+use crate::planner::spec::Bootstrap;
 use crate::planner::state::Certificate;
 use crate::planner::{ClusterSpec, Timestamp};
 use crate::system::clock::{self, Instant};
@@ -112,9 +114,18 @@ impl PublishedClients {
 impl CredentialManager<'_> {
     /// Publishes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(crate) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
-        // A removed client loses its Secrets only once its certificates are revoked.
-        let mut record = self.revoke_removed_clients().await?.unwrap_or_default();
         let mut problems = Vec::new();
+        // A removed client loses its Secrets only once its recorded certificates are revoked.
+        let mut record = match self.revoke_removed_clients().await? {
+            Record::Stored(issued) => Some(issued),
+            Record::Unneeded => None,
+            Record::Missing(failure) => {
+                problems.push(format!(
+                    "removed clients keep their access, because there is no revocation list: {failure}"
+                ));
+                None
+            }
+        };
         let mut in_use = InUse::default();
         let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
         self.state.clients.certificates.retain(|name, _| is_in_spec(name));
@@ -130,7 +141,7 @@ impl CredentialManager<'_> {
         }
 
         for client in clients {
-            match self.publish_client(client, source.as_ref(), &mut record).await {
+            match self.publish_client(client, source.as_ref(), record.as_mut()).await {
                 Ok(secrets) => in_use.secrets.extend(secrets),
                 Err(failure) => {
                     // A client that cannot be published keeps its existing Secrets.
@@ -192,7 +203,7 @@ impl CredentialManager<'_> {
         &mut self,
         client: &Client,
         source: Option<&CertificateOrigin>,
-        record: &mut Issued,
+        record: Option<&mut Issued>,
     ) -> Result<Vec<SecretKey>, Failure> {
         let namespace = self.namespace_of(client)?;
         let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
@@ -201,7 +212,7 @@ impl CredentialManager<'_> {
             .data
             .as_ref()
             .and_then(|data| secrets::identity(data, certificate, key))
-            .filter(|old| !record.is_revoked(old));
+            .filter(|old| record.as_ref().is_none_or(|record| !record.is_revoked(old)));
 
         // Clients that log in only with a password get the CA bundle, but no certificate.
         let source = if self.observer.render.desired.issues_client_certificates() {
@@ -212,16 +223,10 @@ impl CredentialManager<'_> {
         let (issued, certificate) = match source {
             Some(source) => {
                 let issued = source.client(client, old_identity.clone())?;
-                if record.is_revoked(&issued.identity) {
-                    // cert-manager still has the certificate of a removed client with this name.
-                    let certificate = self.observer.render.names.client_certificate(&client.name);
-                    self.delete_certificate(&certificate).await?;
-                    return Err(Failure::Other("its certificate is being issued again".to_owned()));
+                if let Some(record) = record {
+                    self.record_certificate(record, client, source, &issued.identity, old_identity.as_ref())
+                        .await?;
                 }
-                let gets_ca_key = client.secret.format == SecretFormat::Kamaji;
-                record.record(&client.name, &issued.identity, old_identity.as_ref(), gets_ca_key);
-                self.store_issued(record).await?;
-
                 let previous = old_identity.as_ref().map(|identity| Previous {
                     certificate: &identity.certificate,
                     annotations: old.annotations(),
@@ -280,6 +285,33 @@ impl CredentialManager<'_> {
             None => self.state.clients.certificates.remove(&client.name),
         };
         Ok(published)
+    }
+
+    async fn record_certificate(
+        &mut self,
+        record: &mut Issued,
+        client: &Client,
+        source: &CertificateOrigin,
+        new: &Identity,
+        old: Option<&Identity>,
+    ) -> Result<(), Failure> {
+        if record.is_revoked(new) {
+            // cert-manager still has the certificate of a removed client with this name.
+            let certificate = self.observer.render.names.client_certificate(&client.name);
+            self.delete_certificate(&certificate).await?;
+            return Err(Failure::Other("its certificate is being issued again".to_owned()));
+        }
+
+        // An issuer's CA outlives a cluster, so the client may have certificates from the one that was restored.
+        let is_restored = matches!(self.observer.render.desired.bootstrap, Bootstrap::Restore(_));
+        let has_earlier = is_restored && matches!(source, CertificateOrigin::Provided(_));
+        record.record(
+            &client.name,
+            new,
+            old,
+            has_earlier || client.secret.format == SecretFormat::Kamaji,
+        );
+        self.store_issued(record).await
     }
 
     /// Reports outdated copies once, and at an interval when they are about to expire.

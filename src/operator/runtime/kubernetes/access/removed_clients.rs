@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. The list has a Secret of its own, which stays when the operator is rolled back. Members that cannot read their
 //!    list reject every client.
-//! 2. The Secret of the client CA has a copy of the record, because that Secret is what a relocation copies.
+//! 2. A copy of the record lasts as long as the client CA. It is in the CA's Secret, which a relocation copies. With
+//!    cert-manager, it has a Secret that stays when the cluster is deleted.
 //! 3. A removal counts as complete only after every running member has refused the client's certificate.
 
 use super::CredentialManager;
@@ -26,17 +27,24 @@ use std::sync::Arc;
 /// The entry with the record, in both Secrets.
 const RECORD: &str = "issued.json";
 
+pub(super) enum Record {
+    /// The cluster has never had clients with certificates.
+    Unneeded,
+    /// Why its Secret cannot be created.
+    Missing(Failure),
+    Stored(Issued),
+}
+
 impl CredentialManager<'_> {
-    /// Revokes the certificates of the clients that the spec no longer has. Returns the record, or `None` if the cluster
-    /// has never had clients with certificates.
-    pub(super) async fn revoke_removed_clients(&mut self) -> Result<Option<Issued>, Failure> {
+    /// Revokes the certificates of the clients that the spec no longer has.
+    pub(super) async fn revoke_removed_clients(&mut self) -> Result<Record, Failure> {
         let desired = Arc::clone(&self.observer.render.desired);
         if desired.tls.client.is_none() {
-            return Ok(None);
+            return Ok(Record::Unneeded);
         }
         let stored = self.stored_issued().await?;
         let copy = self
-            .client_ca_secret()
+            .secret_with_copy()
             .await?
             .as_ref()
             .map(record)
@@ -44,14 +52,19 @@ impl CredentialManager<'_> {
             .flatten();
         let has_clients = desired.issues_client_certificates() && !desired.clients.is_empty();
         if stored.is_none() && copy.is_none() && !has_clients && !desired.checks_revocations() {
-            return Ok(None);
+            return Ok(Record::Unneeded);
         }
 
+        let is_new = stored.is_none();
         let mut issued = stored.unwrap_or_default();
         issued.merge(copy.unwrap_or_default());
         let is_in_spec = |name: &str| desired.clients.iter().any(|client| client.name == name);
         let removals = issued.revoke_others(is_in_spec, self.observer.environment.now());
-        self.store_issued(&issued).await?;
+        match self.store_issued(&issued).await {
+            // Clients and members must not depend on a Secret that the namespace has no room for.
+            Err(failure) if is_new && self.stored_issued().await?.is_none() => return Ok(Record::Missing(failure)),
+            stored => stored?,
+        }
 
         for removal in removals {
             let event = Event {
@@ -60,7 +73,7 @@ impl CredentialManager<'_> {
             };
             self.events.emit(&self.observer.reference(), &event).await;
         }
-        Ok(Some(issued))
+        Ok(Record::Stored(issued))
     }
 
     /// Records which removed clients every member refuses by now.
@@ -132,29 +145,65 @@ impl CredentialManager<'_> {
         }
 
         let copy = issued.without_credentials();
-        if let Some(ca) = self.client_ca_secret().await?
-            && record(&ca)?.unwrap_or_default() != copy
-        {
+        let (existing, secrets) = (self.secret_with_copy().await?, self.writer.api::<Secret>());
+        if existing.as_ref().map(record).transpose()?.flatten().unwrap_or_default() == copy {
+            return Ok(());
+        }
+        if let Some(secret) = existing {
             // With the resource version, a CA that was just copied here does not lose its record.
+            let version = secret.resource_version();
             let patch =
-                json!({"metadata": {"resourceVersion": ca.resource_version()}, "data": {RECORD: encode(&copy)}});
-            let secrets = self.writer.api::<Secret>();
-            let patched = secrets
-                .patch(&ca.name_any(), &apply::merge(), &Patch::Merge(patch))
-                .await?;
+                Patch::Merge(json!({"metadata": {"resourceVersion": version}, "data": {RECORD: encode(&copy)}}));
+            let patched = secrets.patch(&secret.name_any(), &apply::merge(), &patch).await?;
             self.remember_secret(patched);
+        } else if matches!(self.client_issuer(), Some(Issuer::CertManager { .. })) {
+            self.create_issuer_record(encode(&copy)).await;
         }
         Ok(())
     }
 
-    async fn client_ca_secret(&mut self) -> Result<Option<Secret>, Failure> {
-        let side = self.observer.render.desired.tls.client.as_ref();
-        if side.is_none_or(|side| side.issuer != Issuer::SelfSigned) {
-            return Ok(None);
+    /// Only a later cluster needs this Secret, so clients do not wait for it. The next pass tries again.
+    async fn create_issuer_record(&mut self, record: ByteString) {
+        let names = &self.observer.render.names;
+        let mut secret = Secret::default();
+        secret.metadata.name = Some(names.issuer_record());
+        secret.metadata.labels = Some(names.labels_without_owner());
+        secret.data = Some([(RECORD.to_owned(), record)].into());
+
+        match apply::create(&self.writer.api(), &apply::post(), &secret).await {
+            Ok(created) => self.remember_secret(created),
+            Err(error) => {
+                let message = format!(
+                    "a later cluster with this issuer would admit removed clients, because Secret {} cannot be created: {}",
+                    secret.name_any(),
+                    Failure::from(error)
+                );
+                let event = Event::warning(EventReason::Certificates, message);
+                self.events.emit(&self.observer.reference(), &event).await;
+            }
         }
-        let name = self.observer.render.names.ca(CLIENT.name);
-        let secret = self.observer.secret(&name).await?;
-        Ok(secret.filter(|secret| self.observer.is_ours(secret)))
+    }
+
+    async fn secret_with_copy(&mut self) -> Result<Option<Secret>, Failure> {
+        let names = &self.observer.render.names;
+        match self.client_issuer() {
+            Some(Issuer::SelfSigned) => {
+                let name = names.ca(CLIENT.name);
+                let secret = self.observer.secret(&name).await?;
+                Ok(secret.filter(|secret| self.observer.is_ours(secret)))
+            }
+            Some(Issuer::CertManager { .. }) => {
+                let name = names.issuer_record();
+                let secret = self.observer.watched_secret(&name).await?;
+                let has_record = |secret: &Secret| secret.data.as_ref().is_some_and(|data| data.contains_key(RECORD));
+                Ok(secret.filter(has_record))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn client_issuer(&self) -> Option<&Issuer> {
+        Some(&self.observer.render.desired.tls.client.as_ref()?.issuer)
     }
 }
 

@@ -148,16 +148,21 @@ impl KubernetesObserver {
         summary(member, |file| text(data, file))
     }
 
-    /// A Secret that the operator creates. They are watched, so its absence is cached too.
+    /// A Secret that the operator creates for this cluster.
     pub(crate) async fn own_secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
+        let secret = self.watched_secret(name).await?;
+        secret.iter().try_for_each(|secret| self.must_be_ours(secret))?;
+        Ok(secret)
+    }
+
+    /// The Secrets that the operator creates are watched, so their absence is cached too.
+    pub(crate) async fn watched_secret(&mut self, name: &str) -> Result<Option<Secret>, Failure> {
         if let Some((None, at)) = self.secrets.known.get(name)
             && self.watched.is_unchanged::<Secret>(&self.key(name), None, *at)
         {
             return Ok(None);
         }
-        let secret = self.secret(name).await?;
-        secret.iter().try_for_each(|secret| self.must_be_ours(secret))?;
-        Ok(secret)
+        self.secret(name).await
     }
 
     /// A Secret from the cache, or from the API server if the cached one may have changed.
