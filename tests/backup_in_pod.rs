@@ -227,7 +227,8 @@ async fn errors_name_field_and_whether_to_retry() {
 /// Starts a cluster whose members each have their own value for the key `account`, at the same revision.
 ///
 /// Members that are restored with different keys raise an alarm. These get no keys, but a lease for their value, so
-/// that a later put with that lease succeeds only on them.
+/// that a later put with that lease succeeds only on them. A second lease makes all differ, because a majority with the
+/// same data would replace that of the others.
 async fn start_diverged(dir: &Path, values: &[&str]) -> Vec<Member> {
     let lease_of = |value: &str| 1 + values.iter().position(|known| *known == value).unwrap() as i64;
     let identities: Vec<Identity> = (0..values.len()).map(|n| Identity::new(&format!("m{n}"))).collect();
@@ -235,8 +236,10 @@ async fn start_diverged(dir: &Path, values: &[&str]) -> Vec<Member> {
     for (identity, value) in identities.into_iter().zip(values) {
         let home = dir.join(&identity.name);
         let (pod, (origin, mut client)) = (Pod::new(&home), start_empty_member(&home).await);
-        let options = etcd_client::LeaseGrantOptions::new().with_id(lease_of(value));
-        client.lease_grant(3600, Some(options)).await.unwrap();
+        for id in [lease_of(value), 100 + members.len() as i64] {
+            let options = etcd_client::LeaseGrantOptions::new().with_id(id);
+            client.lease_grant(3600, Some(options)).await.unwrap();
+        }
         pod.backup(&object(PLAIN_FROM_ANY), &origin.url, &[]);
         let data = home.join("diverged");
         test_support::run(

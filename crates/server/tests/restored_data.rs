@@ -18,7 +18,7 @@ enum Meanwhile {
     /// At the current revision.
     Compact,
     Restart,
-    /// Only the first member runs again, so it needs the third for a quorum.
+    /// At first only one member runs again, so it needs the third for a quorum.
     RestartOne,
 }
 
@@ -69,7 +69,17 @@ async fn restore(first_two: &PathBuf, third: Option<&PathBuf>, meanwhile: Meanwh
             }
         }
     }
+    let elections = |cluster: &Cluster| cluster.log(0).matches("elected leader").count();
+    let before = elections(&cluster);
     cluster.start(2, &[]);
+
+    // Restored data is replaced only once the leader knows that no voter runs etcd.
+    if matches!(meanwhile, Meanwhile::RestartOne) && third.is_some() {
+        let has_leader = async || (elections(&cluster) > before).then_some(());
+        eventually("the first member leads", has_leader).await;
+        assert!(!has_received_snapshot(&cluster, 2));
+        cluster.start(1, &[]);
+    }
     cluster
 }
 
