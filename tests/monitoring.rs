@@ -299,7 +299,8 @@ fn chart_values_disable_and_tune_each_rule() {
 
 #[test]
 fn guide_lists_every_metric_and_alert() {
-    let (guide, rules) = (read("docs/monitoring.md"), read("charts/quorate/monitoring/rules.yaml"));
+    let guide = [read("docs/monitoring.md"), read("docs/metrics.md")].concat();
+    let rules = read("charts/quorate/monitoring/rules.yaml");
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let metrics = operator_metrics();
     let names = metrics.iter().map(String::as_str).chain(alerts).map(|name| {
@@ -310,7 +311,7 @@ fn guide_lists_every_metric_and_alert() {
             .unwrap_or(name)
     });
     let missing: Vec<&str> = names.filter(|name| !guide.contains(&format!("`{name}"))).collect();
-    assert!(missing.is_empty(), "not in docs/monitoring.md: {missing:?}");
+    assert!(missing.is_empty(), "not in monitoring.md or metrics.md: {missing:?}");
 }
 
 #[test]

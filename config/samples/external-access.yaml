@@ -1,4 +1,4 @@
-# For clients outside of the Kubernetes cluster, through a gateway that passes TLS through (docs/access.md).
+# For clients outside of the Kubernetes cluster, through a gateway that passes TLS through (docs/cluster-reference.md).
 apiVersion: quorate.dev/v1alpha1
 kind: EtcdCluster
 metadata:
