@@ -11,6 +11,7 @@
 //! legacy     examines the data of etcd 3.5 or older before it is opened
 //! log        the entries that raft reads: in memory, and older ones from the write-ahead log
 //! rest       pauses between background jobs, which leave the disk to the log
+//! space      decides whether a write fits into the quota, and how to make room
 //! transfers  snapshots that are being sent: their backoff, and the log that is kept for them
 //!
 //! replica    Replica::feed and Replica::poll
@@ -42,6 +43,7 @@ mod proposals;
 mod reads;
 mod replica;
 mod rest;
+mod space;
 mod transfers;
 mod versions;
 mod writer;
@@ -57,6 +59,7 @@ pub use legacy::{LegacyData, check_legacy_data};
 pub use observer::{Observer, Work};
 pub use proposals::request_id;
 pub use raft;
-pub use replica::{Replica, Room, Stall};
+pub use replica::{Replica, Stall};
+pub use space::Room;
 pub use state_machine;
 pub use writer::{LogWriter, PersistJob, PersistReport};

@@ -20,16 +20,14 @@ mod failover;
 mod handover;
 mod leadership;
 mod membership;
-mod nospace;
 mod origin;
 mod overload;
 mod persist;
 mod propose;
-mod quota_compaction;
 mod retention;
-mod room;
 mod round;
 mod snapshots;
+mod space;
 mod stalls;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -52,14 +50,11 @@ use self::defragmentation::Defragmentation;
 use self::handover::Handover;
 use self::leadership::Evidence;
 use self::membership::Changes;
-use self::nospace::NoSpace;
 use self::origin::Origins;
 use self::overload::Overload;
-use self::quota_compaction::QuotaCompaction;
-pub use self::room::Room;
-use self::room::Space;
 use self::round::Stage;
 use self::snapshots::Snapshots;
+use self::space::SpaceWork;
 pub use self::stalls::Stall;
 use self::stalls::Stalls;
 use crate::acks::AckFilter;
@@ -74,6 +69,7 @@ use crate::lease_entries::LeaseEntries;
 use crate::log::Log;
 use crate::proposals::{Proposals, Scope};
 use crate::reads::Reads;
+use crate::space::Space;
 use crate::transfers::Transfers;
 use crate::writer::{Hold, LogWriter, PersistJob};
 
@@ -92,9 +88,8 @@ pub struct Replica<D: Disk> {
     compactor: Option<Compactor>,
     compaction: CompactionPace,
     space: Space,
-    quota_compaction: QuotaCompaction,
+    space_work: SpaceWork,
     defragmentation: Defragmentation,
-    nospace: NoSpace,
     reads: Reads,
     proposals: Proposals,
     /// Raft refused proposals: retry after a tick or with a new leader.
@@ -213,9 +208,8 @@ impl<D: Disk> Replica<D> {
             compactor: config.auto_compaction.map(|mode| Compactor::new(mode, now)),
             compaction: CompactionPace::default(),
             space: Space::default(),
-            quota_compaction: QuotaCompaction::default(),
+            space_work: SpaceWork::new(stored.commit),
             defragmentation: Defragmentation::default(),
-            nospace: NoSpace::new(stored.commit),
             reads: Reads::default(),
             proposals: Proposals::default(),
             proposals_blocked: false,
@@ -254,7 +248,7 @@ impl<D: Disk> Replica<D> {
         };
 
         replica.discard_legacy_entries(&entries)?;
-        replica.observe_own_alarm(now);
+        replica.observe_alarms(now);
         if replica.state.membership().is_removed(identity.member_id) {
             replica.outputs.push_back(Output::Removed);
         }
@@ -286,7 +280,7 @@ impl<D: Disk> Replica<D> {
                 self.commit_if_due(now)?;
             }
             Input::Defragment => self.defragment(now),
-            Input::DiskFull(is_full) => self.space.is_disk_full = is_full,
+            Input::DiskFull(is_full) => self.space_work.is_disk_full = is_full,
             Input::TransferLeader(id) => self.raft.transfer_leader(id)?,
             Input::Versions(servers) => self.propose_cluster_version(&servers, now),
             Input::AdvanceTicks(ticks) => {
@@ -370,7 +364,7 @@ impl<D: Disk> Replica<D> {
         }
         self.record_response(&message, now);
         self.record_origin(&message);
-        self.nospace.observe_backlog(&message);
+        self.space_work.observe_backlog(&message);
         if self.ignores(&message) || self.is_from_other_origin(&message) {
             Ok(())
         } else {

@@ -41,7 +41,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn is_database_full(&self) -> bool {
-        self.state.backend().is_full() || self.nospace.delays_entries
+        self.state.backend().is_full() || self.space.delays_entries()
     }
 
     /// Applies up to `budget` entries, fewer if they need much work or the database cannot keep up. A long entry takes

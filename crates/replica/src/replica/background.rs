@@ -226,7 +226,7 @@ impl<D: Disk> Replica<D> {
                     self.outputs.push_back(Output::Published);
                 }
             }
-            InternalProposal::NoSpaceAlarm => self.nospace.proposed_at = None,
+            InternalProposal::NoSpaceAlarm => self.space_work.alarm_proposed_at = None,
             InternalProposal::QuotaCompaction { revision } => self.quota_compaction_applied(revision, result.is_ok()),
             InternalProposal::Other => {}
         }
@@ -249,7 +249,7 @@ impl<D: Disk> Replica<D> {
                     self.cluster_changed();
                 }
                 Action::AlarmsChanged => {
-                    self.observe_own_alarm(now);
+                    self.observe_alarms(now);
                     self.cluster_changed();
                 }
                 Action::DowngradeChanged | Action::MembersChanged => self.cluster_changed(),

@@ -19,11 +19,11 @@ use state_machine::account::Fraction;
 
 use super::Replica;
 use super::retention::last_known_entry;
-use super::room::share;
 use crate::error::Fatal;
 use crate::io::{JobKind, Output};
 use crate::log::BlockReport;
 use crate::rest::Rest;
+use crate::space::share;
 
 /// The reads take one part in so many of the time, if they can wait.
 const TIME_PER_WORK: u32 = 5;

@@ -161,7 +161,7 @@ impl<D: Disk> Replica<D> {
         let growth_bytes = self.room_below_quota().min(self.state.backend().size());
         let reserve_bytes = growth_bytes + RESERVE_SEGMENTS * self.config.segment_bytes;
 
-        let held = self.first_held_segment(now).filter(|_| !self.space.is_disk_full);
+        let held = self.first_held_segment(now).filter(|_| !self.space_work.is_disk_full);
         let has_changed = held != self.hold.map(|hold| hold.segment);
         self.hold = held.map(|segment| Hold { segment, reserve_bytes });
         if has_changed {

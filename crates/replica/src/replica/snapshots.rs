@@ -182,11 +182,12 @@ impl<D: Disk> Replica<D> {
                 Ok(())
             }
             JobResult::Measured(free) if is_current => {
-                self.space_measured(free, now);
+                self.space.measured(free);
+                self.manage_space(now);
                 Ok(())
             }
             JobResult::Cut(cut) if is_current => {
-                self.quota_compaction.cut_chosen(cut);
+                self.space.cut_chosen(cut);
                 self.manage_space(now);
                 Ok(())
             }
@@ -374,7 +375,7 @@ impl<D: Disk> Replica<D> {
         self.snapshotter.remove_databases_before(index)?;
 
         self.stalls.database_committed();
-        self.forget_space();
+        self.space.forget_file();
         let snapshots = &mut self.snapshots;
         snapshots.committing = false;
         // Whoever requested a snapshot of the old database gets one of the new.

@@ -1,0 +1,102 @@
+//! Decides when a member that is short of room compacts the history, and how far.
+//!
+//! Invariant: a cut keeps the newest [`KEPT_PERCENT`] of the quota for watchers, unless writes would then have to stop.
+
+use state_machine::Uptime;
+use state_machine::mvcc::Cut;
+
+use super::Step;
+use super::facts::{Facts, Usage};
+
+const KEPT_PERCENT: u64 = 5;
+/// With less room than this, keeping that much no longer has priority.
+const URGENT_PERCENT: u64 = 3;
+/// A history below one byte in so many of the quota is not worth a compaction. Under an alarm, a smaller one is.
+const QUOTA_PER_HISTORY_BYTE: u64 = 100;
+const QUOTA_PER_HISTORY_BYTE_UNDER_ALARM: u64 = 1000;
+
+#[derive(Debug, Default)]
+pub(super) struct Cuts {
+    /// The last result, which is `None` without history.
+    chosen: Option<(Option<Cut>, Contents)>,
+    choosing: Option<Contents>,
+    /// Since when a cut is due.
+    due_since: Option<Uptime>,
+}
+
+/// What a cut was chosen for.
+#[derive(Debug, Clone, Copy)]
+struct Contents {
+    compacted: i64,
+    stored_bytes: u64,
+    live_bytes: u64,
+}
+
+impl Cuts {
+    pub fn is_under_way(&self) -> bool {
+        self.due_since.is_some()
+    }
+
+    pub fn chosen(&mut self, cut: Option<Cut>) {
+        self.chosen = self.choosing.take().map(|contents| (cut, contents));
+    }
+
+    /// Whether a cut may make room for a write that does not fit.
+    pub fn can_make_room(&self, facts: &Facts, usage: &Usage, cost_bytes: u64) -> bool {
+        let (cut, is_outdated) = self.last_cut(facts, usage);
+        let fits_without = |cut: Cut| usage.used_bytes + cost_bytes < usage.quota_bytes + cut.history_bytes;
+        facts.may_cut && (is_outdated || cut.is_some_and(fits_without))
+    }
+
+    /// No cut is needed.
+    pub fn forget(&mut self) {
+        (self.due_since, self.chosen) = (None, None);
+    }
+
+    /// A cut is needed. `is_awaited` if it makes room for a write that waits.
+    pub fn decide(&mut self, facts: &Facts, usage: &Usage, is_awaited: bool, now: Uptime, steps: &mut Vec<Step>) {
+        let (kept_bytes, urgent_bytes) = (usage.percent(KEPT_PERCENT), usage.percent(URGENT_PERCENT));
+        let is_due = |cut: &Cut| {
+            // The less room live data leaves, the later a cut is urgent. Otherwise each would free next to nothing.
+            let is_urgent = usage.room() < urgent_bytes.min(cut.history_bytes / 3);
+            cut.kept_bytes >= kept_bytes || is_urgent || is_awaited || facts.has_alarm
+        };
+
+        // An outdated cut is still valid. A fast writer outdates each one before it arrives, so it is used meanwhile.
+        let (cut, is_outdated) = self.last_cut(facts, usage);
+        let due_since = self.due_since.take().unwrap_or(now);
+        if let Some(Cut { revision, .. }) = cut.filter(is_due) {
+            self.due_since = Some(due_since);
+            let can_wait = usage.room() >= urgent_bytes || facts.has_alarm;
+            if !can_wait || now >= due_since + facts.turn {
+                steps.push(Step::Compact { revision });
+            }
+        }
+
+        if is_outdated && self.choosing.is_none() {
+            self.choosing = Some(Contents {
+                compacted: facts.compacted,
+                stored_bytes: facts.records.stored_bytes,
+                live_bytes: facts.records.live_bytes,
+            });
+            steps.push(Step::ChooseCut { kept_bytes });
+        }
+    }
+
+    /// The cut that was chosen since the last compaction, unless it frees too little, and whether the store has
+    /// changed enough to choose again.
+    fn last_cut(&self, facts: &Facts, usage: &Usage) -> (Option<Cut>, bool) {
+        let Some((cut, then)) = self.chosen.filter(|(_, then)| then.compacted == facts.compacted) else {
+            return (None, true);
+        };
+        let history_min = if facts.has_alarm {
+            usage.quota_bytes / QUOTA_PER_HISTORY_BYTE_UNDER_ALARM
+        } else {
+            usage.quota_bytes / QUOTA_PER_HISTORY_BYTE
+        };
+        let now = &facts.records;
+        let change = now.stored_bytes.abs_diff(then.stored_bytes) + now.live_bytes.abs_diff(then.live_bytes);
+        let worthwhile = cut.filter(|cut| cut.history_bytes >= history_min);
+        (worthwhile, change > history_min / 2)
+    }
+}
