@@ -71,7 +71,8 @@ fn check_bootstrap_edits(server: &ApiServer) {
         (NEW, "", true),
         ("", RESTORE, false),
         (OPTIONAL, RESTORE, false),
-        (NEW, OPTIONAL, false),
+        (NEW, OPTIONAL, true),
+        ("", NEW, true),
     ] {
         server.apply(&manifest(old)).expect(old);
         let status = r#"--patch={"status": {"clusterID": "a1"}}"#;
