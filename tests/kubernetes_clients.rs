@@ -127,6 +127,7 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
     let clusters = cluster
         .create(json!({
             "replicas": 1,
+            "auth": {"enabled": true},
             "service": {"client": {"type": "LoadBalancer", "externalAddresses": ["etcd.example.org:443"]}},
             "clients": [{"name": "own"}, elsewhere("prod", "ClusterAPI"), elsewhere("kamaji", "Kamaji")],
         }))
