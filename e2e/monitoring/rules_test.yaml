@@ -177,6 +177,21 @@ tests:
         runbook: docs/runbooks/nospace.md
   - {eval_time: 2h, alertname: EtcdHistoryCutShort}
 
+- name: a member refuses a resource for half an hour
+  interval: 1m
+  input_series:
+  - {series: 'quorate_server_resource_refused{namespace="n", etcd_cluster="db", pod="a", prefix="/registry/events/"}', values: '1x30 0x30'}
+  alert_rule_test:
+  - eval_time: 5m
+    alertname: EtcdResourceRefused
+    exp_alerts:
+    - exp_labels: {severity: critical, namespace: n, etcd_cluster: db, prefix: /registry/events/}
+      exp_annotations:
+        summary: 'etcd n/db refuses new objects under /registry/events/, which fill its quota'
+        description: 'Other resources still work. Stop the controller that creates these objects, and delete some of them with kubectl'
+        runbook: docs/runbooks/nospace.md
+  - {eval_time: 40m, alertname: EtcdResourceRefused}
+
 - name: database close to its quota
   interval: 1m
   input_series:

@@ -91,6 +91,13 @@ groups:
       summary: 'etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} has compacted its history early, to stay within its quota'
       description: 'A client may be writing in a loop, and slow watchers have to start again. Run: kubectl quorate top {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
       runbook: docs/runbooks/nospace.md
+  - alert: EtcdResourceRefused
+    expr: max by (namespace, etcd_cluster, prefix) (quorate_server_resource_refused{etcd_cluster!=""}) == 1
+    labels: {severity: critical}
+    annotations:
+      summary: 'etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} refuses new objects under {{ $labels.prefix }}, which fill its quota'
+      description: 'Other resources still work. Stop the controller that creates these objects, and delete some of them with kubectl'
+      runbook: docs/runbooks/nospace.md
   - alert: EtcdMemoryNearLimit
     expr: max by (namespace, etcd_cluster) (quorate_server_memory_anonymous_bytes{etcd_cluster!=""} / (quorate_server_memory_limit_bytes{etcd_cluster!=""} > 0)) > 0.75
     for: 10m

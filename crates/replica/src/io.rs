@@ -133,12 +133,14 @@ pub enum Output<D: Disk> {
     /// This member still led after this time. Lease renewals that arrived until then can be retried.
     LeadershipConfirmed(Uptime),
     /// The leader (0 for none) or the term has changed.
-    Leader { leader: u64, term: u64 },
+    Leader {
+        leader: u64,
+        term: u64,
+    },
     /// Members, removed ids, the cluster version or alarms have changed: read them again.
     ClusterChanged,
     /// The compaction at this revision is finished and durable.
     Compacted(i64),
-    /// For logs and metrics.
     Space(SpaceEvent),
     /// For the log: why entries that a follower lacks cannot be read for it. It gets a snapshot instead.
     EntriesUnavailable(String),
@@ -165,8 +167,10 @@ pub enum SpaceEvent {
     },
     DefragmentationStarted,
     DefragmentationEnded(Result<(), String>),
-    /// Its NOSPACE alarm is raised although its file has room. Only a user can know whether that is intended.
+    /// A NOSPACE alarm is raised although its file has room. Only a user can know whether that is intended.
     AlarmWithoutCause,
+    /// The resources of Kubernetes with these prefixes flood the store, and must get no new keys. Replaces the last list.
+    Refused(Vec<Bytes>),
 }
 
 /// Work on the database file.

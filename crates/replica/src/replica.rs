@@ -50,7 +50,7 @@ use self::defragmentation::Defragmentation;
 use self::handover::Handover;
 use self::leadership::Evidence;
 use self::membership::Changes;
-use self::origin::Origins;
+use self::origin::{FIRST_TERM, Origins};
 use self::overload::Overload;
 use self::round::Stage;
 use self::snapshots::Snapshots;
@@ -69,7 +69,7 @@ use crate::lease_entries::LeaseEntries;
 use crate::log::Log;
 use crate::proposals::{Proposals, Scope};
 use crate::reads::Reads;
-use crate::space::Space;
+use crate::space::{Source, Space};
 use crate::transfers::Transfers;
 use crate::writer::{Hold, LogWriter, PersistJob};
 
@@ -248,7 +248,8 @@ impl<D: Disk> Replica<D> {
         };
 
         replica.discard_legacy_entries(&entries)?;
-        replica.observe_alarms(now);
+        let is_restored = replica.term <= FIRST_TERM;
+        replica.observe_alarms(if is_restored { Source::Restore } else { Source::Database }, now);
         if replica.state.membership().is_removed(identity.member_id) {
             replica.outputs.push_back(Output::Removed);
         }

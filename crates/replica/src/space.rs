@@ -6,26 +6,33 @@
 //! - A write is refused for the quota only on a measurement that no compaction has outdated, and only if nothing can
 //!   make room for it. Otherwise it waits.
 //! - While room is being made, larger writes stop earlier than smaller ones, which use the rest.
-//! - The modules below do not call each other.
+//! - While a snapshot pins pages, nothing rewrites them unless a write needs the room.
+//! - Of the modules below, those that decide do not call each other.
 
 mod alarms;
 mod cuts;
 mod facts;
+mod floods;
 mod overdraft;
 mod pages;
+pub(crate) mod resources;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use state_machine::mvcc::Cut;
 use state_machine::{FreeSpace, Uptime};
 
-use self::alarms::Cause;
+use self::alarms::Alarms;
+pub(crate) use self::alarms::{Owner, Source};
 use self::cuts::Cuts;
 pub(crate) use self::facts::{Facts, File, share};
-use self::facts::{SHORT_PERCENT, Usage};
+use self::facts::{NEAR_PERCENT, SHORT_PERCENT, Usage};
+use self::floods::Floods;
 use self::overdraft::{Overdraft, Verdict};
 use self::pages::Pages;
 pub(crate) use self::pages::must_pause as must_pause_defragmentation;
+use self::resources::Sizes;
 
 /// The share that the largest writes leave to smaller ones. It falls with the logarithm of the size, to 0.
 const RESERVE_PERCENT: u64 = 5;
@@ -57,8 +64,12 @@ pub(crate) enum Step {
         is_urgent: bool,
     },
     RaiseAlarm,
-    Disarm,
+    Disarm {
+        member_id: u64,
+    },
     ReportAlarmWithoutCause,
+    /// From now on, the resources with these prefixes get no new keys.
+    Refuse(Vec<Bytes>),
 }
 
 #[derive(Debug, Default)]
@@ -66,8 +77,9 @@ pub(crate) struct Space {
     gauge: Gauge,
     cuts: Cuts,
     overdraft: Overdraft,
+    floods: Floods,
     pub pages: Pages,
-    pub alarm: Cause,
+    pub alarms: Alarms,
 }
 
 /// The measurements of the free pages, and the writes since.
@@ -82,6 +94,8 @@ struct Gauge {
     unfit_bytes: [u64; 2],
     /// The value of [`File::written_bytes`] up to which no write needs [`Space::admit`].
     unchecked_until: u64,
+    /// The most that the compactions since the last settled measurement free.
+    freeing_bytes: u64,
 }
 
 /// The state at the start of a measurement.
@@ -117,8 +131,12 @@ impl Space {
         self.gauge.measured = self.gauge.measuring.take().map(|basis| (Arc::new(free), basis));
     }
 
-    /// A compaction or a defragmentation frees pages that the measurements so far lack.
-    pub fn expect_change(&mut self) {
+    /// A compaction or a defragmentation frees pages that the measurements so far lack. `history_bytes` is the most that
+    /// it removes.
+    pub fn expect_change(&mut self, history_bytes: u64) {
+        let is_settled = self.gauge.measured.as_ref().is_none_or(|(_, basis)| basis.is_settled);
+        self.gauge.freeing_bytes = history_bytes.max(if is_settled { 0 } else { self.gauge.freeing_bytes });
+
         let measured = self.gauge.measured.as_mut().map(|(_, basis)| basis);
         for basis in measured.into_iter().chain(&mut self.gauge.measuring) {
             basis.is_settled = false;
@@ -132,6 +150,7 @@ impl Space {
     /// A received database has replaced the one that was measured.
     pub fn forget_file(&mut self) {
         (self.gauge, self.cuts) = Default::default();
+        self.floods.forget_file();
         self.overdraft.delays_entries = false;
     }
 
@@ -163,8 +182,8 @@ impl Space {
 
 /// Decisions.
 impl Space {
-    /// Runs on every tick, and after every measurement.
-    pub fn decide(&mut self, facts: &Facts, now: Uptime) -> Vec<Step> {
+    /// Runs on every tick, and after every measurement. `survey` is called only near the quota.
+    pub fn decide(&mut self, facts: &Facts, survey: impl FnOnce() -> Sizes, now: Uptime) -> Vec<Step> {
         let (usage, mut steps) = (self.usage(&facts.file), Vec::new());
         match usage.as_ref().filter(|usage| self.needs_cut(facts, usage)) {
             Some(usage) => {
@@ -177,6 +196,7 @@ impl Space {
         }
         steps.extend(self.pages.decide(facts, usage.as_ref(), now));
         steps.extend(self.judge_overdraft(facts, None, now));
+        steps.extend(self.floods.decide(facts, usage.as_ref(), survey));
 
         let unchecked_bytes = match (usage, facts.file.quota_bytes) {
             (Some(usage), _) => {
@@ -249,6 +269,12 @@ impl Space {
         None
     }
 
+    /// Whether a compaction waits for the end of a snapshot. It would free no page, and copy the records that stay.
+    pub fn postpones_compaction(&self, file: &File, has_snapshot: bool) -> bool {
+        let is_near_quota = |usage: Usage| usage.used_bytes >= usage.percent(NEAR_PERCENT);
+        has_snapshot && self.unfit_bytes().is_none() && self.usage(file).is_some_and(is_near_quota)
+    }
+
     pub fn delays_entries(&self) -> bool {
         self.overdraft.delays_entries
     }
@@ -270,8 +296,13 @@ impl Space {
     fn must_leave_room(&self, facts: &Facts, usage: &Usage, cost_bytes: u64) -> bool {
         let doublings = |bytes: u64| u64::from((bytes.min(LARGEST_WRITE_BYTES) / SMALLEST_WRITE_BYTES).max(1).ilog2());
         let reserve = usage.percent(RESERVE_PERCENT) / doublings(LARGEST_WRITE_BYTES) * doublings(cost_bytes);
-        let is_making_room = !usage.is_settled || self.cuts.is_under_way();
-        let reserve = if is_making_room { reserve } else { 0 };
+        // It leaves only as much as is about to be freed.
+        let reserve = match usage.is_settled {
+            _ if self.postpones_compaction(&facts.file, facts.has_snapshot) => 0,
+            _ if self.cuts.is_under_way() => reserve,
+            false => reserve.min(self.gauge.freeing_bytes),
+            true => 0,
+        };
 
         let on_their_way = self.gauge.admitted_bytes + facts.unapplied_bytes;
         facts.may_cut && cost_bytes + reserve + on_their_way >= usage.room_for(cost_bytes)
@@ -300,10 +331,10 @@ impl Space {
 
     fn needs_cut(&self, facts: &Facts, usage: &Usage) -> bool {
         let lacks_room = |bytes| bytes >= usage.room_for(bytes) && !self.prefers_defragmentation(facts, usage, bytes);
-        // An alarm ends only once the file is smaller, and a defragmentation leaves some free pages in it.
-        let keeps_alarm =
-            facts.has_alarm && usage.file_bytes >= usage.percent(SHORT_PERCENT) && self.pages.has_done_its_best(facts);
-        let is_short = usage.is_short() || usage.unfit_bytes.is_some_and(lacks_room) || keeps_alarm;
+        // A user who deletes keys under the alarm must see the usage fall, or would delete more than necessary.
+        let is_watched = facts.has_alarm && usage.file_bytes >= usage.percent(SHORT_PERCENT);
+        let is_due = (usage.is_short() || is_watched) && !facts.has_snapshot;
+        let is_short = is_due || usage.unfit_bytes.is_some_and(lacks_room);
         usage.is_settled && is_short && facts.may_cut
     }
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest};
-use proto::raftpb::{Entry, MessageType};
+use proto::raftpb::{ConfChangeType, Entry, MessageType};
 use replica::state_machine::quota::Quota;
 use replica::{AutoCompaction, AutoDefrag, Config, Input, Room, SpaceEvent};
 
@@ -120,9 +121,13 @@ impl Cluster {
     }
 
     fn raise_alarm(&mut self) {
+        self.raise_alarm_of(self.leader);
+    }
+
+    fn raise_alarm_of(&mut self, member_id: u64) {
         let alarm = Some(AlarmRequest {
             action: AlarmAction::Activate as i32,
-            member_id: self.leader,
+            member_id,
             alarm: AlarmType::Nospace as i32,
         });
         self.request(InternalRaftRequest {
@@ -161,6 +166,34 @@ impl Cluster {
 
     fn percent_in_use(&mut self) -> u64 {
         100 * self.sizes(self.leader).1 / QUOTA
+    }
+
+    /// The resources that the leader refuses.
+    fn refused(&mut self) -> Vec<String> {
+        let mut events = self.world.node(self.leader).space_events.iter().rev();
+        let last = events.find_map(|event| match event {
+            SpaceEvent::Refused(prefixes) => Some(prefixes.clone()),
+            _ => None,
+        });
+        let text = |prefix: Bytes| String::from_utf8(prefix.to_vec()).unwrap();
+        last.into_iter().flatten().map(text).collect()
+    }
+
+    /// Adds keys to these resources in turn, until all are refused or this share of the quota is in use.
+    fn flood(&mut self, resources: &[&str], percent: u64, bytes: usize) {
+        loop {
+            let refused = self.refused();
+            let is_open = |resource: &&&str| !refused.iter().any(|prefix| prefix == **resource);
+            let open: Vec<_> = resources.iter().filter(is_open).collect();
+            if open.is_empty() || self.percent_in_use() >= percent {
+                return;
+            }
+            for resource in open {
+                let key = format!("{resource}default/{}", self.revisions().1);
+                assert!(self.write(self.leader, &key, bytes), "the quota is exhausted");
+            }
+            self.tick();
+        }
     }
 
     fn cuts(&mut self) -> usize {
@@ -548,4 +581,188 @@ fn only_background_defragmentation_rests() {
     };
     let (own, requested) = (duration(false).unwrap(), duration(true).unwrap());
     assert!(own > 2 * requested, "{own} and {requested}");
+}
+
+#[test]
+fn compaction_waits_for_a_snapshot_near_the_quota_unless_it_is_physical() {
+    for is_physical in [false, true] {
+        let mut cluster = Cluster::new(3, disposable);
+        for n in 0.. {
+            let key = if n % 3 == 0 {
+                "hot".to_owned()
+            } else {
+                format!("live/{n}")
+            };
+            assert!(cluster.write(cluster.leader, &key, 1000));
+            if cluster.percent_in_use() >= 84 {
+                break;
+            }
+        }
+        cluster.world.ticks(SECOND);
+        let source = cluster.follower();
+        let snapshot = cluster.world.node(source).replica.state().snapshot().stream(4096);
+        let compaction = Some(CompactionRequest {
+            revision: cluster.revisions().1,
+            physical: is_physical,
+        });
+        cluster.request(InternalRaftRequest {
+            compaction,
+            ..Default::default()
+        });
+        cluster.world.ticks(5 * SECOND);
+
+        let is_compacting = |cluster: &mut Cluster| cluster.world.node(source).replica.state().store().is_compacting();
+        assert_eq!(is_compacting(&mut cluster), !is_physical);
+        assert!(is_physical || cluster.write(source, "large", 200_000));
+        drop(snapshot);
+        cluster.world.ticks(5 * SECOND);
+        assert!(!is_compacting(&mut cluster));
+    }
+}
+
+#[test]
+fn history_is_not_cut_for_live_data_that_does_not_fit() {
+    let mut cluster = Cluster::new(1, disposable);
+    let id = cluster.leader;
+    cluster.fill("live/", 50, 7000);
+    while cluster.percent_in_use() < 70 {
+        assert!(cluster.write(id, "hot", 30_000));
+    }
+
+    cluster.world.crash(id);
+    cluster.world.configure = |config| {
+        disposable(config);
+        config.state.quota = Quota::Bytes(QUOTA / 4);
+    };
+    cluster.world.restart(id);
+    cluster.world.elect();
+    cluster.world.ticks(20 * SECOND);
+    assert!(!cluster.write(id, "new", 100));
+    assert_eq!(cluster.revisions().0, -1);
+}
+
+#[test]
+fn compaction_that_frees_nothing_delays_no_write() {
+    let mut cluster = Cluster::new(1, disposable);
+    let id = cluster.leader;
+    cluster.fill("live/", 95, 7000);
+    cluster.world.ticks(SECOND);
+    cluster.world.slow.insert(id);
+    cluster.compact_all();
+    assert_eq!(cluster.world.node(id).replica.admit(60_000), Room::Available);
+}
+
+#[test]
+fn alarm_ends_whatever_the_size_of_the_file() {
+    let mut cluster = Cluster::new(1, |config| {
+        disposable(config);
+        config.auto_defrag = AutoDefrag::Off;
+    });
+    cluster.fill("old/", 20, 8000);
+    cluster.exhaust("live/");
+    cluster.delete("old/");
+    cluster.world.ticks(18 * SECOND);
+    assert!(!cluster.has_alarm() && cluster.percent_of_file() >= 90);
+}
+
+#[test]
+fn alarm_of_another_member_ends_only_once_it_has_left() {
+    let mut cluster = Cluster::new(3, disposable);
+    let other = cluster.follower();
+    cluster.raise_alarm_of(other);
+    cluster.world.ticks(60 * SECOND);
+    assert!(cluster.has_alarm());
+
+    let removal = ConfChangeType::ConfChangeRemoveNode;
+    cluster
+        .world
+        .change(cluster.leader, removal, other, String::new())
+        .unwrap();
+    cluster.world.ticks(16 * SECOND);
+    assert!(!cluster.has_alarm());
+
+    for no_member in [0, 123] {
+        let mut cluster = Cluster::new(1, disposable);
+        cluster.raise_alarm_of(no_member);
+        cluster.world.ticks(60 * SECOND);
+        assert!(cluster.has_alarm());
+    }
+}
+
+const PODS: &str = "/registry/pods/";
+const EVENTS: &str = "/registry/events/";
+
+/// Pods take half of the quota.
+fn kubernetes(configure: fn(&mut Config)) -> Cluster {
+    let mut cluster = Cluster::new(1, configure);
+    for key in ["compact_rev_key", "/team/a/namespaces/kube-system"] {
+        assert!(cluster.write(cluster.leader, key, 1));
+    }
+    cluster.fill(PODS, 50, 7000);
+    cluster
+}
+
+#[test]
+fn resources_that_flood_are_refused_until_they_are_deleted() {
+    let reports = "/team/a/example.org/reports/";
+    for (floods, bytes) in [(&[EVENTS][..], 2100), (&[reports], 30_000), (&[EVENTS, reports], 7000)] {
+        let mut cluster = kubernetes(quota_only);
+        cluster.flood(floods, 100, bytes);
+        assert_eq!(cluster.refused(), floods);
+        assert!(
+            (90..98).contains(&cluster.percent_in_use()),
+            "{}",
+            cluster.percent_in_use()
+        );
+
+        // Updates go on, and make no other resource a flood.
+        for _ in 0..QUOTA / 2000 {
+            assert!(cluster.write(cluster.leader, "/registry/leases/node", 1000));
+        }
+        assert_eq!(cluster.refused(), floods);
+        cluster.delete(floods[0]);
+        cluster.world.ticks(3);
+        assert!(cluster.refused().is_empty() && !cluster.has_alarm());
+    }
+}
+
+#[test]
+fn member_that_has_restarted_refuses_the_largest_resource_except_pods() {
+    let mut cluster = kubernetes(quota_only);
+    cluster.fill(EVENTS, 95, 7000);
+    cluster.world.ticks(60 * SECOND);
+    cluster.world.crash(cluster.leader);
+    cluster.world.restart(cluster.leader);
+    cluster.world.elect();
+    cluster.world.ticks(SECOND);
+    assert_eq!(cluster.refused(), [EVENTS]);
+}
+
+#[test]
+fn nothing_is_refused_without_a_flood_of_kubernetes() {
+    let switched_off: fn(&mut Config) = |config| {
+        quota_only(config);
+        config.quota_compaction = false;
+    };
+    let cases = [
+        (switched_off, EVENTS, 97),
+        (quota_only, EVENTS, 89),
+        (quota_only, "/registry/masterleases/", 97),
+        (quota_only, "/application/events/", 97),
+    ];
+    for (configure, prefix, percent) in cases {
+        let mut cluster = kubernetes(configure);
+        cluster.flood(&[prefix], percent, 7000);
+        assert!(cluster.refused().is_empty(), "{prefix}");
+    }
+
+    // History, and the sparse pages that it leaves.
+    let mut cluster = kubernetes(quota_only);
+    let keys = cluster.fill(EVENTS, 75, 1100);
+    for n in 0..8 * keys {
+        let key = if n % 3 == 0 { n * 7919 % keys } else { n % 10 };
+        assert!(cluster.write(cluster.leader, &format!("{EVENTS}{key}"), 1100));
+    }
+    let events = &cluster.world.node(cluster.leader).space_events;
+    assert!(!events.iter().any(|event| matches!(event, SpaceEvent::Refused(_))));
 }

@@ -8,6 +8,7 @@ pub mod account;
 pub mod audit;
 mod bucket;
 pub mod demand;
+pub mod floods;
 pub mod limits;
 pub mod operations;
 pub mod statistics;

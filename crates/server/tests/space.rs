@@ -2,7 +2,9 @@
 
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, SnapshotRequest};
+use proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, SnapshotRequest, TxnRequest, compare, request_op,
+};
 use test_support::eventually;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -135,4 +137,50 @@ async fn deleting_keys_ends_the_alarm() {
     for n in 0..3 {
         assert!((cluster.status(n).await.db_size as usize) < QUOTA / 2);
     }
+}
+
+#[tokio::test]
+async fn flood_is_refused_alone_and_can_be_deleted() {
+    let cluster = start(&[]).await;
+    let (channel, event) = (cluster.channel(0), |n: usize| format!("/registry/events/default/{n}"));
+    cluster.put(0, "compact_rev_key", b"1").await.unwrap();
+    let mut added = 0;
+    while put(&channel, &event(added)).await.is_ok() {
+        added += 1;
+        // A member measures on each tick, and this quota is only a few writes above 90%.
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    assert_eq!(cluster.alarms(0).await, []);
+    let metrics = http(&cluster.client_address(0), "GET", "/metrics", "", "").await.body;
+    assert!(metrics.contains("quorate_server_resource_refused{prefix=\"/registry/events/\"} 1"));
+
+    cluster.put(0, "/registry/pods/default/new", b"pod").await.unwrap();
+    let update = |n: usize, bytes: usize| TxnRequest {
+        compare: vec![Compare {
+            key: event(n).into(),
+            target: compare::CompareTarget::Mod as i32,
+            target_union: Some(compare::TargetUnion::ModRevision(1)),
+            ..Compare::default()
+        }],
+        success: vec![RequestOp {
+            request: Some(request_op::Request::RequestPut(PutRequest {
+                key: event(n).into(),
+                value: vec![3; bytes].into(),
+                ..PutRequest::default()
+            })),
+        }],
+        ..TxnRequest::default()
+    };
+    let mut kv = KvClient::new(channel.clone());
+    for (n, bytes, is_accepted) in [(0, 4000, true), (0, 5000, false), (added, 0, true)] {
+        assert_eq!(kv.txn(update(n, VALUE_BYTES + bytes)).await.is_ok(), is_accepted);
+    }
+
+    let request = DeleteRangeRequest {
+        key: event(1).into(),
+        range_end: "/registry/events0".into(),
+        prev_kv: false,
+    };
+    kv.delete_range(request).await.unwrap();
+    eventually("the refusal ends", async || put(&channel, &event(added)).await.ok()).await;
 }

@@ -78,6 +78,8 @@ pub enum Action {
     /// A compaction was scheduled; run compaction steps until this revision is done.
     CompactionScheduled {
         revision: i64,
+        /// A client waits until the records are removed.
+        is_physical: bool,
     },
     /// The cluster version changed. After a downgrade, take a snapshot soon, so that the older version need not replay
     /// newer entries.

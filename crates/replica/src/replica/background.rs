@@ -23,6 +23,7 @@ use super::Replica;
 use crate::error::Fatal;
 use crate::io::Output;
 use crate::proposals::Scope;
+use crate::space::Source;
 use crate::versions;
 
 /// Leases revoked at a time, and the time between two checks for expired ones (etcd server/lease/lessor.go).
@@ -237,10 +238,7 @@ impl<D: Disk> Replica<D> {
         for action in actions {
             match action {
                 Action::BeyondQuota { cost_bytes } => self.applied_beyond_quota(*cost_bytes, now),
-                Action::CompactionScheduled { .. } => {
-                    self.space.expect_change();
-                    self.start_compaction_step();
-                }
+                Action::CompactionScheduled { is_physical, .. } => self.compaction_scheduled(*is_physical),
                 Action::ClusterVersionChanged { from, to } => {
                     self.background.version_proposed = None;
                     if from.as_ref().is_some_and(|from: &Version| to < from) {
@@ -249,7 +247,7 @@ impl<D: Disk> Replica<D> {
                     self.cluster_changed();
                 }
                 Action::AlarmsChanged => {
-                    self.observe_alarms(now);
+                    self.observe_alarms(Source::Log, now);
                     self.cluster_changed();
                 }
                 Action::DowngradeChanged | Action::MembersChanged => self.cluster_changed(),

@@ -1,7 +1,8 @@
 //! Compactions of the key history. Their steps read the records on the database thread, between commits.
 //!
 //! Invariants:
-//! - A compaction starts when it is applied, as in etcd: clients defragment and compare hashes right after one.
+//! - A compaction starts when it is applied, as in etcd: clients defragment and compare hashes right after one. Near the
+//!   quota, it waits for a snapshot that is being sent, unless it is physical.
 //! - At most one step runs at a time, and none while a received database is loaded.
 //! - While entries are applied, a compaction reads no more than [`BUSY_BYTES_PER_SECOND`], unless the next one is
 //!   waiting already. It has no limit while the member is short of room.
@@ -9,7 +10,7 @@
 use disk::Disk;
 use parking_lot::Mutex;
 use state_machine::Uptime;
-use state_machine::mvcc::{CompactResult, CompactionStatus};
+use state_machine::mvcc::{CompactResult, CompactionStatus, KeyRange};
 
 use super::Replica;
 use crate::io::JobKind;
@@ -27,9 +28,18 @@ pub(super) struct CompactionPace {
     next_refill: Uptime,
     /// The last applied entry at the last refill.
     applied: u64,
+    /// A client waits for one of the unfinished compactions.
+    is_physical: bool,
 }
 
 impl<D: Disk> Replica<D> {
+    pub(super) fn compaction_scheduled(&mut self, is_physical: bool) {
+        self.compaction.is_physical |= is_physical;
+        let records = self.state.reader().totals(KeyRange::From(b""));
+        self.space.expect_change(records.history_bytes());
+        self.start_compaction_step();
+    }
+
     /// Runs on every tick.
     pub(super) fn pace_compaction(&mut self, now: Uptime) {
         if self.is_short_of_room() {
@@ -49,6 +59,7 @@ impl<D: Disk> Replica<D> {
             bytes: if is_busy { busy_bytes } else { usize::MAX },
             next_refill: now + pause,
             applied,
+            ..self.compaction
         };
         self.start_compaction_step();
     }
@@ -58,6 +69,9 @@ impl<D: Disk> Replica<D> {
         let CompactionPace { items, bytes, .. } = self.compaction;
         // Each step adds changes that wait for the database.
         if items == 0 || bytes == 0 || self.state.backend().is_full() || self.snapshots.loading.is_some() {
+            return;
+        }
+        if !self.compaction.is_physical && self.postpones_compaction() {
             return;
         }
         if let Some(job) = self.state.compact_job(self.config.compaction_batch.min(items)) {
@@ -80,6 +94,7 @@ impl<D: Disk> Replica<D> {
         }
         if let CompactionStatus::Finished(revision) = status {
             self.background.finished_compactions.push(revision);
+            self.compaction.is_physical &= self.state.store().is_compacting();
         }
         self.start_compaction_step();
     }

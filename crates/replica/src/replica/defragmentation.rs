@@ -160,7 +160,7 @@ impl<D: Disk> Replica<D> {
         // During a compaction, the index lacks records whose pages are still in use.
         let (facts, shows_density) = (self.space_facts(), result.is_ok() && !self.has_unfinished_compaction());
         self.space.pages.ended(&facts, shows_density, now);
-        self.space.expect_change();
+        self.space.expect_change(0);
 
         let defragmentation = &mut self.defragmentation;
         defragmentation.stage = Stage::Idle;

@@ -27,7 +27,7 @@ use crate::error::Fatal;
 use crate::io::Output;
 
 /// No leader is elected in this term.
-const FIRST_TERM: u64 = 1;
+pub(super) const FIRST_TERM: u64 = 1;
 /// Election timeouts for which a new leader waits for the origins of all voters.
 const ANNOUNCEMENT_TIMEOUTS: u32 = 2;
 

@@ -16,7 +16,7 @@ use state_machine::quota::Quota;
 use super::Replica;
 use super::background::InternalProposal;
 use crate::io::{JobKind, Output, SpaceEvent};
-use crate::space::{Basis, Facts, File, Room, Step};
+use crate::space::{Basis, Facts, File, Owner, Room, Source, Step, resources};
 
 /// kube-apiserver writes this key before each of its compactions.
 const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
@@ -129,7 +129,8 @@ impl<D: Disk> Replica<D> {
             compacted: self.state.store().compact_revision(),
             unapplied_bytes: self.unapplied_entries().0,
             may_cut: self.compacts_for_room(),
-            turn: self.config.tick * TURN_TICKS * turn,
+            turn: (!self.is_learner()).then(|| self.config.tick * TURN_TICKS * turn),
+            refuses_floods: self.config.quota_compaction && self.is_kubernetes(),
             auto_defrag: self.config.auto_defrag,
             is_defragmenting: self.defragmentation.is_under_way(),
             has_snapshot: self.state.backend().db().has_open_stream(),
@@ -159,10 +160,11 @@ impl<D: Disk> Replica<D> {
         if self.snapshots.loading.is_some() {
             return;
         }
-        for step in self.space.decide(&self.space_facts(), now) {
+        let (facts, keys) = (self.space_facts(), self.state.reader());
+        for step in self.space.decide(&facts, || resources::sizes(&keys.view()), now) {
             self.take_space_step(step, now);
         }
-        self.observe_alarms(now);
+        self.observe_alarms(Source::Log, now);
         self.claim_pages_from_watchers();
     }
 
@@ -172,13 +174,27 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    pub(super) fn observe_alarms(&mut self, now: Uptime) {
+    pub(super) fn observe_alarms(&mut self, source: Source, now: Uptime) {
+        let owner = |id| match self.state.membership().member(id) {
+            _ if id == self.identity.member_id => Owner::This,
+            Some(_) => Owner::Peer,
+            None => Owner::Absent,
+        };
         let alarms = self.state.alarms().list(AlarmType::Nospace as i32);
-        let has_alarm = alarms.iter().any(|alarm| alarm.member_id == self.identity.member_id);
+        let raised: Vec<_> = alarms
+            .iter()
+            .map(|alarm| (alarm.member_id, owner(alarm.member_id)))
+            .collect();
+
         let file = self.file();
-        if let Some(step) = self.space.alarm.observe(has_alarm, &file, now) {
+        for step in self.space.alarms.observe(&raised, source, &file, now) {
             self.take_space_step(step, now);
         }
+    }
+
+    pub(super) fn postpones_compaction(&self) -> bool {
+        let has_snapshot = self.state.backend().db().has_open_stream();
+        self.space.postpones_compaction(&self.file(), has_snapshot)
     }
 
     /// Watchers that are behind keep pages that a compaction has freed, unless writes or a defragmentation need them.
@@ -194,8 +210,9 @@ impl<D: Disk> Replica<D> {
             Step::Compact { revision } => self.propose_cut(revision, now),
             Step::Defragment { is_urgent } => self.defragment_in_background(is_urgent, now),
             Step::RaiseAlarm => self.propose_alarm(AlarmAction::Activate, self.identity.member_id, now),
-            Step::Disarm if !self.config.quota_compaction => {}
-            Step::Disarm => self.propose_alarm(AlarmAction::Deactivate, self.identity.member_id, now),
+            Step::Disarm { .. } if !self.config.quota_compaction => {}
+            Step::Disarm { member_id } => self.propose_alarm(AlarmAction::Deactivate, member_id, now),
+            Step::Refuse(prefixes) => self.outputs.push_back(Output::Space(SpaceEvent::Refused(prefixes))),
             Step::ReportAlarmWithoutCause => self.outputs.push_back(Output::Space(SpaceEvent::AlarmWithoutCause)),
         }
     }

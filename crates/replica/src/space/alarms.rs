@@ -1,7 +1,11 @@
 //! Decides when a NOSPACE alarm is disarmed.
 //!
-//! Invariant: the alarm is disarmed only if this process has seen its cause come and go. A user may have raised it by hand.
+//! Invariants:
+//! - A member disarms its own alarm, and those of members that the cluster no longer has. It leaves the one with the
+//!   ID 0, which stands for no member.
+//! - It needs evidence that no user has raised the alarm by hand: a full file, a member that has left, or a restore.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use state_machine::Uptime;
@@ -12,32 +16,61 @@ use super::facts::{File, SHORT_PERCENT, share};
 /// A user who frees the space by hand still finds the alarm that they want to disarm.
 const DISARM_DELAY: Duration = Duration::from_secs(15);
 
-/// What this process has seen of the file under its current alarm.
-#[derive(Debug, Default, Clone, Copy)]
-pub(crate) enum Cause {
-    #[default]
-    Unknown,
-    /// The file has had room whenever this process has looked.
+/// The member that an alarm names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    This,
+    Peer,
+    Absent,
+}
+
+/// Where an alarm that this process sees for the first time comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Log,
+    /// The database had it when the member started.
+    Database,
+    /// The same, and no leader has been elected on that database yet.
+    Restore,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Cause {
     NotSeen,
     Present,
     GoneSince(Uptime),
 }
 
-impl Cause {
-    pub fn observe(&mut self, has_alarm: bool, file: &File, now: Uptime) -> Option<Step> {
-        let is_full = |quota_bytes| file.size >= share(quota_bytes, SHORT_PERCENT);
-        let before = *self;
-        *self = match before {
-            _ if !has_alarm => Cause::Unknown,
-            _ if file.quota_bytes.is_some_and(is_full) => Cause::Present,
-            Cause::Present => Cause::GoneSince(now),
-            Cause::Unknown => Cause::NotSeen,
-            cause => cause,
-        };
-        match (before, *self) {
-            (Cause::Unknown, Cause::NotSeen) => Some(Step::ReportAlarmWithoutCause),
-            (_, Cause::GoneSince(since)) if now >= since + DISARM_DELAY => Some(Step::Disarm),
-            _ => None,
+/// The cause of each raised alarm, by its member's ID.
+#[derive(Debug, Default)]
+pub(crate) struct Alarms(BTreeMap<u64, Cause>);
+
+impl Alarms {
+    pub fn observe(&mut self, raised: &[(u64, Owner)], source: Source, file: &File, now: Uptime) -> Vec<Step> {
+        let limit = file.quota_bytes.map_or(u64::MAX, |bytes| share(bytes, SHORT_PERCENT));
+        let (known, mut steps) = (std::mem::take(&mut self.0), Vec::new());
+
+        for &(member_id, owner) in raised.iter().filter(|(member_id, _)| *member_id != 0) {
+            let before = known.get(&member_id).copied();
+            let has_cause = match owner {
+                Owner::This => file.size >= limit || source == Source::Restore,
+                Owner::Peer => true,
+                Owner::Absent => source != Source::Log,
+            };
+            let cause = match before {
+                None | Some(Cause::NotSeen) if !has_cause => Cause::NotSeen,
+                _ if owner == Owner::Peer || file.size_in_use >= limit => Cause::Present,
+                Some(Cause::GoneSince(since)) => Cause::GoneSince(since),
+                _ => Cause::GoneSince(now),
+            };
+
+            match cause {
+                Cause::NotSeen if before.is_none() => steps.push(Step::ReportAlarmWithoutCause),
+                Cause::GoneSince(since) if now >= since + DISARM_DELAY => steps.push(Step::Disarm { member_id }),
+                _ => {}
+            }
+            self.0.insert(member_id, cause);
         }
+        steps
     }
 }

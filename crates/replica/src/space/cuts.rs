@@ -1,6 +1,8 @@
 //! Decides when a member that is short of room compacts the history, and how far.
 //!
-//! Invariant: a cut keeps the newest [`KEPT_PERCENT`] of the quota for watchers, unless writes would then have to stop.
+//! Invariants:
+//! - The history is cut only if the live data then fits into this member's quota.
+//! - A cut keeps the newest [`KEPT_PERCENT`] of the quota for watchers, unless writes would then have to stop.
 
 use state_machine::Uptime;
 use state_machine::mvcc::Cut;
@@ -68,7 +70,7 @@ impl Cuts {
         if let Some(Cut { revision, .. }) = cut.filter(is_due) {
             self.due_since = Some(due_since);
             let can_wait = usage.room() >= urgent_bytes || facts.has_alarm;
-            if !can_wait || now >= due_since + facts.turn {
+            if facts.turn.is_some_and(|turn| !can_wait || now >= due_since + turn) {
                 steps.push(Step::Compact { revision });
             }
         }
@@ -96,7 +98,8 @@ impl Cuts {
         };
         let now = &facts.records;
         let change = now.stored_bytes.abs_diff(then.stored_bytes) + now.live_bytes.abs_diff(then.live_bytes);
-        let worthwhile = cut.filter(|cut| cut.history_bytes >= history_min);
+        let live_data_fits = now.live_stored_bytes() as f64 * usage.density(now) < usage.quota_bytes as f64;
+        let worthwhile = cut.filter(|cut| cut.history_bytes >= history_min && live_data_fits);
         (worthwhile, change > history_min / 2)
     }
 }

@@ -27,8 +27,11 @@ pub(crate) struct Facts {
     pub unapplied_bytes: u64,
     /// The history is disposable, and the member may compact it.
     pub may_cut: bool,
-    /// For how long the member leaves a cut to those before it.
-    pub turn: Duration,
+    /// For how long the member leaves a cut to those before it. `None` for a learner: its quota may be a mistake that
+    /// removing it undoes, whereas nothing undoes a cut.
+    pub turn: Option<Duration>,
+    /// The store is that of Kubernetes, and the member may refuse a resource.
+    pub refuses_floods: bool,
     pub auto_defrag: AutoDefrag,
     pub is_defragmenting: bool,
     /// A snapshot is being sent, and pins its pages.
@@ -87,6 +90,11 @@ impl Usage {
 
     pub fn is_short(&self) -> bool {
         self.used_bytes >= self.percent(SHORT_PERCENT)
+    }
+
+    /// The bytes of pages for each byte of records. It is too high while a compaction runs.
+    pub fn density(&self, records: &Totals) -> f64 {
+        self.used_bytes.saturating_sub(self.pinned_bytes) as f64 / records.stored_bytes.max(1) as f64
     }
 
     /// How far the quota may be exceeded while room is being made.

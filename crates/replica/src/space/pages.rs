@@ -66,7 +66,7 @@ impl Pages {
         }
     }
 
-    pub(super) fn has_done_its_best(&self, facts: &Facts) -> bool {
+    fn has_done_its_best(&self, facts: &Facts) -> bool {
         !facts.is_defragmenting && self.is_last_current
     }
 
@@ -113,12 +113,12 @@ impl Pages {
         facts.auto_defrag == AutoDefrag::On && is_worthwhile && now >= since + ROUTINE_DELAY
     }
 
-    /// Whether writes or the end of an alarm depend on a defragmentation.
+    /// Whether writes depend on a defragmentation, or a user who has freed space under the alarm waits for a smaller file.
     fn is_needed(&self, facts: &Facts, usage: &Usage) -> bool {
-        let keeps_alarm = facts.has_alarm && usage.file_bytes >= usage.percent(SHORT_PERCENT) && !usage.is_short();
+        let is_awaited = facts.has_alarm && usage.file_bytes >= usage.percent(SHORT_PERCENT) && !usage.is_short();
         let lacks_long_extents = |bytes| (usage.room_for(bytes)..usage.room()).contains(&bytes);
         let is_sparse = (usage.is_short() || usage.unfit_bytes.is_some()) && self.are_sparse(facts, usage);
-        let helps = keeps_alarm || usage.unfit_bytes.is_some_and(lacks_long_extents) || is_sparse;
+        let helps = is_awaited || usage.unfit_bytes.is_some_and(lacks_long_extents) || is_sparse;
         usage.is_settled && helps && !self.has_done_its_best(facts)
     }
 

@@ -31,10 +31,10 @@ const SMALL_HISTORY_DIVISOR: u64 = 200;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Growth {
     /// To the live keys and leases.
-    live_bytes: u64,
+    pub live_bytes: u64,
     /// To the file, until the next compaction.
     stored_bytes: u64,
-    creates_key: bool,
+    pub creates_key: bool,
 }
 
 #[derive(Debug, Default)]

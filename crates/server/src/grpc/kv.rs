@@ -23,6 +23,7 @@ use super::{Api, streaming};
 use crate::admission::Permit;
 use crate::auth::Caller;
 use crate::clients::demand::Demand;
+use crate::clients::floods::adds_to_flood;
 use crate::error::Error;
 use crate::handle::Response as Applied;
 use crate::member::{Order, Reply, Stage};
@@ -130,6 +131,13 @@ impl Api {
         let (cost_bytes, patience) = (request.cost_bytes(), patience(metadata));
         if let Err(invalid) = request.validate(&self.member) {
             return self.member.wait_for_room(cost_bytes, patience).await.and(Err(invalid));
+        }
+
+        // This refusal raises no alarm, which would stop all other resources too.
+        if let Some(floods) = self.member.handle.floods().filter(|_| cost_bytes > 0)
+            && adds_to_flood(&self.member.kv.view(), &floods, request.operation())
+        {
+            return Err(Error::Refused(Refusal::NoSpace));
         }
 
         // Limits come before the quota and the queue, so that a client beyond its limit raises no alarm and holds no

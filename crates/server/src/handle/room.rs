@@ -1,7 +1,10 @@
 //! Room in the quota, as the run loop sees it.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::{Command, Handle};
 use crate::error::Error;
@@ -13,6 +16,13 @@ impl Handle {
     /// Whether a write fits for certain. Otherwise it needs [`Handle::wait_for_room`].
     pub fn has_room(&self, cost_bytes: u64) -> bool {
         cost_bytes <= self.shared.status.unchecked_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The prefixes of the resources that get no new keys, if there are any.
+    pub fn floods(&self) -> Option<Arc<[Bytes]>> {
+        let status = &self.shared.status;
+        let has_floods = status.has_floods.load(Ordering::Relaxed);
+        has_floods.then(|| status.floods.lock().clone())
     }
 
     /// Waits while the member makes room for a write.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::time::Instant;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, Member};
 use replica::Stall;
@@ -66,6 +67,9 @@ pub(crate) struct SharedStatus {
     pub unchecked_bytes: AtomicU64,
     pub needs_pinned_pages: AtomicBool,
     pub evicts_readers: AtomicBool,
+    /// The prefixes of the resources that flood the store, and whether there are any.
+    pub floods: Mutex<Arc<[Bytes]>>,
+    pub has_floods: AtomicBool,
     pub published: AtomicBool,
     pub has_unchecked_origin: AtomicBool,
     pub leader_changes: AtomicU64,

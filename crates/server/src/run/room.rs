@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use replica::state_machine::Error as Refusal;
 use replica::{AutoDefrag, Fatal, Input, Room, SpaceEvent};
 use tokio::sync::oneshot;
@@ -118,6 +119,27 @@ impl RunLoop {
         self.feed(Input::DiskFull(is_disk_full))
     }
 
+    fn publish_floods(&self, prefixes: &[Bytes]) {
+        let status = &self.shared.status;
+        let before = std::mem::replace(&mut *status.floods.lock(), prefixes.into());
+        status.has_floods.store(!prefixes.is_empty(), Ordering::Relaxed);
+
+        let started = prefixes.iter().filter(|prefix| !before.contains(prefix));
+        for prefix in started.map(|prefix| String::from_utf8_lossy(prefix)) {
+            self.settings.metrics.resource_refused.with(&[&prefix]).set(1);
+            tracing::warn!(
+                %prefix,
+                "refusing new keys of a resource that fills the quota; delete some of its objects with kubectl, or raise \
+                 --quota-backend-bytes"
+            );
+        }
+        let ended = before.iter().filter(|prefix| !prefixes.contains(prefix));
+        for prefix in ended.map(|prefix| String::from_utf8_lossy(prefix)) {
+            self.settings.metrics.resource_refused.with(&[&prefix]).set(0);
+            tracing::info!(%prefix, "accepting new keys of a resource again");
+        }
+    }
+
     pub(super) fn report_space_event(&mut self, event: SpaceEvent) {
         let (metrics, backend) = (&self.settings.metrics, self.replica.state().backend());
         let (current_db_size_bytes, current_db_size_in_use_bytes) = (backend.size(), backend.size_in_use());
@@ -135,6 +157,7 @@ impl RunLoop {
                     );
                 }
             }
+            SpaceEvent::Refused(prefixes) => self.publish_floods(&prefixes),
             SpaceEvent::DefragmentationStarted => {
                 metrics.background_defragmentations.inc();
                 tracing::info!(
@@ -145,7 +168,7 @@ impl RunLoop {
             }
             SpaceEvent::AlarmWithoutCause => tracing::warn!(
                 current_db_size_bytes,
-                "this member's NOSPACE alarm is raised, but its database has room; to accept writes again, run: etcdctl \
+                "a NOSPACE alarm is raised, but this member's database has room; to accept writes again, run: etcdctl \
                  alarm disarm"
             ),
             SpaceEvent::DefragmentationEnded(Ok(())) => {

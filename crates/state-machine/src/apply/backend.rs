@@ -123,6 +123,7 @@ impl<D: Disk> StateMachine<D> {
         self.store
             .compact(&mut self.backend, request.revision + i64::from(further))?;
         actions.push(Action::CompactionScheduled {
+            is_physical: request.physical,
             revision: request.revision,
         });
         let header = pb::ResponseHeader {

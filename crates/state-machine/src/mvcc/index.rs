@@ -115,6 +115,11 @@ pub struct Totals {
 }
 
 impl Totals {
+    /// The size of the records that a compaction would leave. It errs on the low side, by at most 3%.
+    pub fn live_stored_bytes(&self) -> u64 {
+        StoredSize::lower_bound(self.keys, self.live_bytes)
+    }
+
     /// The size of the records that a compaction would remove. It errs on the low side.
     pub fn history_bytes(&self) -> u64 {
         self.stored_bytes

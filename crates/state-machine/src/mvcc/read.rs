@@ -245,6 +245,12 @@ impl<D: Disk> ReadView<D> {
         Ok(Page { kvs, next, work })
     }
 
+    /// Reads only the index.
+    pub fn first_key(&self, range: KeyRange<'_>) -> Option<Bytes> {
+        let (mut found, _) = self.index.select(range, self.current, 1, false);
+        found.pop().map(|entry| entry.key)
+    }
+
     /// Like [`ReadView::all`], but reads only the index, so values are missing.
     pub fn all_without_values(&self, range: KeyRange<'_>) -> Vec<KeyValue> {
         let (found, _) = self.index.select(range, self.current, 0, false);

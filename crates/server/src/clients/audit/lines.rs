@@ -1,4 +1,4 @@
-//! The lines of the audit log. docs/limits.md describes their fields.
+//! The lines of the audit log. docs/server-reference.md describes their fields.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;

@@ -121,7 +121,10 @@ fn compaction_resumes_after_a_crash() {
         fixture.ok(put("a", &round.to_string(), 0));
     }
     let applied = fixture.apply(compact(15));
-    assert_eq!(applied.actions, [Action::CompactionScheduled { revision: 15 }]);
+    assert!(matches!(
+        applied.actions[..],
+        [Action::CompactionScheduled { revision: 15, .. }]
+    ));
     assert_eq!(fixture.refused(compact(15)), Error::Compacted);
     assert_eq!(fixture.refused(compact(99)), Error::FutureRevision);
     assert_eq!(fixture.machine.compact_step(1), Ok(CompactionStatus::InProgress));

@@ -21,9 +21,14 @@ impl StoredSize {
         StoredSize((u64::from(exponent) * Self::LEADING + mantissa) as u16)
     }
 
-    /// The largest possible sum for records with this total length.
+    /// The smallest possible sum for records with this total length.
+    pub(super) fn lower_bound(records: usize, record_bytes: u64) -> u64 {
+        record_bytes + (records * OVERHEAD_BYTES) as u64
+    }
+
+    /// The largest possible one.
     pub(super) fn upper_bound(records: usize, record_bytes: u64) -> u64 {
-        let bytes = record_bytes + (records * OVERHEAD_BYTES) as u64;
+        let bytes = Self::lower_bound(records, record_bytes);
         bytes + bytes / Self::LEADING
     }
 
