@@ -4,6 +4,7 @@
 //! kubernetes, local   the implementations of `Backend`      endpoints   an etcd without an EtcdCluster
 //! members, fetch      connections to members                 operator    whether an operator updates the status
 //! backup_plan         what a manifest does to EtcdBackups    report      the archive of `quorate report`
+//! evidence            whether the members confirm a status
 //! ```
 //! Invariants:
 //! 1. Without a name, a cluster is selected only if it is the only one.
@@ -11,6 +12,7 @@
 
 mod backup_plan;
 mod endpoints;
+pub mod evidence;
 pub mod fetch;
 mod kubernetes;
 mod local;

@@ -78,7 +78,7 @@ fn it_reports_the_missing_members_and_ends_when_they_return() {
     let mut terminal = outage.recover();
     terminal.expect("the operator waits for the members until");
     for (name, _) in &outage.frozen {
-        let line = format!("{name} is missing: running, but does not respond; a restart may bring it back");
+        let line = format!("{name} is missing: does not respond; check its node, or restart it");
         test_support::wait_for(&line, || terminal.output().contains(&line));
     }
     let explained = outage
@@ -93,6 +93,43 @@ fn it_reports_the_missing_members_and_ends_when_they_return() {
     assert!(terminal.wait().success());
     terminal.expect("needs no recovery");
     assert_eq!(outage.requests(), "");
+}
+
+#[test]
+fn stored_status_alone_shows_no_health() {
+    let mut cluster = LocalCluster::start(&object("EtcdCluster", "db", "replicas: 3, tls: {insecure: true}"));
+    cluster.kill_operator();
+    cluster.wait_for_output("status db", "db: Running");
+
+    let pids = Vec::from_iter(
+        cluster
+            .member_names()
+            .iter()
+            .map(|name| cluster.pid(name).expect("it runs")),
+    );
+    for (killed, phase, reason) in [
+        (
+            &pids[..2],
+            "db: Unavailable (last known: Running)",
+            "the status reports a quorum, but",
+        ),
+        (
+            &pids[2..],
+            "db: Unknown (last known: Running)",
+            "neither a member nor a running operator",
+        ),
+    ] {
+        for pid in killed {
+            kill(Pid::from_raw(*pid), Signal::SIGKILL).expect("kills it");
+        }
+        for command in ["status db", "explain db"] {
+            let output = cluster.wait_for_output(command, phase);
+            assert!(
+                output.contains(reason) && output.contains(", as of ") && !output.contains("up to date"),
+                "{output}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -52,12 +52,19 @@ pub struct Kubernetes {
     /// Otherwise members are reached through port forwards.
     is_in_pod_network: bool,
     api_server_cas: Vec<Vec<u8>>,
+    /// The options that select this Kubernetes cluster, each after a space. Printed commands need them too.
+    options: String,
 }
 
 impl Kubernetes {
     /// For a user's machine. The default namespace is that of the kubeconfig context.
-    pub fn from_outside(config: kube::Config, namespace: Option<String>) -> anyhow::Result<Kubernetes> {
+    pub fn from_outside(
+        config: kube::Config,
+        namespace: Option<String>,
+        options: String,
+    ) -> anyhow::Result<Kubernetes> {
         Ok(Kubernetes {
+            options,
             namespaces: vec![namespace.unwrap_or_else(|| config.default_namespace.clone())],
             is_in_pod_network: false,
             api_server_cas: config.root_cert.clone().unwrap_or_default(),
@@ -72,6 +79,7 @@ impl Kubernetes {
             namespaces,
             is_in_pod_network: true,
             api_server_cas: Vec::new(),
+            options: String::new(),
         }
     }
 
@@ -152,17 +160,25 @@ impl Backend for Kubernetes {
     }
 
     fn command(&self, name: &str, cluster: &KnownCluster) -> String {
-        format!("kubectl quorate {name} {} -n {}", cluster.name, self.namespace(cluster))
+        format!(
+            "kubectl quorate {name} {} -n {}{}",
+            cluster.name,
+            self.namespace(cluster),
+            self.options
+        )
     }
 
     fn approval_command(&self, cluster: &KnownCluster, hash: &str) -> String {
         let patch = json!({ "spec": { "recovery": { "acknowledge": hash } } });
         let (name, namespace) = (&cluster.name, self.namespace(cluster));
-        format!("kubectl patch etcdcluster.quorate.dev {name} -n {namespace} --type merge -p '{patch}'")
+        format!(
+            "kubectl patch etcdcluster.quorate.dev {name} -n {namespace} --type merge -p '{patch}'{}",
+            self.options
+        )
     }
 
     fn status_interval(&self) -> Duration {
-        Duration::from_secs(30)
+        super::operator::STATUS_INTERVAL
     }
 
     async fn clusters(&self, name: Option<&str>) -> anyhow::Result<Vec<KnownCluster>> {
@@ -250,7 +266,7 @@ impl Backend for Kubernetes {
     }
 
     async fn operator(&self) -> Operator {
-        let found = operator::find(&self.client, self.default_namespace()).await;
+        let found = operator::find(&self.client, self.namespaces.first().map_or("", String::as_str)).await;
         found.unwrap_or_else(|error| Operator::Unknown(crate::cli::describe::error(error)))
     }
 

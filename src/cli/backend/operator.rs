@@ -7,11 +7,13 @@ use std::time::Duration;
 
 /// An operator renews its Lease every 2 s. Clocks of other machines may be wrong by a part of this.
 const LEASE_MAX_AGE: Duration = Duration::from_secs(60);
+/// An operator on Kubernetes publishes new revisions and sizes this often.
+pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
 pub enum Operator {
     /// `quorate local up`, which writes every observation.
     Local { pid: Option<i32> },
-    /// It only writes changes, so the status of a cluster holds until the last renewal of its Lease.
+    /// It only writes changes, so the status of a cluster holds until shortly before the last renewal of its Lease.
     Kubernetes {
         renewed: Timestamp,
         /// An operator that shuts down releases its Lease.
@@ -29,6 +31,11 @@ impl Operator {
             Operator::Kubernetes { renewed, is_held } => !is_held || now.since(*renewed) >= LEASE_MAX_AGE,
             Operator::Unknown(_) => false,
         }
+    }
+
+    /// Whether it is known that an operator runs.
+    pub fn is_running(&self, now: Timestamp) -> bool {
+        !matches!(self, Operator::Unknown(_)) && !self.is_stopped(now)
     }
 
     /// The first line of `status`.
@@ -49,7 +56,10 @@ impl Operator {
     pub fn observed_at(&self, known: &KnownCluster) -> Option<Timestamp> {
         let written = known.observed_at().and_then(parse_rfc3339);
         match self {
-            Operator::Kubernetes { renewed, .. } => written.map(|written| written.max(*renewed)),
+            Operator::Kubernetes { renewed, .. } => {
+                let lag = u64::try_from(STATUS_INTERVAL.as_millis()).unwrap_or(u64::MAX);
+                written.map(|written| written.max(Timestamp(renewed.0.saturating_sub(lag))))
+            }
             Operator::Local { .. } | Operator::Unknown(_) => written,
         }
     }

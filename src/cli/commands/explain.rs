@@ -11,6 +11,7 @@ use crate::api::status::ConditionType;
 use crate::api::status::{
     Activity, ClusterPhase, Condition, EtcdClusterStatus, MigrationStatus, PlanStatus, RecoveryStatus,
 };
+use crate::cli::backend::evidence::{Doubt, Evidence};
 use crate::cli::backend::{Backend, ClusterEvent, KnownCluster};
 use crate::cli::describe::conditions::{notices_beside_plan, problem, problems_beside_plan, stalled_restore};
 use crate::cli::describe::{age, outage};
@@ -29,6 +30,9 @@ const RECENT_EVENTS_MAX: usize = 3;
 struct Explanation {
     name: String,
     phase: Option<String>,
+    /// Set if the stored status does not hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    doubt: Option<Doubt>,
     plan: Option<PlanStatus>,
     recovery: Option<RecoveryStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,8 +64,10 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
         recent.splice(..0, events.into_iter().rfind(has_usage));
     }
     let space = Space::measure(&*backend, &known).await;
+    let operator = backend.operator().await;
 
     let explained = Explanation {
+        doubt: Evidence::gather(&*backend, &known, &operator).await.doubt(),
         observed_at: known.observed_at().map(str::to_owned),
         phase: known.status.phase.clone(),
         plan: known.status.plan.clone(),
@@ -94,7 +100,6 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
     };
 
     let approve = backend.approval(&known);
-    let operator = backend.operator().await;
     let observed_at = operator.observed_at(&known);
     let stale = backend.why_stale(&known);
     table::print(&explained, output, |colors| {
@@ -108,10 +113,10 @@ pub(super) async fn run(selection: &Selection, cluster: Option<&str>, output: Fo
             colors,
         );
         let now = SystemEnvironment.timestamp();
-        if operator.is_stopped(now) {
-            format!("{}\n{text}", operator.describe(now))
-        } else {
+        if operator.is_running(now) {
             text
+        } else {
+            format!("{}\n{text}", operator.describe(now))
         }
     })
 }
@@ -222,18 +227,25 @@ fn text(
     colors: bool,
 ) -> String {
     let phase = explained.phase.as_deref().unwrap_or("Unknown");
+    let phase = explained
+        .doubt
+        .as_ref()
+        .map_or(phase.to_owned(), |doubt| doubt.beside(phase));
     let name = table::paint(&explained.name, Paint::Heading, colors);
     let mut text = format!("{name}: {phase}");
     if let Some(at) = observed_at {
         let _ = write!(text, ", as of {} ago", age(at));
     }
     text.push('\n');
+    if let Some(doubt) = &explained.doubt {
+        let _ = writeln!(text, "  {}", line(&doubt.reason, output));
+    }
     if let Some(why) = stale {
         let _ = writeln!(text, "  not updated since then: {}", line(why, output));
     }
 
     // The next action of a stale status may no longer be what the operator does.
-    if stale.is_none() {
+    if stale.is_none() && explained.doubt.is_none() {
         text.push_str(&next(status, approve, output));
     }
     if let Some(migration) = &explained.migration {

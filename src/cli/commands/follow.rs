@@ -4,6 +4,7 @@
 
 use crate::api::status::Activity;
 use crate::cli::backend::{Backend, KnownCluster};
+use crate::cli::describe;
 use anyhow::bail;
 use clap::Args;
 use std::fmt;
@@ -61,7 +62,7 @@ pub(super) async fn follow(
     let end = start + Duration::from_secs(wait.timeout);
     let mut printed = (String::new(), None);
     loop {
-        let known = backend.one(Some(cluster)).await?;
+        let known = reread(backend, cluster, end).await?;
         if done(&known) {
             return Ok(known);
         }
@@ -103,6 +104,30 @@ pub(super) async fn follow(
     }
 }
 
+/// Reads a cluster again. Errors that may pass are retried until `end`, because the API server often shares an outage.
+pub(super) async fn reread(backend: &dyn Backend, cluster: &str, end: Instant) -> anyhow::Result<KnownCluster> {
+    let mut has_warned = false;
+    loop {
+        match backend.one(Some(cluster)).await {
+            Err(error) if may_pass(&error) && Instant::now() < end => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    eprintln!("{cluster}: its state is unknown; retrying: {}", describe::error(error));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+fn may_pass(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(kube::Error::Api(status)) => status.code == 429 || status.code >= 500,
+        Some(_) => true,
+        None => false,
+    }
+}
+
 pub(super) fn settled(known: &KnownCluster) -> bool {
     known.status.plan.as_ref().is_some_and(|plan| plan.is_at_rest())
 }
@@ -110,6 +135,16 @@ pub(super) fn settled(known: &KnownCluster) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_outage_of_the_api_server_is_retried() {
+        let passes = |code: u16| {
+            let status = serde_json::from_value(serde_json::json!({ "code": code })).unwrap();
+            may_pass(&anyhow::Error::new(kube::Error::Api(status)).context("reading the EtcdCluster"))
+        };
+        assert_eq!([403, 429, 503].map(passes), [false, true, true]);
+        assert!(!may_pass(&anyhow::anyhow!("EtcdCluster db does not exist")));
+    }
 
     #[test]
     fn describes_progress() {

@@ -6,6 +6,7 @@ use crate::etcd_client::Access;
 use crate::etcd_client::login::{Login, Password};
 use crate::system::kube_client;
 use crate::system::process::Programs;
+use crate::system::shell::quoted;
 use anyhow::{Context, bail};
 use clap::Args;
 use kube::config::KubeConfigOptions;
@@ -106,7 +107,17 @@ impl Selection {
         };
         let config = config
             .context("no Kubernetes configuration: set KUBECONFIG or --kubeconfig, or use --dir for local clusters")?;
-        Kubernetes::from_outside(config, self.namespace.clone())
+        Kubernetes::from_outside(config, self.namespace.clone(), self.kubectl_options())
+    }
+
+    /// `--kubeconfig` and `--context` for a printed command, each after a space.
+    pub fn kubectl_options(&self) -> String {
+        let file = self
+            .kubeconfig
+            .iter()
+            .map(|file| format!(" --kubeconfig {}", quoted(&file.to_string_lossy())));
+        let context = self.context.iter().map(|name| format!(" --context {}", quoted(name)));
+        file.chain(context).collect()
     }
 
     /// `None` without `--endpoints`. `cluster` is the name on the command line.

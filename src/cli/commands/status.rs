@@ -8,12 +8,14 @@ use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::{ClusterPhase, EtcdClusterStatus, HealthStatus, MemberStatus};
+use crate::cli::backend::evidence::{Doubt, Evidence};
 use crate::cli::backend::{Backend, Processes};
 use crate::cli::describe::conditions::{effective_quota, problem, problems};
 use crate::cli::describe::{age, to_the_second, windows};
 use crate::planner::Timestamp;
 use crate::system::environment::timestamp_of;
 use crate::system::environment::{Environment, SystemEnvironment};
+use futures_util::future::join_all;
 use kube::ResourceExt;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +47,12 @@ struct ClusterOutput {
     #[serde(skip_serializing_if = "Option::is_none")]
     quota: Option<String>,
     status: EtcdClusterStatus,
+    /// Set if `status` does not hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    doubt: Option<Doubt>,
+    /// The revision that a member has just reported.
+    #[serde(skip)]
+    revision: Option<i64>,
     backups: Vec<EtcdBackup>,
     /// Only of local clusters.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -78,7 +86,16 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
 
     let mut outputs = Vec::new();
     let backups = backend.backups_of_each(&known).await?;
-    for (mut cluster, backups) in known.into_iter().zip(backups) {
+    let evidence = if known.len() > DETAILED_MAX {
+        Vec::from_iter(
+            known
+                .iter()
+                .map(|known| Evidence::of_operator(&*backend, known, &operator)),
+        )
+    } else {
+        join_all(known.iter().map(|known| Evidence::gather(&*backend, known, &operator))).await
+    };
+    for ((mut cluster, backups), evidence) in known.into_iter().zip(backups).zip(evidence) {
         // The local runtime stores the journal in the status. It is internal, and does not belong in the output.
         cluster.status.journal = None;
         let namespace = if options.all_namespaces {
@@ -91,6 +108,8 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
                 format!("{namespace}/{}", cluster.name)
             }),
             namespace,
+            doubt: evidence.doubt(),
+            revision: evidence.revision(),
             processes: backend.processes(&cluster),
             observed_at: operator.observed_at(&cluster),
             stale: backend.why_stale(&cluster),
@@ -116,7 +135,9 @@ pub async fn run(selection: &Selection, options: &Options, output: Format) -> an
             texts.push(text);
         }
         if outputs.len() > DETAILED_MAX && output == Format::Table {
-            let clusters = outputs.iter().map(|cluster| (cluster.title.as_str(), &cluster.status));
+            let clusters = outputs
+                .iter()
+                .map(|cluster| (cluster.title.as_str(), &cluster.status, cluster.doubt.as_ref()));
             texts.push(overview(clusters, colors));
         } else {
             texts.extend(outputs.iter().map(|cluster| text(cluster, now(), output, colors)));
@@ -143,29 +164,36 @@ pub(super) fn days_until(moment: &str, now: i64) -> Option<i64> {
     Some((moment - now).div_euclid(86_400))
 }
 
-fn phase(status: &EtcdClusterStatus) -> (&str, Paint) {
+fn phase(status: &EtcdClusterStatus, doubt: Option<&Doubt>) -> (String, Paint) {
     let phase = status.phase.as_deref().unwrap_or("Unknown");
+    if let Some(doubt) = doubt {
+        return (doubt.beside(phase), Paint::Warning);
+    }
     let style = match status.phase() {
         Some(ClusterPhase::Running) => Paint::Good,
         Some(ClusterPhase::Degraded | ClusterPhase::QuorumLost | ClusterPhase::AccessDenied) => Paint::Bad,
         _ => Paint::Warning,
     };
-    (phase, style)
+    (phase.to_owned(), style)
 }
 
 /// One line for each cluster, and the number in each phase.
 /// The worst clusters come last, where they stay on the screen.
-fn overview<'a>(clusters: impl Iterator<Item = (&'a str, &'a EtcdClusterStatus)>, colors: bool) -> String {
+fn overview<'a>(
+    clusters: impl Iterator<Item = (&'a str, &'a EtcdClusterStatus, Option<&'a Doubt>)>,
+    colors: bool,
+) -> String {
     let mut clusters: Vec<_> = clusters.collect();
-    clusters.sort_by_key(|(_, status)| (phase(status).1 == Paint::Bad, problems(status).next().is_some()));
+    clusters
+        .sort_by_key(|(_, status, doubt)| (phase(status, *doubt).1 == Paint::Bad, problems(status).next().is_some()));
     let (mut rows, mut counts) = (Vec::new(), BTreeMap::new());
-    for (name, status) in &clusters {
-        let (phase, style) = phase(status);
-        *counts.entry(phase).or_insert(0) += 1;
+    for (name, status, doubt) in &clusters {
+        let (phase, style) = phase(status, *doubt);
+        *counts.entry(phase.clone()).or_insert(0) += 1;
         let first_problem = problems(status).next().map(problem).unwrap_or_default();
         rows.push([
             plain(*name),
-            (phase.to_owned(), style),
+            (phase, style),
             plain(format!("{}/{}", status.ready_replicas, status.replicas)),
             plain(format!("{}%", status.quota_percent.unwrap_or(0))),
             plain(line(&first_problem, Format::Table)),
@@ -182,15 +210,15 @@ fn overview<'a>(clusters: impl Iterator<Item = (&'a str, &'a EtcdClusterStatus)>
 
 fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> String {
     let status = &cluster.status;
-    let (phase, style) = phase(status);
+    let (phase, style) = phase(status, cluster.doubt.as_ref());
     let mut text = format!(
         "{}: {}, {} of {} voters ready, leader {}, revision {}, database {}% of its quota{}{}\n",
         table::paint(&cluster.title, Paint::Heading, colors),
-        table::paint(phase, style, colors),
+        table::paint(&phase, style, colors),
         status.ready_replicas,
         status.replicas,
         status.leader.as_deref().unwrap_or("none"),
-        status.revision.unwrap_or(0),
+        cluster.revision.or(status.revision).unwrap_or(0),
         status.quota_percent.unwrap_or(0),
         cluster
             .quota
@@ -202,6 +230,9 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
             .map(|at| format!(", as of {} ago", age(at)))
             .unwrap_or_default(),
     );
+    if let Some(doubt) = &cluster.doubt {
+        let _ = writeln!(text, "  {}", line(&doubt.reason, output));
+    }
     if let Some(why) = &cluster.stale {
         let _ = writeln!(text, "  not updated since then: {}", line(why, output));
     }
@@ -238,7 +269,7 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
 
     text.push_str(&backups_text(&cluster.backups, output, colors));
     // The next action of a stale status may no longer be what the operator does.
-    if cluster.stale.is_none() {
+    if cluster.stale.is_none() && cluster.doubt.is_none() {
         text.push_str(&next(status, cluster.approve.as_deref(), output));
     }
     text + &problem_lines(status, output)
@@ -365,7 +396,13 @@ mod tests {
             phase: Some(phase.to_owned()),
             ..EtcdClusterStatus::default()
         });
-        let text = overview(["a", "b", "c"].into_iter().zip(&statuses), false);
+        let text = overview(
+            ["a", "b", "c"]
+                .into_iter()
+                .zip(&statuses)
+                .map(|(name, status)| (name, status, None)),
+            false,
+        );
         let first_words: Vec<&str> = text.lines().filter_map(|line| line.split_whitespace().next()).collect();
         assert_eq!(first_words, ["CLUSTER", "b", "c", "a", "3"]);
         assert!(text.contains("3 clusters: 1 QuorumLost, 2 Running."), "{text}");

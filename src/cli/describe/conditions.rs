@@ -35,7 +35,9 @@ pub fn stalled_restore(status: &EtcdClusterStatus) -> Option<&Condition> {
     let is_restoring = is_recovering || status.phase() == Some(ClusterPhase::Bootstrapping);
     let is_retrying = status.plan.as_ref().is_some_and(|plan| plan.blocked_by.is_none());
     let stalled = status.condition(ConditionType::Stalled).filter(|found| found.is_true());
-    stalled.filter(|found| is_restoring && is_retrying && found.reason != ConditionReason::SpecRefused)
+    // The condition also reports an edit that has failed, whatever the operator does meanwhile.
+    let of_edits = [ConditionReason::SpecRefused, ConditionReason::UpdateFailed];
+    stalled.filter(|found| is_restoring && is_retrying && of_edits.iter().all(|reason| found.reason != *reason))
 }
 
 /// What may be no problem: a change that will become one for clients, an edit that is not in effect, and certificates
@@ -99,6 +101,19 @@ mod tests {
         ];
         assert_eq!(listed(&conditions), ["no quorum", "one zone"]);
         assert!(listed(&[unavailable, ["Started", "False", ""]]).is_empty());
+    }
+
+    #[test]
+    fn failed_edit_does_not_stall_a_recovery() {
+        let is_stalled = |reason: &str| {
+            let status = json!({
+                "recovery": {"hash": "h", "plan": "p", "lossBound": "", "acting": true},
+                "plan": {"nextAction": "start db-a"},
+                "conditions": [{"type": "Stalled", "status": "True", "reason": reason, "lastTransitionTime": ""}],
+            });
+            stalled_restore(&serde_json::from_value(status).unwrap()).is_some()
+        };
+        assert!(is_stalled("ProgressDeadlineExceeded") && !is_stalled("UpdateFailed"));
     }
 
     #[test]

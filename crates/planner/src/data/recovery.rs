@@ -54,7 +54,8 @@ const GRACE_STARTED: Duration = Duration::from_secs(30);
 /// A leader keeps about this many entries for its followers, even if all are as large as a request may be.
 const KEPT_ENTRIES_MIN: u64 = 64;
 const REQUEUE: Duration = Duration::from_secs(1);
-const HANGS: &str = "running, but does not respond; a restart may bring it back";
+/// The state of a process is stale until the failure of its node is detected.
+const HANGS: &str = "does not respond; check its node, or restart it";
 
 /// Identifies the settings that the decision with this hash rests on.
 fn input_hash(view: &ClusterView<'_>, hash: &str) -> String {

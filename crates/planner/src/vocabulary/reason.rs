@@ -817,7 +817,8 @@ impl fmt::Display for Reason {
             Reason::FinalBackup { no_destination: true } => f.write_str(
                 "deletionPolicy SnapshotThenDelete needs a destination for the final backup: create an EtcdBackup for \
                  this cluster (with verify: Hash or Restore), or set deletionPolicy to Retain or Delete. The operator \
-                 then takes one more backup with its settings, and only that one has the last writes",
+                 then takes one more backup with its settings, and only that one has the last writes. While the CRDs \
+                 are being deleted, no EtcdBackup can be created, so use Retain",
             ),
             Reason::Bootstrap => f.write_str("bootstrapping a new cluster"),
             Reason::BootstrapUnchecked { why } => {
@@ -974,7 +975,10 @@ impl fmt::Display for Reason {
                 if alive < quorum {
                     write!(f, "quorum is lost: {alive} of {quorum} required voters are available")?;
                 } else {
-                    write!(f, "quorum is lost: {alive} voters are running, but have no leader")?;
+                    write!(
+                        f,
+                        "quorum is lost: no leader responds, although {alive} voters were last seen running"
+                    )?;
                 }
                 if !missing.is_empty() {
                     write!(f, "; missing: {}", missing.join(", "))?;

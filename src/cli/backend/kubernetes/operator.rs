@@ -10,9 +10,12 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use std::collections::BTreeSet;
 
-/// Namespaces and Leases of the operators that manage clusters of a namespace.
+/// Namespaces and Leases of the operators that manage clusters of a namespace. An empty name selects all.
 pub async fn releases(client: &Client, namespace: &str) -> Result<BTreeSet<(String, String)>, kube::Error> {
-    let records: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
+    let records: Api<ConfigMap> = match namespace {
+        "" => Api::all(client.clone()),
+        _ => Api::namespaced(client.clone(), namespace),
+    };
     let records = records.list_metadata(&ListParams::default().labels(CLUSTER)).await?;
     let releases = records.iter().filter_map(|record| record.annotations().get(RELEASE));
     let parts = releases.filter_map(|release| release.split_once('/'));
@@ -27,7 +30,7 @@ pub async fn find(client: &Client, namespace: &str) -> anyhow::Result<Operator> 
         let leases: Api<Lease> = Api::namespaced(client.clone(), &namespace);
         specs.push(leases.get(&lease).await?.spec.unwrap_or_default());
     }
-    of_leases(specs).with_context(|| format!("no operator has managed a cluster in namespace {namespace} yet"))
+    of_leases(specs).context("no operator has managed a cluster here yet")
 }
 
 /// Of several operators, the one that renewed its Lease longest ago counts.

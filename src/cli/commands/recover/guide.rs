@@ -2,10 +2,12 @@
 //! serves.
 
 use crate::api::convert::RECOVER_ANNOTATION;
-use crate::api::status::{Activity, ClusterPhase, ConditionType, RecoveryStatus};
-use crate::cli::backend::{Backend, KnownCluster};
+use crate::api::schedule::rfc3339;
+use crate::api::status::{Activity, ClusterPhase, RecoveryStatus};
+use crate::cli::backend::evidence::{Evidence, Read, reports_quorum};
+use crate::cli::backend::{Backend, KnownCluster, Operator};
 use crate::cli::commands::cause::brief;
-use crate::cli::commands::follow::{ChangeOptions, POLL_INTERVAL};
+use crate::cli::commands::follow::{ChangeOptions, POLL_INTERVAL, reread};
 use crate::cli::commands::request::annotate;
 use crate::cli::commands::{Format, dry_run, table};
 use crate::cli::describe::conditions::stalled_restore;
@@ -13,7 +15,6 @@ use crate::cli::describe::{self, outage};
 use crate::planner::reason::approval_reason;
 use crate::system::environment::{Environment, SystemEnvironment};
 use anyhow::{bail, ensure};
-use futures_util::future::select_ok;
 use nix::sys::termios::{FlushArg, tcflush};
 use serde::Serialize;
 use std::io::IsTerminal;
@@ -21,8 +22,6 @@ use std::time::Duration;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 
-/// Time for a member to confirm that the cluster serves.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The status reports a lost quorum within this time.
 const STATUS_DELAY: Duration = Duration::from_secs(30);
 
@@ -42,6 +41,7 @@ struct Guide<'a> {
     output: Format,
     /// The cluster as it was last read.
     known: KnownCluster,
+    timeout: Duration,
     first_id: Option<String>,
     approved: Option<String>,
     /// The lines of the last report. A line is printed again only after it has been absent.
@@ -63,8 +63,10 @@ pub(super) async fn run(
         "the members of {} are external: recover it where it runs",
         known.name
     );
+    let timeout = Duration::from_secs(change.timeout);
     let mut guide = Guide {
         backend,
+        timeout,
         output,
         first_id: known.status.cluster_id.clone(),
         known,
@@ -73,15 +75,16 @@ pub(super) async fn run(
         doubted_since: None,
         answer: None,
     };
-    let timeout = Duration::from_secs(change.timeout);
     let mut waiting_since = Instant::now();
 
     loop {
-        if guide.serves().await {
-            return guide.print(true);
+        let operator = backend.operator().await;
+        let evidence = Evidence::gather(backend, &guide.known, &operator).await;
+        if let Some(proof) = guide.proof_of_quorum(&evidence, &operator) {
+            return guide.print(Some(&proof));
         }
         guide.must_be_meant_to_run()?;
-        guide.report().await;
+        guide.report(&evidence, &operator);
 
         let offer = guide.offer();
         if let Some(offer) = &offer {
@@ -99,11 +102,11 @@ pub(super) async fn run(
         }
 
         if change.no_wait {
-            return guide.print(false);
+            return guide.print(None);
         }
         ensure!(
             waiting_since.elapsed() < timeout,
-            "{} does not serve after {} s. The operator continues; to follow it again: {}",
+            "{} is not known to serve after {} s. To follow it again: {}",
             guide.known.name,
             change.timeout,
             backend.command("recover", &guide.known)
@@ -115,60 +118,31 @@ pub(super) async fn run(
 
 impl Guide<'_> {
     async fn refresh(&mut self) -> anyhow::Result<()> {
-        self.known = self.backend.one(Some(&self.known.name)).await?;
+        self.known = reread(self.backend, &self.known.name, Instant::now() + self.timeout).await?;
         Ok(())
     }
 
     fn is_available(&self) -> bool {
-        let status = &self.known.status;
-        let is_recovering = status.recovery.as_ref().is_some_and(|plan| plan.acting);
-        !is_recovering
-            && status
-                .condition(ConditionType::Available)
-                .is_some_and(|found| found.is_true())
+        reports_quorum(&self.known.status)
     }
 
-    /// The status lags behind, or is not updated at all while the operator is down, so a member must confirm it.
-    async fn serves(&mut self) -> bool {
-        if !self.is_available() {
-            self.doubted_since = None;
-            return false;
-        }
-        let why = match tokio::time::timeout(READ_TIMEOUT, self.read()).await {
-            Ok(Ok(())) => return true,
-            Ok(Err(error)) => describe::error(error),
-            Err(_) => "no member responds".to_owned(),
-        };
-
-        // The user may lack the permission to reach the members.
-        let is_status_current = self.doubted_since.get_or_insert_with(Instant::now).elapsed() > STATUS_DELAY
-            && self.stopped_operator().await.is_none();
-        if is_status_current {
-            eprintln!("warning: only the operator confirms that the cluster serves, because a read fails here: {why}");
-        }
-        is_status_current
-    }
-
-    /// Succeeds if a member completes a linearizable read, which needs a quorum.
-    async fn read(&self) -> anyhow::Result<()> {
-        let members = self.backend.connect(&self.known).await?;
-        ensure!(!members.endpoints.is_empty(), "no member is running");
-        let read = async |endpoint| {
-            let member = members.member(endpoint).await?;
-            match member.linearizable().await {
-                // The data's authentication may keep our certificate out. The status then has to do.
-                Err(error) if error.is_access_denied() => ensure!(member.status().await?.leader != 0, "{error}"),
-                result => result?,
+    /// What shows that the cluster serves, and how old that is.
+    fn proof_of_quorum(&mut self, evidence: &Evidence, operator: &Operator) -> Option<String> {
+        match &evidence.read {
+            Some(Read::Served { .. }) => Some("a member has just confirmed it".to_owned()),
+            // The user may lack the permission to reach the members.
+            Some(Read::NoResponse(why)) if evidence.operator_runs => {
+                let is_current = self.doubted_since.get_or_insert_with(Instant::now).elapsed() > STATUS_DELAY;
+                let age = describe::age(operator.observed_at(&self.known).filter(|_| is_current)?);
+                Some(format!(
+                    "only the operator confirms it, as of {age} ago, because a read fails here: {why}"
+                ))
             }
-            Ok(())
-        };
-        select_ok(members.endpoints.iter().map(|endpoint| Box::pin(read(endpoint)))).await?;
-        Ok(())
-    }
-
-    async fn stopped_operator(&self) -> Option<String> {
-        let (operator, now) = (self.backend.operator().await, SystemEnvironment.timestamp());
-        operator.is_stopped(now).then(|| operator.describe(now))
+            _ => {
+                self.doubted_since = None;
+                None
+            }
+        }
     }
 
     fn must_be_meant_to_run(&self) -> anyhow::Result<()> {
@@ -190,9 +164,15 @@ impl Guide<'_> {
     }
 
     /// Prints what is new.
-    async fn report(&mut self) {
+    fn report(&mut self, evidence: &Evidence, operator: &Operator) {
         let status = &self.known.status;
-        let mut lines = Vec::from_iter(self.stopped_operator().await);
+        let mut lines = Vec::new();
+        if !evidence.operator_runs {
+            lines.push(operator.describe(SystemEnvironment.timestamp()));
+            let observed = operator.observed_at(&self.known);
+            lines.extend(observed.map(|time| format!("the status is as of {}", rfc3339(time))));
+        }
+        lines.extend(evidence.doubt().map(|doubt| doubt.reason));
         if outage::is_waiting(status) {
             lines.push("quorum is lost, so writes fail".to_owned());
             lines.extend(outage::missing_members(status).map(|member| {
@@ -219,7 +199,7 @@ impl Guide<'_> {
     fn activity(&self) -> Option<String> {
         let status = &self.known.status;
         if self.is_available() {
-            return Some("the status reports a quorum, but no member confirms it: waiting for a new status".to_owned());
+            return Some("waiting for a member to confirm the quorum, or for a new status".to_owned());
         }
         if let Some(stall) = stalled_restore(status) {
             return Some(format!("stalled: {}", stall.message));
@@ -307,20 +287,21 @@ impl Guide<'_> {
         self.known.status.cluster_id != self.first_id
     }
 
-    fn print(&self, done: bool) -> anyhow::Result<()> {
+    /// `proof` shows that the cluster serves.
+    fn print(&self, proof: Option<&str>) -> anyhow::Result<()> {
         let outcome = Outcome {
             cluster: self.known.name.clone(),
-            done,
+            done: proof.is_some(),
             approved: self.approved.clone(),
             recovered: self.is_recovered(),
         };
         let (name, command) = (&outcome.cluster, |name| self.backend.command(name, &self.known));
-        table::print(&outcome, self.output, |_| match (done, outcome.recovered) {
-            (false, _) => format!("{name} may not serve yet; to follow it: {}\n", command("recover")),
-            (true, false) => format!("{name} has a quorum, and needs no recovery\n"),
-            (true, true) => format!(
-                "{name} is recovered, and serves: check your data. Its revision was raised, so watchers list again. The \
-                 operator adds new members, and retains the old volumes: {}\n",
+        table::print(&outcome, self.output, |_| match (proof, outcome.recovered) {
+            (None, _) => format!("{name} may not serve yet; to follow it: {}\n", command("recover")),
+            (Some(proof), false) => format!("{name} has a quorum, and needs no recovery: {proof}\n"),
+            (Some(proof), true) => format!(
+                "{name} is recovered, and serves: {proof}. Check your data. Its revision was raised, so watchers list \
+                 again. The operator adds new members, and retains the old volumes: {}\n",
                 command("status")
             ),
         })

@@ -53,8 +53,11 @@ pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs
 
     let mut problems = Vec::new();
     for pod in unneeded {
-        if let Err(error) = jobs::delete(&writer.api(), &pod, observer.now()).await {
-            problems.push(format!("cannot delete the unneeded pod {}: {error}", pod.name_any()));
+        match jobs::delete(&writer.api(), &pod, observer.now()).await {
+            Ok(()) => {}
+            // The pod has changed, and that event starts another pass.
+            Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 => {}
+            Err(error) => problems.push(format!("cannot delete the unneeded pod {}: {error}", pod.name_any())),
         }
     }
 
