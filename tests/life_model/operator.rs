@@ -308,7 +308,7 @@ impl World {
                         above: Some(above_revision),
                         bump: None,
                     };
-                    let start_revision = position.1 + floor.bump_from(position.1);
+                    let start_revision = position.1 + floor.bump_from(position.1, None);
                     let provenance = Provenance {
                         cluster_id: Some(ClusterId(position.0).to_string()),
                         revision: position.1,
@@ -377,10 +377,10 @@ impl World {
         let restored = restore::replay(&self.cloud, &access, plan).map_err(failed)?;
         let highest = Some(plan.highest_revision).filter(|_| !self.has(Bug::NoRevisionFloor));
         let floor = RevisionFloor {
-            above: highest.max(*above_revision),
+            above: *above_revision,
             bump: None,
         };
-        let start_revision = plan.route.revision + floor.bump_from(plan.route.revision);
+        let start_revision = plan.route.revision + floor.bump_from(plan.route.revision, highest);
         let provenance = Provenance {
             start_revision,
             ..provenance(plan, "")

@@ -714,7 +714,8 @@ pub struct Restore {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<super::continuous::RestoreTarget>,
     /// How far revisions are raised above the backup's revisions, so that clients never see a revision twice with
-    /// different content. By default they continue 1000000000 above the highest revision that the store has of the cluster.
+    /// different content. By default they continue 100000000000 above the highest revision that the store has of the cluster,
+    /// which also clears the recoveries that the store has missed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub revision_bump: Option<i64>,

@@ -30,6 +30,7 @@ use crate::etcd_client::login::Password;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::resolver::Defect;
+use crate::planner::resolver::REBUILD_MARGIN;
 use crate::planner::{ClusterId, MemberId};
 use crate::system::files;
 use crate::system::process::{Program, Programs};
@@ -101,7 +102,7 @@ impl NewMember {
 /// How far a restore raises revisions.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RevisionFloor {
-    /// The highest revision that was seen of the cluster.
+    /// The highest revision that the operator has seen of the cluster. A new cluster has none.
     pub above: Option<i64>,
     /// The increment that the owner asked for; replaces the computed one.
     pub bump: Option<u64>,
@@ -192,11 +193,6 @@ impl DataDir {
     ) -> Result<Option<Provenance>, Error> {
         let after = self.file(NEW_DATA);
         files::remove(&after)?;
-        let floor = RevisionFloor {
-            above: floor.above.max(fetched.highest_revision),
-            // An empty start continues no earlier history, so its revision is not raised.
-            bump: if fetched.is_empty { Some(0) } else { floor.bump },
-        };
 
         // A file without a hash may be a copied database, which can lack the last entries of its member's log.
         if skip_hash_check && fetched.verified_revision.is_none() {
@@ -207,7 +203,13 @@ impl DataDir {
             Some(revision) => revision,
             None => self.verify(snapshot).await?,
         };
-        self.create_data(snapshot, &after, member, floor.bump_from(revision), skip_hash_check)
+        // An empty start continues no earlier history, so its revision is not raised.
+        let bump = if fetched.is_empty {
+            0
+        } else {
+            floor.bump_from(revision, fetched.highest_revision)
+        };
+        self.create_data(snapshot, &after, member, bump, skip_hash_check)
             .await?;
         if let Some(password) = &member.root_password {
             let hash = bcrypt::hash(password.expose(), BCRYPT_COST)?;
@@ -217,7 +219,7 @@ impl DataDir {
         let provenance = (!fetched.is_empty).then(|| Provenance {
             // A compaction may have removed the last record, so the database alone can show too low a revision.
             revision: fetched.provenance.revision.max(revision),
-            start_revision: revision.saturating_add(floor.bump_from(revision)),
+            start_revision: revision.saturating_add(bump),
             ..fetched.provenance
         });
         files::write_json(&self.file(PROVENANCE), &provenance)?;
@@ -310,12 +312,18 @@ impl DataDir {
 }
 
 impl RevisionFloor {
-    /// What to add to a key space at `revision`.
-    pub fn bump_from(self, revision: i64) -> i64 {
-        match self.bump {
-            Some(bump) => i64::try_from(bump).unwrap_or(i64::MAX),
-            None => self.above.unwrap_or(0).saturating_sub(revision).max(0) + REVISION_MARGIN,
+    /// What to add to a key space at `revision`. `stored` is the highest revision in the stores.
+    pub fn bump_from(self, revision: i64, stored: Option<i64>) -> i64 {
+        if let Some(bump) = self.bump {
+            return i64::try_from(bump).unwrap_or(i64::MAX);
         }
+        let margin = if self.above.is_some() {
+            REVISION_MARGIN
+        } else {
+            REBUILD_MARGIN
+        };
+        let highest = self.above.max(stored).unwrap_or(0);
+        highest.saturating_sub(revision).max(0).saturating_add(margin)
     }
 }
 
@@ -360,9 +368,10 @@ mod tests {
     #[test]
     fn restored_revisions_exceed_every_revision_seen() {
         let floor = |above, bump| RevisionFloor { above, bump };
-        assert_eq!(floor(None, None).bump_from(7), REVISION_MARGIN);
-        assert_eq!(floor(Some(100), None).bump_from(40), 60 + REVISION_MARGIN);
-        assert_eq!(floor(Some(100), None).bump_from(200), REVISION_MARGIN);
-        assert_eq!(floor(Some(100), Some(5)).bump_from(40), 5);
+        assert_eq!(floor(None, None).bump_from(7, None), REBUILD_MARGIN);
+        assert_eq!(floor(None, None).bump_from(7, Some(9)), 2 + REBUILD_MARGIN);
+        assert_eq!(floor(Some(100), None).bump_from(40, Some(50)), 60 + REVISION_MARGIN);
+        assert_eq!(floor(Some(100), None).bump_from(200, None), REVISION_MARGIN);
+        assert_eq!(floor(None, Some(5)).bump_from(40, Some(100)), 5);
     }
 }

@@ -214,9 +214,12 @@ pub struct Parent {
 
 impl Parent {
     /// The highest revision that the stores had of the lineage at the restore. The branch started a margin above it.
+    /// The link does not name the margin, so it is the largest one that fits.
     pub fn known_revision(&self) -> i64 {
-        self.revision
-            .max(self.start.saturating_sub(super::resolver::REVISION_MARGIN))
+        use super::resolver::{REBUILD_MARGIN, REVISION_MARGIN};
+        let candidates = [REBUILD_MARGIN, REVISION_MARGIN].map(|margin| self.start.saturating_sub(margin));
+        let known = candidates.into_iter().find(|known| *known >= self.revision);
+        known.unwrap_or(self.revision)
     }
 
     /// The form in manifests, object names and arguments.
@@ -604,6 +607,18 @@ mod tests {
             schedule_state(&policy, &[run(1000, Phase::Completed, true)], at(1100)),
             ScheduleState::Waiting(policy.next_tick)
         );
+    }
+
+    #[test]
+    fn link_shows_the_known_revision_with_either_margin() {
+        use crate::backups::resolver::{REBUILD_MARGIN, REVISION_MARGIN};
+        let known = |start: i64| Parent::decode(&format!("x_a_5_{start}")).unwrap().known_revision();
+        for margin in [REVISION_MARGIN, REBUILD_MARGIN] {
+            for revision in [5, 9, 3 * REVISION_MARGIN] {
+                assert_eq!(known(revision + margin), revision);
+            }
+        }
+        assert_eq!(known(6), 5);
     }
 
     #[test]

@@ -61,6 +61,9 @@ pub(crate) const NEWER_DATA: &str = "the store has newer data:";
 /// seen later revisions from members that are lost, or after the backup was taken. Revisions have 63 bits, so the
 /// margin costs nothing, and etcd's own advice is the same.
 pub const REVISION_MARGIN: i64 = 1_000_000_000;
+/// The margin of a new cluster, which knows earlier revisions only from stores. A store that was down has missed the
+/// recoveries of that time, and each of them has added [`REVISION_MARGIN`].
+pub const REBUILD_MARGIN: i64 = 100 * REVISION_MARGIN;
 
 /// A list of choices must fit into a status.
 const CHOICES_MAX: usize = 8;

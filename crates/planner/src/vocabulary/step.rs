@@ -48,8 +48,8 @@ pub enum CreateMode {
         recovery: Option<String>,
         /// `--initial-cluster-token`.
         token: String,
-        /// Restored revisions start above this one, with older history marked compacted. `None`: above the revision in
-        /// the backup's manifest.
+        /// Restored revisions start above this one, with older history marked compacted. `None`: far above the highest
+        /// revision in the stores.
         above_revision: Option<i64>,
         /// Revision bump set by the user.
         revision_bump: Option<u64>,

@@ -164,7 +164,7 @@ impl DataDir {
                 .max(reported_revision)
                 .min(revision_at_loss.unwrap_or(i64::MAX))
                 .max(1),
-            start_revision: revision.saturating_add(floor.bump_from(revision)),
+            start_revision: revision.saturating_add(floor.bump_from(revision, None)),
         });
         files::write_json(result, &recovered)?;
 
