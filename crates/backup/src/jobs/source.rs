@@ -67,7 +67,7 @@ fn variable(name: &str) -> Option<String> {
 /// Parses a URL, a path, or the JSON of a destination.
 pub fn parse(source: &str) -> anyhow::Result<Store> {
     let setting = |name: &str| match name {
-        "AWS_ENDPOINT_URL" => aws_setting(&[name], "endpoint_url"),
+        "AWS_ENDPOINT_URL" => variable(name).or_else(|| Profile::load().ok()?.s3_endpoint()),
         _ => variable(name),
     };
     address::parse(source, setting).map_err(|why| anyhow!("{source:?} is not a backup location: {why}"))

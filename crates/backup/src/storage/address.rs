@@ -55,7 +55,7 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
         "s3" => ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]
             .into_iter()
             .find_map(|name| variable(name).filter(|endpoint| !endpoint.is_empty())),
-        "azure" => super::cloud::user::connection_setting(&variable, first, "BlobEndpoint"),
+        "azure" => azure_endpoint(&variable, first),
         _ => None,
     };
     if let Some(endpoint) = endpoint.filter(|endpoint| !endpoint.is_empty()) {
@@ -72,6 +72,16 @@ pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<St
         store[if is_file { "key" } else { "prefix" }] = path.into();
     }
     Ok(serde_json::from_value(json!({ field: store }))?)
+}
+
+/// The endpoint in the connection string, unless it is that of the public cloud.
+fn azure_endpoint(variable: &dyn Fn(&str) -> Option<String>, account: &str) -> Option<String> {
+    let setting = |name| super::cloud::user::connection_setting(variable, account, name);
+    setting("BlobEndpoint").or_else(|| {
+        let suffix = setting("EndpointSuffix").filter(|suffix| !["", "core.windows.net"].contains(&suffix.as_str()))?;
+        let protocol = setting("DefaultEndpointsProtocol").unwrap_or_else(|| "https".to_owned());
+        Some(format!("{protocol}://{account}.blob.{suffix}"))
+    })
 }
 
 /// These mistakes would name a prefix without backups. The JSON form can name a prefix that has such characters.
@@ -110,6 +120,19 @@ mod tests {
         };
         let store = parse("s3://bucket/prefix", variable).unwrap();
         assert_eq!(store.s3.unwrap().endpoint.as_deref(), Some("https://s3.example"));
+    }
+
+    #[test]
+    fn endpoint_suffix_selects_another_azure_cloud() {
+        let endpoint = |suffix: &str| {
+            let variable = |_: &str| Some(format!("AccountName=a;EndpointSuffix={suffix}"));
+            parse("az://a/c", variable).unwrap().azure.unwrap().endpoint
+        };
+        assert_eq!(
+            endpoint("core.chinacloudapi.cn").as_deref(),
+            Some("https://a.blob.core.chinacloudapi.cn")
+        );
+        assert_eq!(endpoint("core.windows.net"), None);
     }
 
     #[test]

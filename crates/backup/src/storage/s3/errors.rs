@@ -12,6 +12,8 @@ pub(super) const LISTING: &str = "listing";
 pub(super) const PATH_REMEDY: &str = "remove the bucket or any other path from the endpoint. Earlier backups \
     are below that path, so put it in front of the prefix to keep them";
 
+const REGION_FIELD: &str = "destination.s3.region";
+
 type Diagnosis = (ErrorCause, &'static str, &'static str);
 
 impl Bucket {
@@ -44,7 +46,7 @@ impl Bucket {
             ),
         };
 
-        let reason = match (credentials, error.message(), status) {
+        let mut reason = match (credentials, error.message(), status) {
             (Some(error), ..) => tls::describe(std::error::Error::source(error).unwrap_or(error)),
             (_, Some(message), _) if !code.is_empty() => format!("{code}: {message}"),
             (_, Some(message), _) => message.to_owned(),
@@ -52,6 +54,13 @@ impl Bucket {
             (_, _, Some(status @ 300..)) => format!("status {status}"),
             _ => root_cause(&error).to_string(),
         };
+
+        let region = error
+            .raw_response()
+            .and_then(|response| response.headers().get("x-amz-bucket-region"));
+        if let Some(region) = region.filter(|_| field == REGION_FIELD) {
+            reason += &format!(" (the bucket is in region {region})");
+        }
 
         Error::Remote {
             cause,
@@ -131,9 +140,10 @@ impl Bucket {
                 "destination.s3.bucket",
                 "create the bucket, because Quorate does not create it",
             ),
-            ("PermanentRedirect" | "AuthorizationHeaderMalformed" | "InvalidRegionName", _) => {
-                setting("destination.s3.region", "set the region to the bucket's region")
-            }
+            ("PermanentRedirect" | "AuthorizationHeaderMalformed" | "InvalidRegionName", _) | ("", 301) => setting(
+                REGION_FIELD,
+                "set the region to the bucket's region; for a URL, set AWS_REGION",
+            ),
             ("QuotaExceeded" | "InsufficientStorage" | "XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded", _) => {
                 setting(
                     "destination.s3.bucket",

@@ -7,6 +7,7 @@ use aws_config::Region;
 use aws_config::profile::{self, ProfileFileCredentialsProvider, ProfileSet};
 use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::provider::SharedCredentialsProvider;
+use aws_runtime::env_config::property::PropertiesKey;
 use futures_util::FutureExt;
 use quorate_io::system::proxy::Proxies;
 
@@ -38,6 +39,20 @@ impl Profile {
         self.0.get(property).map(str::to_owned)
     }
 
+    /// The endpoint for S3 in the profile's `services` section, or else that for all services.
+    pub fn s3_endpoint(&self) -> Option<String> {
+        let of_service = self.0.get("services").and_then(|name| {
+            let section = PropertiesKey::builder().section_key("services").section_name(name);
+            let key = section
+                .property_name("s3")
+                .sub_property_name("endpoint_url")
+                .build()
+                .ok()?;
+            self.0.other_sections().get(&key).cloned()
+        });
+        of_service.or_else(|| self.get("endpoint_url"))
+    }
+
     /// `None` if the default profile has no credentials. Another one was chosen on purpose, so it must have them.
     pub fn credentials(&self, region: &str, ca_pem: Option<&str>) -> Result<Option<SharedCredentialsProvider>, Error> {
         if SOURCES.iter().all(|property| self.0.get(property).is_none()) {
@@ -55,5 +70,24 @@ impl Profile {
             .with_http_client(transport.into_sdk_client());
         let provider = ProfileFileCredentialsProvider::builder().configure(&config).build();
         Ok(Some(SharedCredentialsProvider::new(provider)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
+
+    #[tokio::test]
+    async fn endpoint_of_the_service_precedes_the_general_one() {
+        let general = "[default]\nendpoint_url = https://all.example\n";
+        let services = format!("{general}services = own\n[services own]\ns3 =\n  endpoint_url = https://s3.example\n");
+        for (text, expected) in [(general, "https://all.example"), (&services, "https://s3.example")] {
+            let files = EnvConfigFiles::builder()
+                .with_contents(EnvConfigFileKind::Config, text)
+                .build();
+            let loaded = profile::load(&Default::default(), &Default::default(), &files, Some("default".into())).await;
+            assert_eq!(Profile(loaded.unwrap()).s3_endpoint().as_deref(), Some(expected));
+        }
     }
 }
