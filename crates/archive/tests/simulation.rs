@@ -346,14 +346,108 @@ fn simulate(seed: u64) -> usize {
     lookups + world.check(&mut random)
 }
 
+fn seeds() -> u64 {
+    let seeds = std::env::var("QUORATE_ARCHIVE_SEEDS").ok();
+    seeds.and_then(|text| text.parse().ok()).unwrap_or(30)
+}
+
 #[test]
 fn windows_are_true_despite_faults() {
-    let seeds = std::env::var("QUORATE_ARCHIVE_SEEDS")
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(30);
-    let lookups: usize = (0..seeds).inspect(|seed| println!("seed {seed}")).map(simulate).sum();
+    let lookups: usize = (0..seeds()).inspect(|seed| println!("seed {seed}")).map(simulate).sum();
     assert!(lookups > 0);
+}
+
+/// A step of a recorder's maintenance. It was planned from a listing that may be minutes old when the step is taken.
+enum Chore {
+    Merge(Box<Timeline>, Segment, Vec<Segment>),
+    Delete(String),
+}
+
+impl World {
+    /// A listing is not atomic, so it may lack objects. Only a complete one lets segments expire.
+    fn chores(&self, horizon: u64, random: &mut StdRng) -> VecDeque<Chore> {
+        let is_complete = random.random_bool(0.5);
+        let keys = self.store.keys().filter(|_| is_complete || random.random_bool(0.9));
+        let mut chores = VecDeque::new();
+        for timeline in Timeline::parse(keys.map(String::as_str)) {
+            let merges = timeline.merges(self.now).into_iter();
+            chores.extend(merges.map(|(merged, parts)| Chore::Merge(Box::new(timeline.clone()), merged, parts)));
+            chores.extend(timeline.redundant(|_| true).into_iter().map(Chore::Delete));
+            if is_complete {
+                chores.extend(timeline.expired(&self.bases, horizon).into_iter().map(Chore::Delete));
+            }
+        }
+        chores
+    }
+
+    /// Returns whether the other recorder had already deleted an object of this step.
+    fn carry_out(&mut self, chore: Chore) -> bool {
+        match chore {
+            Chore::Delete(key) => self.store.remove(&key).is_none(),
+            Chore::Merge(timeline, merged, parts) => {
+                let read = |part: Segment| Some((part.clone(), self.store.get(&timeline.key(&part))?.clone()));
+                let Some(parts) = parts.into_iter().map(read).collect::<Option<Vec<_>>>() else {
+                    return true;
+                };
+                let file = replay::merge(timeline.id, &merged, &parts).unwrap();
+                self.put(timeline.id, merged, file);
+                false
+            }
+        }
+    }
+}
+
+/// A recorder on a failed node may keep running beside its successor, or wake up later and continue what it was doing.
+/// Returns how often the maintenance of one met that of the other.
+fn simulate_overlap(seed: u64) -> usize {
+    const RETENTION: u64 = 400 * STEP;
+    let (mut random, mut world) = (StdRng::seed_from_u64(seed), World::default());
+    let mut recorders: [(Process, VecDeque<Chore>); 2] = Default::default();
+    recorders[1].0.down_until = random.random_range(10..100) * STEP;
+    let (mut collisions, mut promised) = (0, Vec::new());
+
+    for step in 1..1000 {
+        world.now = step * STEP;
+        if random.random_bool(0.5) {
+            let revision = world.head() + 1;
+            world
+                .history
+                .insert(revision, (world.now, vec![event("k", revision, false)]));
+        }
+        match random.random_range(0..300) {
+            0 => world.compacted = world.head(),
+            choice @ 1..3 => recorders[choice - 1].0.down_until = world.now + random.random_range(1..150) * STEP,
+            choice if choice < 7 || step == 5 => world.snapshot(),
+            _ => {}
+        }
+
+        let horizon = world.now.saturating_sub(RETENTION);
+        for (process, chores) in &mut recorders {
+            if world.now < process.down_until {
+                continue;
+            }
+            world.run(process, &mut random);
+            match chores.pop_front() {
+                Some(chore) => collisions += usize::from(world.carry_out(chore)),
+                None if random.random_bool(0.1) => *chores = world.chores(horizon, &mut random),
+                None => {}
+            }
+        }
+
+        let (restorable, expired) = (world.restorable(), world.revision_at(horizon));
+        let is_lost = |revision: &&i64| **revision > expired && restorable.binary_search(revision).is_err();
+        assert_eq!(promised.iter().find(is_lost), None, "seed {seed}, step {step}");
+        promised = restorable;
+    }
+    assert!(!promised.is_empty(), "seed {seed}");
+    world.check(&mut random);
+    collisions
+}
+
+#[test]
+fn overlapping_recorders_lose_no_revision() {
+    let collisions: usize = (0..seeds() / 3).map(simulate_overlap).sum();
+    assert!(collisions > 0);
 }
 
 fn recorded(events: &[Event]) -> Recorder {

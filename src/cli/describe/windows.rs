@@ -3,7 +3,7 @@
 //! A revision is proven if a replay of the archive up to that revision had the same hash as a snapshot.
 
 use crate::api::EtcdBackup;
-use crate::api::continuous::ArchiveDeletion;
+use crate::api::continuous::{ArchiveDeletion, ArchiveWindow};
 use crate::api::schedule::parse_rfc3339;
 use crate::api::status::ConditionType;
 use crate::planner::Timestamp;
@@ -52,21 +52,18 @@ pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
             .map(|revision| format!("proven up to revision {revision}")),
     );
 
-    // A `revisions_only` window cannot be restored by time, so it is not listed as a time span.
-    let windows = archive
-        .windows
-        .iter()
-        .filter(|window| !window.revisions_only)
-        .map(|window| {
-            let (first, last) = (window.first_revision, window.last_revision);
-            (
-                parse_rfc3339(&window.from),
-                format!(
-                    "restorable: {} to {} (revisions {first} to {last})",
-                    window.from, window.to
-                ),
-            )
-        });
+    let windows = joined(&archive.windows).into_iter().map(|window| {
+        let (from, to, first, last) = (&window.from, &window.to, window.first_revision, window.last_revision);
+        let pauses = if window.revisions_only {
+            "; where the recorder paused, only by revision"
+        } else {
+            ""
+        };
+        (
+            parse_rfc3339(from),
+            format!("restorable: {from} to {to} (revisions {first} to {last}{pauses})"),
+        )
+    });
     let gaps = archive.gaps.iter().map(|gap| {
         (
             parse_rfc3339(&gap.from),
@@ -93,6 +90,26 @@ pub fn lines(policy: &EtcdBackup, now: Timestamp) -> Vec<String> {
         .collect()
 }
 
+/// Joins the windows that only pauses of the recorder separate. The result is `revisions_only` if a part is.
+fn joined(windows: &[ArchiveWindow]) -> Vec<ArchiveWindow> {
+    let mut joined: Vec<ArchiveWindow> = Vec::new();
+    for window in windows {
+        match joined.last_mut() {
+            Some(last)
+                if last.timeline == window.timeline
+                    && last.to == window.from
+                    && last.last_revision >= window.first_revision =>
+            {
+                last.to.clone_from(&window.to);
+                last.last_revision = window.last_revision;
+                last.revisions_only |= window.revisions_only;
+            }
+            _ => joined.push(window.clone()),
+        }
+    }
+    joined
+}
+
 /// The command that undoes a deletion. `command` is its start, which selects the cluster.
 pub fn undelete_command(command: &str, deletion: &ArchiveDeletion) -> String {
     let keys = match &deletion.namespace {
@@ -106,6 +123,23 @@ pub fn undelete_command(command: &str, deletion: &ArchiveDeletion) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pauses_do_not_split_a_window() {
+        let window = |(from, to): (i64, i64)| ArchiveWindow {
+            from: from.to_string(),
+            to: to.to_string(),
+            first_revision: from,
+            last_revision: to,
+            revisions_only: from == 2,
+            ..ArchiveWindow::default()
+        };
+        let found = joined(&[(1, 2), (2, 3), (3, 4), (6, 7)].map(window));
+        let found = found
+            .iter()
+            .map(|window| (window.first_revision, window.last_revision, window.revisions_only));
+        assert!(found.eq([(1, 4, true), (6, 7, false)]));
+    }
 
     #[test]
     fn key_stays_one_word_in_a_shell() {

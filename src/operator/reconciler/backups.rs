@@ -102,6 +102,8 @@ pub enum JobState {
     Blocked(String),
     /// It does not start, and its settings have changed since it was created.
     Outdated,
+    /// A recorder whose node has failed, and that can run on another one. It may still be running.
+    Stranded,
     Running,
     Verifying,
     Ended(Box<Outcome>),

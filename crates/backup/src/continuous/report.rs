@@ -248,6 +248,7 @@ impl State {
 
     /// Returns the periods in which a restore to a time may be impossible, each with its cause: a jump of the clock, a
     /// hole between two windows, or a window that was recorded too late to have reliable times.
+    /// A window without times is no gap, because each of its revisions can be restored.
     fn gaps(&self, timelines: &[Timeline], windows: &[Window]) -> Vec<ArchiveGap> {
         let (mut gaps, mut before): (_, Option<&Window>) = (Vec::new(), None);
         for window in windows {
@@ -291,15 +292,7 @@ impl State {
                 (before.to, window.from, reason)
             });
 
-            let late = (!window.is_timed && window.from < window.to).then(|| {
-                let reason = format!(
-                    "the cluster was stopped or the recorder was behind: only the revisions {} to {} can be targets",
-                    window.first, window.last
-                );
-                (window.from, window.to, reason)
-            });
-
-            gaps.extend(hole.into_iter().chain(late).map(|(from, to, reason)| ArchiveGap {
+            gaps.extend(hole.map(|(from, to, reason)| ArchiveGap {
                 from: from.exact(),
                 to: to.exact(),
                 reason,

@@ -4,7 +4,6 @@ use super::{Objects, Samples, labels, seconds, truth};
 use crate::api::EtcdBackup;
 use crate::api::continuous::ArchiveStatus;
 use crate::api::status::ConditionType;
-use crate::operator::reconciler::backups::recorder::notable_gaps;
 use crate::operator::runtime::kubernetes::backups::cluster_of;
 use prometheus_client::encoding::DescriptorEncoder;
 
@@ -37,8 +36,8 @@ const GAUGES: [Gauge; 6] = [
     ),
     (
         "archive_gap_timestamp_seconds",
-        "End of the newest gap, except short ones whose revisions can be restored",
-        |_, archive| seconds(Some(&notable_gaps(archive).last()?.to)),
+        "End of the newest gap",
+        |_, archive| seconds(Some(&archive.gaps.last()?.to)),
     ),
     ("archive_size_bytes", "Stored size of all segments", |_, archive| {
         Some(archive.size_bytes? as f64)

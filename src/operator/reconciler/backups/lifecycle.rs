@@ -228,7 +228,7 @@ fn follow(object: &EtcdBackup, job: &Job) -> Next {
             return Next::Release;
         }
         JobState::Ended(outcome) => return Next::Record(attempt, outcome.clone()),
-        JobState::Outdated => return Next::DeleteJob(job.clone()),
+        JobState::Outdated | JobState::Stranded => return Next::DeleteJob(job.clone()),
         JobState::Blocked(why) if object.pod_problem() != Some(why) => {
             return Next::ReportBlocked(attempt.purpose, why.clone());
         }

@@ -7,11 +7,12 @@
 //! Invariants:
 //! - The condition exists before a recorder is started, so a policy without it has no recorder to stop.
 //! - While the recorder does not report, the last known windows stay and the condition is `Unknown`.
-//! - A recorder whose backlog would be lost with it is replaced only for an edit that may be needed to reach the store.
+//! - A recorder whose backlog would be lost with it is replaced only for an edit that may be needed to reach the store,
+//!   or because its node has failed.
 
 use super::lifecycle::set_condition;
 use super::{Admission, Attempt, BackupRuntime, JobState, Purpose};
-use crate::api::continuous::{ArchiveGap, ArchiveStatus};
+use crate::api::continuous::ArchiveStatus;
 use crate::api::etcd_backup::{CHECK, EtcdBackupStatus};
 use crate::api::events::EventReason;
 use crate::api::schedule::parse_rfc3339;
@@ -208,24 +209,11 @@ pub(super) fn overdue_report(status: &EtcdBackupStatus, now: Timestamp) -> Optio
     (archiving.reason == ConditionReason::NoReport && is_overdue).then(|| archiving.message.clone())
 }
 
-/// All gaps but short times in which the recorder was behind. Their revisions can be restored.
-pub(crate) fn notable_gaps(archive: &ArchiveStatus) -> Vec<&ArchiveGap> {
-    const LAG_MAX: Duration = Duration::from_secs(60);
-    let is_short_lag = |gap: &ArchiveGap| {
-        let is_recorded = archive
-            .windows
-            .iter()
-            .any(|window| window.from == gap.from && window.to == gap.to);
-        let times = parse_rfc3339(&gap.from).zip(parse_rfc3339(&gap.to));
-        is_recorded && times.is_some_and(|(from, to)| to.since(from) < LAG_MAX)
-    };
-    archive.gaps.iter().filter(|gap| !is_short_lag(gap)).collect()
-}
-
 fn new_gap(before: Option<&ArchiveStatus>, now: &ArchiveStatus) -> Option<Event> {
-    let known = notable_gaps(before?);
-    let gap = notable_gaps(now)
-        .into_iter()
+    let known = &before?.gaps;
+    let gap = now
+        .gaps
+        .iter()
         .rfind(|gap| known.iter().all(|old| old.from != gap.from && old.to != gap.to))?;
     let message = format!(
         "times from {} to {} cannot be restored: {}",
@@ -320,6 +308,7 @@ async fn query<R: BackupRuntime>(runtime: &R, object: &EtcdBackup, runs: &[Run])
             }
             RESTARTING.to_owned()
         }
+        JobState::Stranded => "the recorder's node is not ready, so it moves to another one".to_owned(),
         JobState::Starting if is_current => return Ok(Response::Missing("the recorder is starting".to_owned())),
         JobState::Blocked(why) if is_current => return Ok(Response::Blocked(why.clone())),
         _ => RESTARTING.to_owned(),

@@ -32,6 +32,7 @@ use crate::operator::reconciler::backups::{
     self, Admission, Attempt, BackupRuntime, Job, JobInputs, JobState, Obstacle, Purpose, REQUEUE_WAITING, RESYNC,
 };
 use crate::operator::reconciler::runtime::{Error, Event};
+use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
 use crate::operator::runtime::kubernetes::api_client::reader::{ReadApi, Reader, is_object_name};
 use crate::operator::runtime::kubernetes::api_client::watched::Watched;
@@ -44,7 +45,7 @@ use crate::planner::Timestamp;
 use crate::planner::backup::{Request, child_name};
 use crate::system::clock::{self, Instant};
 use crate::system::environment::Environment;
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Pod, Secret};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Client, Resource, ResourceExt};
 use parking_lot::Mutex;
@@ -200,7 +201,11 @@ impl<'a> KubernetesBackups<'a> {
 
     fn desired_pod(&self, object: &EtcdBackup, attempt: &Attempt) -> Result<Pod, Obstacle> {
         let job = if attempt.purpose.reads_cluster() {
-            pod::for_attempt(object, attempt, &self.origin(object)?)
+            let mut origin = self.origin(object)?;
+            if attempt.purpose == Purpose::Take {
+                origin.settings = self.carried_settings(object);
+            }
+            pod::for_attempt(object, attempt, &origin)
         } else {
             let policy = self.policy(object).map(|policy| attempt.purpose.view(&policy));
             let object = convert::effective_backup(&attempt.purpose.view(object), policy.as_ref());
@@ -217,11 +222,31 @@ impl<'a> KubernetesBackups<'a> {
         jobs::progress(pod, &self.context.watched.nodes, self.now())
     }
 
-    fn job_of(&self, object: &EtcdBackup, pod: &Pod, purpose: Purpose) -> Job {
-        job::job(pod, purpose, self.progress(pod), |attempt| {
+    async fn job_of(&self, object: &EtcdBackup, pod: &Pod, purpose: Purpose) -> Result<Job, Error> {
+        let mut job = job::job(pod, purpose, self.progress(pod), |attempt| {
             self.desired_pod(object, attempt)
                 .is_ok_and(|desired| jobs::is_outdated(pod, &desired))
-        })
+        });
+        if purpose == Purpose::Record
+            && jobs::is_stranded(pod, &self.context.watched.nodes, self.now())
+            && self.can_share_store(object).await?
+        {
+            job.state = JobState::Stranded;
+        }
+        Ok(job)
+    }
+
+    /// Whether another node can use the store while a failed one may still have it.
+    async fn can_share_store(&self, object: &EtcdBackup) -> Result<bool, Error> {
+        let Some(pvc) = &object.spec.destination.pvc else {
+            return Ok(true);
+        };
+        let claims = Reader::new(self.context.client.clone()).namespaced::<PersistentVolumeClaim>(self.namespace);
+        let modes = claims
+            .get_opt(&pvc.claim_name)
+            .await?
+            .and_then(|claim| claim.spec?.access_modes);
+        Ok(modes.is_some_and(|modes| modes.iter().any(|mode| mode == "ReadWriteMany")))
     }
 
     /// Deletes the pods that an interrupted `kubectl quorate history` has left. They exit when they get no more
@@ -467,7 +492,7 @@ impl BackupRuntime for KubernetesBackups<'_> {
         };
         for &purpose in purposes {
             if let Some(pod) = self.pod(object, purpose).await? {
-                let job = self.job_of(object, &pod, purpose);
+                let job = self.job_of(object, &pod, purpose).await?;
                 self.activity.get_or_init(|| match job.state {
                     JobState::Starting | JobState::Running if !job.terminating => Activity::Active(purpose),
                     _ => Activity::Inactive,
@@ -482,8 +507,10 @@ impl BackupRuntime for KubernetesBackups<'_> {
         if !self.has_pod(Purpose::Probe) {
             return Ok(None);
         }
-        let pod = self.pod(policy, Purpose::Probe).await?;
-        Ok(pod.map(|pod| self.job_of(policy, &pod, Purpose::Probe)))
+        let Some(pod) = self.pod(policy, Purpose::Probe).await? else {
+            return Ok(None);
+        };
+        Ok(Some(self.job_of(policy, &pod, Purpose::Probe).await?))
     }
 
     fn admit_probe(&self) -> bool {
@@ -579,8 +606,13 @@ impl BackupRuntime for KubernetesBackups<'_> {
     async fn delete_job(&self, object: &EtcdBackup, job: &Job) -> Result<(), Error> {
         let purpose = job.attempt.purpose;
         match self.pod(object, purpose).await? {
-            Some(pod) if self.job_of(object, &pod, purpose) == *job => {
-                match jobs::delete(&self.pods, &pod, self.now()).await {
+            Some(pod) if self.job_of(object, &pod, purpose).await? == *job => {
+                let deleted = match job.state {
+                    // Its kubelet would not confirm the deletion, and recorders may overlap.
+                    JobState::Stranded => apply::delete(&self.pods, &pod, Some(0)).await,
+                    _ => jobs::delete(&self.pods, &pod, self.now()).await,
+                };
+                match deleted {
                     Err(Failure::Api(kube::Error::Api(status))) if status.code == 409 => Ok(()),
                     result => Ok(result?),
                 }

@@ -15,7 +15,7 @@ pub mod surveys;
 pub mod volume_command;
 
 pub use super::manifests::job::{JobPod, Mount, StoreAccess, scratch_bytes};
-pub use super::observation::progress::{JobFailure, Progress, is_outdated, progress};
+pub use super::observation::progress::{JobFailure, Progress, is_outdated, is_stranded, progress};
 
 use crate::operator::runtime::kubernetes::api_client::{admission, apply};
 use crate::operator::runtime::kubernetes::failure::Failure;

@@ -476,7 +476,7 @@ pub(crate) fn is_ready(node: &Node, at: Timestamp) -> bool {
     state_of(node, at) == NodeState::Ready
 }
 
-fn state_of(node: &Node, at: Timestamp) -> NodeState {
+pub(super) fn state_of(node: &Node, at: Timestamp) -> NodeState {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     match ready_condition(node) {
         // Its kubelet runs, so its pods may too, whatever a taint says.

@@ -4,11 +4,13 @@
 //! 1. A job with a deadline fails after it, even if no kubelet reports anything.
 //! 2. It uses only fields that the watch cache keeps.
 
+use super::nodes;
 use crate::api::keys::JOB_SETTINGS;
 use crate::operator::runtime::kubernetes::api_client::cache::{Cache, Key};
 use crate::operator::runtime::kubernetes::objects::containers;
 use crate::operator::runtime::kubernetes::objects::pods::{self, job_container};
 use crate::planner::Timestamp;
+use crate::planner::state::NodeState;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt;
 use std::time::Duration;
@@ -17,6 +19,8 @@ use std::time::Duration;
 const START_TIME: Duration = Duration::from_secs(40);
 /// An unscheduled pod gets this much more time, in which an autoscaler can add a node.
 const SCHEDULING_TIME: Duration = Duration::from_secs(120);
+/// Kubernetes marks a node as not ready 40 to 50 s after its last heartbeat, so it has been down for a minute by then.
+const STRANDED_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
@@ -86,6 +90,17 @@ pub fn progress(pod: &Pod, nodes: &Cache<Node>, now: Timestamp) -> Progress {
             pods::pending_reason(pod, job_container(pod))
         )),
     }
+}
+
+/// Whether the pod's node has failed, and another one works. Kubernetes' own eviction is not enough: it is slowed down or
+/// stopped when many nodes fail, and a pod may tolerate the failure.
+pub fn is_stranded(pod: &Pod, all: &Cache<Node>, now: Timestamp) -> bool {
+    let node = all.get(&Key::new("", &pods::node_name(pod)));
+    let Some(NodeState::NotReady(since)) = node.map(|node| nodes::state_of(&node, now)) else {
+        return false;
+    };
+    now.since(since.max(pods::creation_time(pod))) >= STRANDED_TIME
+        && all.all().iter().any(|node| nodes::is_ready(node, now))
 }
 
 /// Whether `live` was built from other settings than `desired`. A blocked pod is replaced then.
@@ -192,6 +207,32 @@ mod tests {
             after(101, "down", "", RUNNING),
             Progress::Failed(JobFailure::NodeLost("down".into()))
         );
+    }
+
+    #[test]
+    fn a_pod_is_stranded_only_after_a_while_and_beside_a_ready_node() {
+        let (nodes, start) = (Cache::<Node>::default(), "'1970-01-01T00:00:00Z'");
+        let put = |name: &str, status: &str| {
+            let ready = format!("{{type: Ready, status: '{status}', lastTransitionTime: {start}}}");
+            nodes.put(
+                serde_yaml::from_str(&format!(
+                    "{{metadata: {{name: {name}}}, status: {{conditions: [{ready}]}}}}"
+                ))
+                .unwrap(),
+            );
+        };
+        let pod = format!("{{metadata: {{creationTimestamp: {start}}}, spec: {{containers: [], nodeName: a}}}}");
+        let after = |seconds| {
+            is_stranded(
+                &serde_yaml::from_str(&pod).unwrap(),
+                &nodes,
+                Timestamp::from_seconds(seconds),
+            )
+        };
+        put("a", "Unknown");
+        assert!(!after(100));
+        put("b", "True");
+        assert_eq!([19, 20].map(after), [false, true]);
     }
 
     #[test]
