@@ -284,7 +284,7 @@ spec:
                         description: Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Backups from other namespaces are not restored. The cluster does not start empty with `clusterID`, `target`, or a `backupRef` that names a single backup.
                         type: boolean
                       revisionBump:
-                        description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. By default they continue 1000000000 above the highest revision that the store has of the cluster.
+                        description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. By default they continue 100000000000 above the highest revision that the store has of the cluster, which also clears the recoveries that the store has missed.
                         format: int64
                         minimum: 0.0
                         type: integer
@@ -654,7 +654,7 @@ spec:
                       description: Lets the client log in with a password, which its Secret gets as `username` and `password`. Use `{}` for a generated one.
                       properties:
                         required:
-                          description: '`true`: the client''s certificate has no common name, so it opens connections but names no user. A new password then revokes this client, and the JSON API accepts it. By default, the certificate alone gives access.'
+                          description: '`true`: the client''s certificate has no common name, so it opens connections but names no user. A new password then revokes this client, and the JSON API accepts it. By default, the certificate alone gives access. Without `spec.auth`, the Secret has only that certificate, for the users in restored data. It is issued only if the data has authentication.'
                           type: boolean
                         secretRef:
                           description: If the password in this Secret changes, the operator changes it in etcd. If omitted, a password is generated; deleting the client's Secret generates a new one.
@@ -2807,8 +2807,8 @@ spec:
               rule: self.engine == 'quorate' || (!has(self.auditLog) && (!has(self.clients) || !self.clients.exists(c, has(c.limits))))
             - message: 'limits.storage counts the keys that a client may write: set auth.enabled and give it permissions, or remove the limit'
               rule: '!has(self.clients) || self.clients.all(c, !has(c.limits) || !has(c.limits.storage) || (has(c.permissions) && c.permissions.exists(p, p.access != ''Read'')))'
-            - message: 'a client''s password needs auth.enabled and secret.format Plain: set them, or remove the password'
-              rule: '!has(self.clients) || self.clients.all(c, !has(c.password) || (has(self.auth) && self.auth.enabled && c.secret.format == ''Plain''))'
+            - message: 'a client''s password needs auth.enabled and secret.format Plain: set them, or remove the password. Without spec.auth, only password: {required: true} is valid'
+              rule: '!has(self.clients) || self.clients.all(c, !has(c.password) || (c.secret.format == ''Plain'' && (has(self.auth) ? self.auth.enabled : has(c.password.required) && c.password.required && !has(c.password.secretRef))))'
             - message: 'clients have permissions if, and only if, auth.enabled is true (prefix: "" means all keys); format Kamaji has none, because Kamaji manages the users of its tenants'
               rule: '!has(self.clients) || (has(self.auth) && self.auth.enabled ? self.clients.all(c, has(c.permissions) != (c.secret.format == ''Kamaji'')) : !self.clients.exists(c, has(c.permissions)))'
             - message: 'format Kamaji needs the CA key, which cert-manager does not provide: use tls.client.selfSigned'

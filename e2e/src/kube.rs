@@ -272,8 +272,10 @@ enum Case {
     Rebuild,
     /// Those manifests are deleted and applied again under a writer, also with SnapshotThenDelete, and no write is lost
     LastWrites,
-    /// An encrypted cluster with passwords comes back from its bucket and its Secrets, with the commands of the runbook
+    /// A cluster with two tenants comes back from its bucket and its Secrets, with the commands of the runbook
     OnlyTheBucket,
+    /// The recorder's node is powered off, and a successor continues the archive within two minutes
+    RecorderNode,
     /// The production guide's manifests: a member is lost, twenty backups are taken, and everything is lost
     Production,
     /// The same while the namespaces of the cluster and the operator deny ingress and egress by default
@@ -426,6 +428,7 @@ impl Suite {
             Case::Rebuild => rebuild::same_manifests(k8s).await,
             Case::LastWrites => rebuild::last_writes(k8s).await,
             Case::OnlyTheBucket => only_the_bucket::restore(k8s).await,
+            Case::RecorderNode => rebuild::recorder_node(k8s).await,
             Case::Production => production::main_job(k8s).await,
             Case::DefaultDeny => production::default_deny(k8s).await,
             Case::Relocation => relocation::planned_move(k8s).await,

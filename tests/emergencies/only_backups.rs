@@ -1,7 +1,9 @@
 //! The commands that read backups, with and without their cluster.
 
 use super::{LocalCluster, object};
+use serde::Deserialize;
 use serde_json::Value;
+use std::process::Command;
 use test_support::{output_text, run, try_run};
 
 const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
@@ -31,8 +33,141 @@ fn back_up(cluster: &LocalCluster, name: &str) {
     assert!(succeeded, "{output}");
 }
 
+/// The manifests that a command prints, and its advice.
+fn print_manifests(cluster: &LocalCluster, arguments: &str) -> (String, String) {
+    let output = cluster
+        .command(&format!("restore --manifest {arguments} --dir none"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", output_text(&output));
+    (
+        String::from_utf8(output.stdout).unwrap(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
+}
+
+fn documents(text: &str) -> Vec<Value> {
+    let documents = serde_yaml::Deserializer::from_str(text);
+    documents
+        .map(|document| Value::deserialize(document).unwrap())
+        .collect()
+}
+
+/// Reads a key with the files that were published for a client.
+fn get_as(cluster: &LocalCluster, client: &str, arguments: &[&str]) -> Result<String, String> {
+    let status = cluster.wait_until("endpoints", |status| !status.endpoints.is_empty());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    command.args(["etcdctl", "--endpoints", &status.endpoints[0]]);
+    for (flag, file) in [("--cacert", "ca.crt"), ("--cert", "tls.crt"), ("--key", "tls.key")] {
+        command
+            .arg(flag)
+            .arg(cluster.cluster().join("clients").join(client).join(file));
+    }
+    let output = command.arg("get").args(arguments).output().unwrap();
+    if output.status.success() {
+        Ok(output_text(&output))
+    } else {
+        Err(output_text(&output))
+    }
+}
+
 #[test]
-fn an_encrypted_cluster_with_passwords_comes_back_from_its_backups() {
+fn cluster_and_policy_come_back_with_their_settings() {
+    let spec = "auth: {enabled: true}, storage: {size: 1Gi}, options: {quotaBackendBytes: 64Mi, autoCompactionMode: 'off'}, \
+                extraArgs: {max-txn-ops: '200'}, clients: [{name: app, permissions: [{prefix: /app/}]}, \
+                {name: other, password: {}, permissions: [{prefix: /other/}]}]";
+    let key = secret("backup-key", &format!("key: {KEY}"));
+    let mut old = with_backup(spec, "encryptionSecretRef: {name: backup-key},", &key);
+    test_support::wait_for("its user", || get_as(&old, "other", &["/other/key"]));
+    back_up(&old, "first");
+    old.kill_operator();
+
+    std::fs::write(old.path().join("key"), KEY).unwrap();
+    let (manifests, advice) = print_manifests(&old, "--source backups --encryption-key key --into db");
+    for text in [
+        "add them yourself: extraArgs\n",
+        "generated password of root will be replaced",
+        "generated password of other will be replaced",
+        "kubectl patch etcdbackup policy ",
+    ] {
+        assert!(advice.contains(text), "{text}: {advice}");
+    }
+    let [mut cluster, policy] = <[Value; 2]>::try_from(documents(&manifests)).unwrap();
+    let expected: quorate::api::EtcdClusterSpec = serde_yaml::from_str(&format!("{{replicas: 1, {spec}}}")).unwrap();
+    let source = cluster["spec"]["bootstrap"].take()["restore"]["source"].take();
+    cluster["spec"]["extraArgs"] = serde_json::json!({"max-txn-ops": "200"});
+    assert_eq!(expected, serde_json::from_value(cluster["spec"].take()).unwrap());
+    let policy = &policy["spec"];
+    assert!(
+        policy["suspend"] == true && policy["schedule"] == "0 3 29 2 *" && policy["destination"] == source,
+        "{policy}"
+    );
+
+    let new = LocalCluster::start(&(key + &manifests));
+    assert!(test_support::wait_for("its key", || get_as(&new, "app", &["/app/key"])).contains("old"));
+    assert!(
+        get_as(&new, "other", &["/app/key"])
+            .unwrap_err()
+            .contains("permission denied")
+    );
+}
+
+#[test]
+fn certificate_without_a_user_needs_authentication_in_the_data() {
+    let mut cluster = LocalCluster::new();
+    cluster.write_manifest(&object(
+        "EtcdCluster",
+        "db",
+        "replicas: 1, clients: [{name: app, password: {required: true}}]",
+    ));
+    cluster.start_operator();
+    cluster.wait_for_log("password.required needs authentication");
+    assert!(!cluster.cluster().join("clients/app").exists());
+}
+
+#[test]
+fn rebuild_clears_the_jumps_that_the_store_has_missed() {
+    let mut old = with_backup("tls: {insecure: true}", "", "");
+    back_up(&old, "first");
+    run(Command::new("cp")
+        .args(["-r", "backups", "stale"])
+        .current_dir(old.path()));
+    let write = |cluster: &LocalCluster| {
+        let response: Value = serde_json::from_str(&cluster.client(&["put", "a", "b", "-w", "json"])).unwrap();
+        response["header"]["revision"].as_i64().unwrap()
+    };
+    for _ in 0..2 {
+        let (succeeded, output) = old.run("restore db --in-place --yes --no-backup --backup first");
+        assert!(succeeded, "{output}");
+    }
+    let seen = write(&old);
+    old.kill_operator();
+
+    let new = LocalCluster::start(&print_manifests(&old, "db --source stale --into db").0);
+    assert!(seen > 2 * quorate::planner::resolver::REVISION_MARGIN && write(&new) > seen);
+}
+
+#[test]
+fn name_selects_one_of_several_clusters() {
+    let second = object("EtcdCluster", "second", "replicas: 1, tls: {insecure: true}")
+        + &object(
+            "EtcdBackup",
+            "once",
+            "clusterRef: {name: second}, destination: {directory: {path: backups}}",
+        );
+    let cluster = with_backup("tls: {insecure: true}", "", &second);
+    back_up(&cluster, "first");
+    cluster.wait_for_output("status second", "Completed");
+    let error = try_run(&mut cluster.command("restore --manifest --source backups"), "").unwrap_err();
+    assert!(error.contains("several clusters"), "{error}");
+    for name in ["db", "second"] {
+        let (_, advice) = print_manifests(&cluster, &format!("{name} --source backups"));
+        assert!(advice.contains(&format!("of cluster {name} ")), "{advice}");
+    }
+}
+
+#[test]
+fn backup_without_settings_keeps_its_passwords_and_makes_no_user_root() {
     let spec = "tls: {client: {clientCertAuth: false}}, auth: {enabled: true, rootPasswordSecretRef: {name: s, key: root}}, \
                 clients: [{name: app, password: {secretRef: {name: s, key: app}}, permissions: [{prefix: /app/}]}]";
     let key = secret("backup-key", &format!("key: {KEY}"));
@@ -43,6 +178,14 @@ fn an_encrypted_cluster_with_passwords_comes_back_from_its_backups() {
     back_up(&old, "first");
     back_up(&old, "second");
     old.kill_operator();
+    for name in ["first", "second"] {
+        let path = old
+            .path()
+            .join(format!("backups/db/{name}.db.zst.sealed.manifest.json"));
+        let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        assert!(manifest["settings"].take().is_string());
+        std::fs::write(path, manifest.to_string()).unwrap();
+    }
 
     std::fs::write(old.path().join("key"), format!("{KEY}\n")).unwrap();
     std::fs::write(old.path().join("other"), OTHER_KEY).unwrap();
@@ -69,6 +212,7 @@ fn an_encrypted_cluster_with_passwords_comes_back_from_its_backups() {
         "Secret backup-key must exist",
         "CA is new",
         "no backup policy",
+        "files of the Secret db-users",
     ] {
         assert!(output.status.success() && printed.contains(text), "{text}: {printed}");
     }
@@ -86,6 +230,9 @@ fn an_encrypted_cluster_with_passwords_comes_back_from_its_backups() {
         assert!(new.client(&["--user", &user, "get", "/app/key"]).contains("old"));
     }
     assert!(!new.etcdctl(&["get", "/app/key"]).0);
+    let login = ["/app/key", "--user", &format!("app:{APP_PASSWORD}")];
+    assert!(test_support::wait_for("a login", || get_as(&new, "db-users", &login)).contains("old"));
+    assert!(get_as(&new, "db-users", &["/app/key"]).is_err());
     new.wait_for_output("explain db", "keeps out the certificates");
     let examined = new.wait_for_output("doctor db", "keeps out the certificates");
     assert!(!examined.contains("no compaction is running"), "{examined}");

@@ -203,5 +203,6 @@ pub fn manifest(backup: &str, key: &str, (cluster_id, revision): (u64, i64), now
         confirmed_by: Vec::new(),
         disputed_by: Vec::new(),
         verified: Some(time(now)),
+        settings: None,
     }
 }

@@ -60,9 +60,10 @@ pub(super) const CERTIFICATE_RULE: &str = "!has(self.clients) || self.clients.al
 pub(super) const CERTIFICATE_MESSAGE: &str = "a client without a password needs its own certificate: set its \
     password, or use TLS with tls.client.clientCertAuth and selfSigned or certManager";
 pub(super) const PASSWORD_RULE: &str = "!has(self.clients) || self.clients.all(c, !has(c.password) \
-    || (has(self.auth) && self.auth.enabled && c.secret.format == 'Plain'))";
-pub(super) const PASSWORD_MESSAGE: &str =
-    "a client's password needs auth.enabled and secret.format Plain: set them, or remove the password";
+    || (c.secret.format == 'Plain' && (has(self.auth) ? self.auth.enabled \
+    : has(c.password.required) && c.password.required && !has(c.password.secretRef))))";
+pub(super) const PASSWORD_MESSAGE: &str = "a client's password needs auth.enabled and secret.format Plain: set them, or remove the password. \
+    Without spec.auth, only password: {required: true} is valid";
 
 /// A kind of token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -90,7 +91,8 @@ pub struct ClientPassword {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<SecretKeyRef>,
     /// `true`: the client's certificate has no common name, so it opens connections but names no user. A new password then
-    /// revokes this client, and the JSON API accepts it. By default, the certificate alone gives access.
+    /// revokes this client, and the JSON API accepts it. By default, the certificate alone gives access. Without `spec.auth`, the
+    /// Secret has only that certificate, for the users in restored data. It is issued only if the data has authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub required: Option<bool>,
 }

@@ -4,5 +4,6 @@ pub(super) mod checksum;
 pub mod manifest;
 pub(super) mod pack;
 pub mod seal;
+pub mod settings;
 pub(super) mod unpack;
 pub(super) mod worker;

@@ -4,6 +4,7 @@ use super::cluster::{Cluster, find_condition};
 use super::continuous::wait_for_archive;
 use super::install;
 use super::kubernetes::Kubernetes;
+use super::node_loss;
 use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, create_secrets};
 use anyhow::{Context, ensure};
@@ -55,7 +56,7 @@ async fn keys(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
     cluster.k8s.wait_until(TIMEOUT, "the keys are read", read).await
 }
 
-async fn put(cluster: &Cluster, key: &str) -> anyhow::Result<i64> {
+pub(super) async fn put(cluster: &Cluster, key: &str) -> anyhow::Result<i64> {
     let response = cluster.access().await?.client().await?.put(key, "", None).await?;
     Ok(response.header().context("no header")?.revision())
 }
@@ -173,6 +174,48 @@ pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
     s3.stop().await?;
     Ok(format!(
         "three rebuilds lost the writes of the last {losses:.1?}; with bootstrap.new: {message}"
+    ))
+}
+
+/// The recorder's node is powered off, and Kubernetes does not evict its pod.
+pub async fn recorder_node(k8s: &Kubernetes) -> anyhow::Result<String> {
+    const LIMIT: Duration = Duration::from_secs(120);
+    let s3 = S3Server::start(k8s).await?;
+    let mut objects = guide_manifests(&s3, "s3")?;
+    // The suite itself runs in the network of the first node.
+    let elsewhere =
+        json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["n1"]}]});
+    objects[1]["spec"]["podTemplate"] = json!({"spec": {
+        "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [elsewhere]}}},
+        "tolerations": [{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute"}],
+    }});
+    let cluster = apply_anew(k8s, &objects).await?;
+    wait_for_archive(&cluster, put(&cluster, "before").await?).await?;
+
+    let recorder = k8s.get(&["-n", NAMESPACE, "pod", "log-recorder"]).await?;
+    let number = recorder["spec"]["nodeName"]
+        .as_str()
+        .context("the recorder has no node")?
+        .trim_start_matches('n');
+    k8s.script(&["kill", number], TIMEOUT).await?;
+    let start = Instant::now();
+    let archived = async {
+        let write = || async { tokio::time::timeout(Duration::from_secs(5), put(&cluster, "during")).await? };
+        let revision = k8s.wait_until(TIMEOUT, "a write succeeds", write).await?;
+        wait_for_archive(&cluster, revision).await
+    };
+    let (archived, pause) = (archived.await, start.elapsed());
+    node_loss::start_node(k8s, number).await?;
+    archived?;
+    ensure!(pause < LIMIT, "nothing was archived for {pause:.0?}");
+
+    k8s.delete_namespace(NAMESPACE).await?;
+    let found = keys(&apply_anew(k8s, &objects).await?).await?;
+    ensure!(found.iter().eq(["before", "during"]), "{found:?}");
+    k8s.delete_namespace(NAMESPACE).await?;
+    s3.stop().await?;
+    Ok(format!(
+        "writes were archived again after {pause:.0?}, and a restore has them"
     ))
 }
 

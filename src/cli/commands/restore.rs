@@ -19,6 +19,7 @@ mod from_store;
 mod in_place;
 mod manifest;
 mod snapshot;
+mod yaml;
 
 use super::follow::ChangeOptions;
 use super::status::now;
@@ -490,11 +491,7 @@ fn text(plan: &Plan) -> String {
     for line in lines.iter().flat_map(|line| line.lines()) {
         let _ = writeln!(text, "# {line}");
     }
-    let documents = std::iter::once(&plan.manifest).chain(&plan.policies);
-    let documents: Vec<String> = documents
-        .map(|document| serde_yaml::to_string(document).unwrap_or_default())
-        .collect();
-    text + &documents.join("---\n")
+    text + &yaml::stream(std::iter::once(&plan.manifest).chain(&plan.policies))
 }
 
 #[cfg(test)]

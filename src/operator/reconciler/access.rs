@@ -8,6 +8,7 @@
 use super::etcd;
 use super::runtime::Error;
 use crate::certificates::{Issued, common_name_of};
+use crate::etcd_client::key_space::KeySpace;
 use crate::etcd_client::login::Password;
 use crate::etcd_client::{self, Connections, Member, ServerError};
 use crate::planner::access::PasswordState;
@@ -66,6 +67,28 @@ pub fn admitted(clients: &[Client], issued: &Issued) -> (Vec<Client>, Result<(),
         first.name
     );
     (admitted, Err(Error::refused(message)))
+}
+
+/// Whether a client may get its first certificate now. One that relies on the passwords in the data would have full
+/// access if the data had no authentication, so it waits until a leader shows that.
+pub async fn may_issue<'a>(
+    connections: &Arc<Connections>,
+    endpoints: impl Iterator<Item = &'a String>,
+    client: &Client,
+) -> Result<bool, Error> {
+    if !client.requires_password || client.password.is_some() {
+        return Ok(true);
+    }
+    let Ok((member, _)) = etcd::leader(connections, endpoints).await else {
+        return Ok(false);
+    };
+    if KeySpace::new(&member)?.auth_status().await?.enabled {
+        Ok(true)
+    } else {
+        Err(Error::refused(
+            "password.required needs authentication, and the data has none: set auth.enabled",
+        ))
+    }
 }
 
 /// What was last written to a cluster.

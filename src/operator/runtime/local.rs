@@ -161,6 +161,7 @@ impl LocalRuntime {
             cluster_uid: inputs.cluster_uid.clone(),
             parent: inputs.parent(),
             undecided: inputs.undecided.clone(),
+            settings: None,
             endpoints: inputs
                 .voters
                 .iter()

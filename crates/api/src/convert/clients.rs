@@ -30,13 +30,25 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             "is used by another client: choose another one",
         );
 
+        let requires_password = client
+            .password
+            .as_ref()
+            .is_some_and(|password| password.required == Some(true));
+        // Without `spec.auth`, the operator leaves the passwords in the data alone, and only issues the certificate.
+        let is_only_certificate =
+            |password: &&api::ClientPassword| spec.auth.is_none() && requires_password && password.secret_ref.is_none();
+        let password = client
+            .password
+            .as_ref()
+            .filter(|password| !is_only_certificate(password));
         check.require(
-            client.password.is_some() || has_client_certificates(spec),
+            password.is_some() || has_client_certificates(spec),
             &format!("{path}.password"),
             api::CERTIFICATE_MESSAGE,
         );
         check.require(
-            client.password.is_none() || (has_auth && client.secret.format == SecretFormat::Plain),
+            (password.is_none() || has_auth)
+                && (client.password.is_none() || client.secret.format == SecretFormat::Plain),
             &format!("{path}.password"),
             api::PASSWORD_MESSAGE,
         );
@@ -73,16 +85,10 @@ pub(super) fn clients(check: &mut Checker, spec: &EtcdClusterSpec) -> Vec<access
             limits: limits(check, &format!("{path}.limits"), spec, client),
             name: client.name.clone(),
             permissions: client.permissions.iter().map(permission).collect(),
-            password: client
-                .password
-                .as_ref()
-                .map(|password| password_source(password.secret_ref.as_ref())),
+            password: password.map(|password| password_source(password.secret_ref.as_ref())),
             // Only the planner sets this, during an update of the access settings.
             keeps_named_certificate: false,
-            requires_password: client
-                .password
-                .as_ref()
-                .is_some_and(|password| password.required == Some(true)),
+            requires_password,
             secret,
         });
     }

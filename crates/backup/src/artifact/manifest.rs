@@ -108,6 +108,9 @@ pub struct Manifest {
     /// Time of the verification; unset with `verify: None`, and if the members could not decide on the hash.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<Timestamp>,
+    /// See [`super::settings::seal`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -62,7 +62,7 @@ pub async fn run(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()
     let subject = source::chosen_cluster(options.cluster_id.as_deref())?;
 
     let output = OutputFile::new(&options.into)?;
-    let found = restore::download_named(&location, key, subject, options.at, output.partial()).await?;
+    let found = restore::download_named(&location, key, subject, None, options.at, output.partial()).await?;
     let revision = match found.verified_revision {
         Some(revision) => revision,
         None => {

@@ -91,6 +91,9 @@ pub struct BackupArgs {
     /// Decimal id of a member that disagrees with others, and must therefore confirm the backup
     #[arg(long)]
     pub undecided: Vec<u64>,
+    /// The encoded settings of the cluster and its policies, for the manifest
+    #[arg(long)]
+    pub settings: Option<String>,
     /// Directory with ca.crt for https endpoints, and with tls.crt and tls.key if they require a client certificate
     #[arg(long, default_value = TLS)]
     pub tls: PathBuf,
@@ -328,6 +331,7 @@ fn source(options: &BackupArgs, namespace: Option<String>) -> anyhow::Result<Sou
         cluster_uid: options.cluster_uid.clone(),
         parent: options.parent.clone(),
         undecided: options.undecided.clone(),
+        settings: options.settings.clone(),
         endpoints: options.endpoints.clone(),
         connections,
     })

@@ -268,6 +268,7 @@ pub async fn take(
         cluster_uid: source.cluster_uid.clone(),
         parent: source.parent.clone(),
         undecided: source.undecided.clone(),
+        settings: source.settings.clone(),
         keys: location.artifact_keys(&source.cluster, object, &short_hash(&format!("{cluster_id} {uid}"))),
         uid,
         location,

@@ -191,7 +191,14 @@ impl Listing {
         let (mut failure, mut absent) = (None, Vec::new());
         while let Some((result, artifact, stored)) = results.next().await {
             match result {
-                Ok(manifest) => drop(contents.manifests.insert(artifact, manifest)),
+                // A listing keeps thousands of manifests in memory, and needs no settings.
+                Ok(manifest) => drop(contents.manifests.insert(
+                    artifact,
+                    crate::Manifest {
+                        settings: None,
+                        ..manifest
+                    },
+                )),
                 Err(Error::Missing { .. }) => absent.push(format!("{artifact}{SUFFIX}")),
                 Err(error) => {
                     let is_stalled = error.cause() == Some(ErrorCause::Stalled);

@@ -169,7 +169,17 @@ fn resolve(store: &KnownStore, inventory: &Inventory, question: &Question) -> Re
         reading: Reading::Read(inventory),
     }];
     let refused = |why: &dyn std::fmt::Display| Error::Search(format!("{}: {why}", store.name));
+    let is_named = |branch: &resolver::Branch| !question.cluster.is_empty() && branch.cluster == question.cluster;
     let resolution = match resolver::resolve(&question.subject, &sources, None, &question.request) {
+        Err(why)
+            if matches!(why.cause, resolver::RefusalCause::SeveralClusters { .. })
+                && inventory.branches.iter().any(is_named)
+                && !inventory.branches.iter().all(is_named) =>
+        {
+            let mut named = inventory.clone();
+            named.branches.retain(is_named);
+            return resolve(store, &named, question);
+        }
         // Whoever has deleted the backups of a cluster does not mean those while another cluster has some.
         Err(why)
             if matches!(why.cause, resolver::RefusalCause::SeveralClusters { .. })
@@ -215,10 +225,12 @@ pub async fn download(location: &StoreLocation, mut question: Question, into: &P
 }
 
 /// Downloads what a user has named: the file `key`, or else a state of the cluster `subject` anywhere in the location.
+/// The name `cluster` selects among several.
 pub async fn download_named(
     location: &StoreLocation,
     key: Option<&str>,
     subject: Subject,
+    cluster: Option<&str>,
     at: Option<Target>,
     into: &Path,
 ) -> Result<Fetched, Error> {
@@ -231,6 +243,7 @@ pub async fn download_named(
     };
     let requested_id = subject.anchor();
     let question = Question {
+        cluster: cluster.unwrap_or_default().to_owned(),
         scope: Scope::Everything,
         subject,
         request,

@@ -28,6 +28,8 @@ pub struct SourceCluster {
     pub parent: Option<String>,
     /// The ids of members that the operator has found to disagree. A backup is verified only if all of them confirm it.
     pub undecided: Vec<u64>,
+    /// See [`Settings::encode`](crate::artifact::settings::Settings::encode).
+    pub settings: Option<String>,
     pub endpoints: Vec<String>,
     pub connections: Arc<Connections>,
 }

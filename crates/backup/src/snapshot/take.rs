@@ -27,6 +27,7 @@ use super::witnesses::{self, HashVotes, Voter};
 use super::{structure, trial_restore};
 use crate::artifact::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
 use crate::artifact::pack::{self, Received};
+use crate::artifact::settings;
 use crate::recovery::fetch::{self, compare, read_manifest};
 use crate::storage::location::StoreLocation;
 use crate::storage::store;
@@ -48,6 +49,8 @@ pub struct BackupJob {
     pub parent: Option<String>,
     /// See [`SourceCluster::undecided`](crate::jobs::run::SourceCluster::undecided).
     pub undecided: Vec<u64>,
+    /// See [`settings::Settings::encode`].
+    pub settings: Option<String>,
     pub location: StoreLocation,
     /// See [`StoreLocation::artifact_keys`].
     pub keys: Vec<String>,
@@ -263,6 +266,13 @@ impl BackupJob {
             });
         }
 
+        let settings = self
+            .settings
+            .as_ref()
+            .map(|encoded| settings::seal(encoded, &streamed.sha256, seal));
+        let settings = settings
+            .transpose()
+            .map_err(|error| Error::Tool(format!("encrypting the settings: {error}")))?;
         let manifest = Manifest {
             // Format 2 only adds encryption, and a reader rejects formats that it does not know.
             format: if seal.is_some() { FORMAT } else { 1 },
@@ -297,6 +307,7 @@ impl BackupJob {
             confirmed_by: hexadecimal(&hash_votes.agreeing),
             disputed_by: hexadecimal(&hash_votes.disagreeing),
             verified: None,
+            settings,
         };
         Ok((manifest, files, hash_votes.support))
     }

@@ -4,15 +4,15 @@
 //!
 //! Invariants:
 //! 1. Only the manifest goes to stdout, and no output contains a secret.
-//! 2. The manifest has no `auth`, with which the operator would delete users and change passwords. It keeps the default
-//!    TLS, in which the operator is root by its certificate.
+//! 2. The printed store is the one that the user has named, whatever the backup says.
 
 mod advice;
+mod objects;
 
-use super::{Options, manifest};
+use super::{Options, manifest, yaml};
 use crate::api::parts::{NameRef, Store};
-use crate::api::{EtcdCluster, convert};
 use crate::backup::Manifest;
+use crate::backup::artifact::settings::Settings;
 use crate::backup::jobs::{pod, source};
 use crate::backup::recovery::fetch;
 use crate::backup::recovery::restore::{self, Fetched};
@@ -21,13 +21,11 @@ use crate::cli::commands::{Format, Selection, table};
 use anyhow::{Context, bail};
 use archive::database::Snapshot;
 use clap::Args;
+use objects::Objects;
 use proto::authpb::User;
-use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The quota of the default volume.
-const QUOTA_GIB_MIN: u64 = 8;
 /// The command needs no cluster, so it does not wait long for one.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -53,6 +51,8 @@ struct Content {
     fetched: Fetched,
     /// Of the snapshot that the state starts from. A file that another tool has written has none.
     manifest: Option<Manifest>,
+    /// Those in `manifest`, or why they are unusable.
+    settings: Option<anyhow::Result<Settings>>,
     keys: u64,
     /// The larger of the database and the snapshot, which the restore downloads first.
     bytes: u64,
@@ -74,21 +74,28 @@ pub(super) async fn run(selection: &Selection, options: &Options, text: &str, ou
 
     let name = new_name(options, &content)?;
     let store = for_cluster(given, text, !keys.paths.is_empty())?;
-    let manifest = cluster(&name, selection.namespace.as_deref(), &store, options, &content)?;
-
-    let mut lines = advice::lines(&name, &manifest, &store, &keys.paths, &content);
+    let mut objects = Objects::new(&name, selection.namespace.as_deref(), &store, options.at, &content)?;
     if exists(selection, &name).await {
-        lines.push(format!(
+        // The printed policies would suspend those of the running cluster.
+        objects.policies.clear();
+        objects.notes.push(format!(
             "warning: {name} exists, and bootstrap applies only to a new cluster: choose another --into"
         ));
+    } else if output == Format::Json && !std::mem::take(&mut objects.policies).is_empty() {
+        objects
+            .notes
+            .push("JSON has only the cluster: -o yaml also prints its policies".to_owned());
     }
+
+    let lines = advice::lines(&objects, &store, &keys.paths, &content, selection);
     // Names come from the store, and must not control the terminal.
     lines
         .iter()
         .for_each(|line| eprintln!("{}", line.replace(char::is_control, "?")));
 
-    let yaml = serde_yaml::to_string(&manifest)?;
-    table::print(&manifest, output, |_| yaml)
+    let documents = yaml::stream(std::iter::once(&objects.cluster).chain(&objects.policies));
+    let output = if output == Format::Yaml { Format::Table } else { output };
+    table::print(&objects.cluster, output, |_| documents)
 }
 
 fn credentials(store: &mut Store) -> Option<(&'static str, &mut Option<NameRef>)> {
@@ -136,7 +143,8 @@ async fn read(location: &StoreLocation, options: &Options) -> anyhow::Result<Con
     let subject = source::chosen_cluster(options.store.cluster_id.as_deref())?;
     let directory = tempfile::tempdir().context("creating a temporary directory; TMPDIR selects its place")?;
     let path = directory.path().join("snapshot.db");
-    let fetched = restore::download_named(location, location.key.as_deref(), subject, options.at, &path).await?;
+    let (key, cluster) = (location.key.as_deref(), options.cluster.as_deref());
+    let fetched = restore::download_named(location, key, subject, cluster, options.at, &path).await?;
 
     let manifest = match (&fetched.snapshot_key, fetched.verified_revision) {
         (Some(key), Some(_)) => Some(fetch::read_manifest(&location.with_hidden().store, key).await?),
@@ -148,9 +156,24 @@ async fn read(location: &StoreLocation, options: &Options) -> anyhow::Result<Con
         keys: snapshot.examine(&|| false)?.keys,
         bytes: std::fs::metadata(&path)?.len().max(snapshot_bytes),
         users: snapshot.users()?,
+        settings: manifest
+            .as_ref()
+            .and_then(|manifest| Some(open_settings(location, manifest, manifest.settings.as_ref()?))),
         fetched,
         manifest,
     })
+}
+
+fn open_settings(location: &StoreLocation, manifest: &Manifest, stored: &str) -> anyhow::Result<Settings> {
+    let key = match &manifest.encryption {
+        Some(encryption) => {
+            let key = location.keys.iter().find(|key| key.id() == encryption.key_id);
+            Some(key.context("no --encryption-key opens them")?)
+        }
+        None if location.requires_encryption() => bail!("they are not encrypted. {}", restore::ALLOW_UNENCRYPTED),
+        None => None,
+    };
+    Ok(Settings::open(stored, &manifest.snapshot_sha256, key)?)
 }
 
 fn new_name(options: &Options, content: &Content) -> anyhow::Result<String> {
@@ -170,60 +193,9 @@ fn new_name(options: &Options, content: &Content) -> anyhow::Result<String> {
     Ok(name)
 }
 
-/// The data takes at most half of the quota. A volume of twice the quota has room for a snapshot from the leader.
-fn quota_gib(bytes: u64) -> u64 {
-    bytes.div_ceil(1 << 29).max(QUOTA_GIB_MIN)
-}
-
-fn cluster(
-    name: &str,
-    namespace: Option<&str>,
-    store: &Store,
-    options: &Options,
-    content: &Content,
-) -> anyhow::Result<Value> {
-    let quota = quota_gib(content.bytes);
-    let mut spec = json!({
-        "replicas": 3,
-        "storage": { "size": format!("{}Gi", 2 * quota) },
-        "options": { "quotaBackendBytes": format!("{quota}Gi") },
-        "bootstrap": { "restore": { "source": store } },
-    });
-    // With an id, the operator searches the location as this command has, and cannot choose another cluster.
-    if let Some(id) = &content.fetched.provenance.cluster_id {
-        spec["bootstrap"]["restore"]["clusterID"] = id.as_str().into();
-    }
-    manifest::set_target(&mut spec, options.at);
-
-    let errors = convert::check_cluster(&EtcdCluster::new(name, serde_json::from_value(spec.clone())?));
-    if let Some(error) = errors.first() {
-        bail!("--source cannot be the source of a cluster: {error}");
-    }
-    let mut metadata = json!({ "name": name });
-    if let Some(namespace) = namespace {
-        metadata["namespace"] = namespace.into();
-    }
-    Ok(json!({ "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster", "metadata": metadata, "spec": spec }))
-}
-
 /// Whether a cluster with this name is known to have data.
 async fn exists(selection: &Selection, name: &str) -> bool {
     let lookup = async { selection.backend().await?.one(Some(name)).await };
     let found = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
     matches!(found, Ok(Ok(known)) if known.status.cluster_id.is_some())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::planner::room;
-
-    #[test]
-    fn quota_and_volume_fit_any_data() {
-        for bytes in [0, 4 << 30, (4 << 30) + 1, 100 << 30] {
-            let quota = quota_gib(bytes) << 30;
-            assert!(quota >= 2 * bytes && 2 * quota >= room::needed_for(quota), "{bytes}");
-        }
-        assert_eq!((quota_gib(1), quota_gib((4 << 30) + 1)), (8, 9));
-    }
 }

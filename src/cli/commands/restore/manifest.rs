@@ -88,20 +88,23 @@ pub(super) fn add(
     for policy in objects.iter().filter(|object| object.spec.schedule.is_some()) {
         let mut spec = serde_json::to_value(&policy.spec)?;
         spec["clusterRef"]["name"] = into.into();
-        // The name of a policy has at most 40 characters.
-        let name = format!("{into}-{}", policy.name_any());
-        let name = if name.len() > 40 {
-            format!(
-                "{}-{:.7}",
-                format!("{name:.32}").trim_end_matches(['-', '.']),
-                short_hash(&name)
-            )
-        } else {
-            name
-        };
-        plan.policies.push(object("EtcdBackup", &name, spec));
+        plan.policies
+            .push(object("EtcdBackup", &policy_name(into, &policy.name_any()), spec));
     }
     Ok(())
+}
+
+/// The name of a policy's copy for the cluster `into`. It has at most 40 characters.
+pub(super) fn policy_name(into: &str, policy: &str) -> String {
+    let name = format!("{into}-{policy}");
+    if name.len() <= 40 {
+        return name;
+    }
+    format!(
+        "{}-{:.7}",
+        format!("{name:.32}").trim_end_matches(['-', '.']),
+        short_hash(&name)
+    )
 }
 
 pub(super) fn set_target(spec: &mut Value, target: Option<Target>) {

@@ -14,6 +14,7 @@ use crate::api::events::EventReason;
 use crate::api::status::{ConditionReason, ConditionStatus, ConditionType};
 use crate::api::{EtcdBackup, convert};
 use crate::backup::artifact::seal::Key;
+use crate::backup::artifact::settings::Settings;
 use crate::backup::continuous::recorder::{self, Recording};
 use crate::backup::continuous::report::{Known, NoReport, Report};
 use crate::backup::jobs::run::{self, BackupTools, Outcome, SourceCluster};
@@ -264,6 +265,13 @@ impl LocalBackups {
         source(&self.manifests(), &self.sources, object)
     }
 
+    /// The encoded settings that a backup carries.
+    fn settings(&self, backup: &EtcdBackup) -> Option<String> {
+        let manifests = self.manifests();
+        let cluster = manifests.clusters.get(&backup.spec.cluster_ref.as_ref()?.name)?;
+        Settings::of(&cluster.spec, backup, &manifests.backups)?.encode()
+    }
+
     fn recording(&self, policy: &EtcdBackup) -> Recording {
         let (manifests, sources, object) = (self.manifests.clone(), Arc::clone(&self.sources), policy.clone());
         let (secrets, destination) = (self.manifests.clone(), policy.spec.destination.clone());
@@ -311,6 +319,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
             cluster_uid: None,
             parent: None,
             undecided: Vec::new(),
+            settings: None,
             endpoints: object.spec.endpoints.clone().unwrap_or_default(),
             connections,
         });
@@ -464,6 +473,10 @@ impl BackupRuntime for LocalBackups {
             },
         };
         let (location, source) = (self.manifests().location(&object.spec.destination), self.source(object));
+        let source = source.map(|source| SourceCluster {
+            settings: self.settings(object),
+            ..source
+        });
         let (object, purpose, shared) = (object.clone(), attempt.purpose, Arc::clone(&job));
         let key = self.task_key(&object, purpose);
         let recording = (purpose == Purpose::Record).then(|| Arc::new(self.recording(&object)));

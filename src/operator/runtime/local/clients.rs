@@ -3,6 +3,7 @@
 use super::LocalRuntime;
 use super::secure::{Error, pair};
 use crate::certificates::{CertificateAuthority, Identity, Issued, Signer, Usage};
+use crate::operator::reconciler::access::may_issue;
 use crate::operator::reconciler::certificates::{CLIENT, policy};
 use crate::operator::reconciler::client_secret::{self, Credentials};
 use crate::operator::reconciler::passwords::Entries;
@@ -23,6 +24,17 @@ impl LocalRuntime {
             .unwrap_or_default();
         let (mut kept, mut problems) = (BTreeSet::new(), Vec::new());
         for client in clients {
+            if !self.observer.layout.file("clients").join(&client.secret.name).exists() {
+                let may_issue = may_issue(&self.observer.connections, self.observer.endpoints.values(), client).await;
+                if !matches!(may_issue, Ok(true)) {
+                    problems.extend(
+                        may_issue
+                            .err()
+                            .map(|error| format!("spec.clients {}: {error}", client.name)),
+                    );
+                    continue;
+                }
+            }
             let password = self.passwords.entries(&mut self.observer, client).await;
             match password.map_err(|error| error.to_string()).and_then(|password| {
                 self.publish_client(client, password, &mut issued)

@@ -1,53 +1,183 @@
 //! What the user must know about a cluster that is restored from a store alone.
 
 use super::Content;
+use super::objects::{Objects, is_managed, login_client};
+use crate::api::EtcdClusterSpec;
+use crate::api::clients::ClusterClient;
 use crate::api::parts::Store;
 use crate::backup::artifact::seal;
 use crate::backup::jobs::mounts;
+use crate::cli::commands::Selection;
 use crate::cli::commands::table::bytes;
-use crate::planner::access::role_of;
+use crate::planner::access::ADMINISTRATORS;
 use crate::system::shell::quoted;
 use proto::authpb::User;
-use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 const USERS_MAX: usize = 50;
 /// The user that the certificate in the Secret `<cluster>-client` names.
 const CLIENT: &str = "client";
 
-/// `name` and `manifest` are those of the new cluster.
 pub(super) fn lines(
-    name: &str,
-    manifest: &Value,
+    objects: &Objects,
     store: &Store,
     key_files: &[PathBuf],
     content: &Content,
+    selection: &Selection,
 ) -> Vec<String> {
-    let text = |pointer| manifest.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+    let Objects { name, spec, .. } = objects;
     let mut lines = vec![
         format!("{name} will restore {}", content.fetched),
         format!(
             "the data has {} keys, and takes {}: the quota is {}, and each volume has {}",
             content.keys,
             bytes(content.bytes),
-            text("/spec/options/quotaBackendBytes"),
-            text("/spec/storage/size")
+            spec.quota(),
+            spec.storage.size
         ),
     ];
     if content.manifest.is_none() {
         lines.push("a member's database file, unlike a snapshot, needs bootstrap.restore.skipHashCheck".to_owned());
     }
 
+    lines.extend(objects.notes.iter().cloned());
     lines.extend(prerequisites(store, key_files));
-    lines.push(format!(
-        "the CA is new, so clients need the ca.crt and the certificate of the Secret {name}-client, or of \
-         {name}-apiserver. Earlier certificates do not work"
-    ));
-    if let Some(users) = &content.users {
-        lines.extend(authentication(name, users));
+    lines.extend(
+        referenced_secrets(spec)
+            .map(|secret| format!("the Secret {secret} must exist in the cluster's namespace, as it was")),
+    );
+    lines.extend(certificates(name, spec));
+    if spec.auth.as_ref().is_some_and(|auth| auth.enabled) {
+        lines.extend(managed_users(spec, content));
+    } else if let Some(users) = &content.users {
+        lines.extend(authentication(name, spec, users));
     }
-    lines.push(format!("{name} has no backup policy yet: create an EtcdBackup for it"));
+    lines.extend(policies(objects, selection));
     lines.push("nothing is restored until you apply the manifest".to_owned());
+    lines
+}
+
+fn policies(objects: &Objects, selection: &Selection) -> Vec<String> {
+    if objects.policies.is_empty() {
+        return vec![format!(
+            "{} has no backup policy yet: create an EtcdBackup for it",
+            objects.name
+        )];
+    }
+    let namespace = selection
+        .namespace
+        .iter()
+        .map(|namespace| format!(" -n {}", quoted(namespace)));
+    let options = String::from_iter(namespace) + &selection.kubectl_options();
+    let resume = objects.policies.iter().map(|policy| {
+        let name = quoted(policy["metadata"]["name"].as_str().unwrap_or_default());
+        format!(r#"  kubectl patch etcdbackup {name} --type=merge -p '{{"spec":{{"suspend":null}}}}'{options}"#)
+    });
+    let why = format!(
+        "{} is not backed up yet, because this may be a drill. Once the original cluster is gone, run:",
+        objects.name
+    );
+    std::iter::once(why).chain(resume).collect()
+}
+
+/// The user's own Secrets that a spec names.
+fn referenced_secrets(spec: &EtcdClusterSpec) -> impl Iterator<Item = &String> {
+    let mut names = BTreeSet::new();
+    for side in spec.tls.client.iter().chain(&spec.tls.peer) {
+        let ca = side.cert_manager.iter().flat_map(|issuer| &issuer.ca_secret_ref);
+        names.extend(
+            side.secret_ref
+                .iter()
+                .chain(&side.client_secret_ref)
+                .chain(ca)
+                .map(|secret| &secret.name),
+        );
+    }
+    if let Some(auth) = &spec.auth {
+        let key = auth.token.iter().flat_map(|token| &token.key_secret_ref);
+        let passwords = spec
+            .clients
+            .iter()
+            .filter_map(|client| client.password.as_ref()?.secret_ref.as_ref());
+        names.extend(
+            auth.root_password_secret_ref
+                .iter()
+                .chain(key)
+                .chain(passwords)
+                .map(|secret| &secret.name),
+        );
+    }
+    names.into_iter()
+}
+
+fn certificates(name: &str, spec: &EtcdClusterSpec) -> Option<String> {
+    if spec.tls.insecure {
+        return Some(format!(
+            "warning: {name} has no TLS, because its settings say tls.insecure"
+        ));
+    }
+    let side = spec.tls.client.as_ref();
+    side.is_none_or(|side| side.cert_manager.is_none() && side.secret_ref.is_none())
+        .then(|| {
+            format!(
+                "the CA is new, so earlier certificates do not work, and every client must load its Secret again. Give \
+             {name}-client and {name}-apiserver only to administrators"
+            )
+        })
+}
+
+fn secret_of(client: &ClusterClient) -> &String {
+    client.secret.name.as_ref().unwrap_or(&client.name)
+}
+
+/// What `auth.enabled` does to the users of the data.
+fn managed_users(spec: &EtcdClusterSpec, content: &Content) -> Vec<String> {
+    let mut lines = vec!["the manifest has the cluster's authentication and clients, and deletes no user".to_owned()];
+    let replaced = |user: &str, secret: &str, field: &str| {
+        format!(
+            "  the generated password of {user} will be replaced. To keep it, first restore the Secret {secret} under \
+             another name, and name that in {field}"
+        )
+    };
+
+    let mut users = content.users.iter().flatten();
+    let has_root_password = users.any(|user| user.name == "root".as_bytes() && !user.password.is_empty());
+    let auth = spec
+        .auth
+        .as_ref()
+        .filter(|auth| auth.root_password_secret_ref.is_none());
+    let uses_passwords = auth.is_some_and(|auth| {
+        let lacks_certificates = spec
+            .tls
+            .client
+            .iter()
+            .any(|side| !side.client_cert_auth || side.secret_ref.is_some());
+        spec.tls.insecure
+            || lacks_certificates
+            || auth.token.is_some()
+            || spec.clients.iter().any(|client| client.password.is_some())
+    });
+    if let Some(manifest) = content
+        .manifest
+        .as_ref()
+        .filter(|_| has_root_password && uses_passwords)
+    {
+        lines.push(replaced(
+            "root",
+            &format!("{}-root", manifest.cluster),
+            "auth.rootPasswordSecretRef",
+        ));
+    }
+    for client in &spec.clients {
+        if client
+            .password
+            .as_ref()
+            .is_some_and(|password| password.secret_ref.is_none())
+        {
+            lines.push(replaced(&client.name, secret_of(client), "its password.secretRef"));
+        }
+    }
     lines
 }
 
@@ -88,7 +218,8 @@ fn create_key_secret(secret: &str, files: &[PathBuf]) -> String {
     command
 }
 
-fn authentication(name: &str, users: &[User]) -> Vec<String> {
+/// How the users of the data connect to a cluster without `auth`.
+fn authentication(name: &str, spec: &EtcdClusterSpec, users: &[User]) -> Vec<String> {
     let has_password = |user: &&User| !user.password.is_empty();
     let mut lines =
         vec!["the data has authentication. The manifest deletes no user, and changes no password".to_owned()];
@@ -96,14 +227,16 @@ fn authentication(name: &str, users: &[User]) -> Vec<String> {
     let with_password = Vec::from_iter(users.iter().filter(has_password));
     if !with_password.is_empty() {
         lines.push(format!("  users with a password: {}", names(&with_password)));
-        lines.push(format!(
-            "  they log in as before, and open the connection with the files of the Secret {name}-client:"
-        ));
+    }
+    if let Some(secret) = login_client(spec).map(secret_of) {
+        lines.push(format!("  they log in as before, and open the connection with the files of the Secret {secret}, which name no user:"));
         lines.push(format!(
             "    etcdctl --endpoints https://{name}:2379 --cacert ca.crt --cert tls.crt --key tls.key --user USER get KEY"
         ));
     }
-    let without_password = Vec::from_iter(users.iter().filter(|user| !has_password(user)));
+    // `spec.clients` rejects these names.
+    let is_reserved = |user: &&User| ADMINISTRATORS.iter().any(|name| user.name == name.as_bytes());
+    let without_password = Vec::from_iter(users.iter().filter(|user| !has_password(user) && !is_reserved(user)));
     if !without_password.is_empty() {
         lines.push(format!("  users with only a certificate: {}", names(&without_password)));
         lines.push("  an entry with a user's name in spec.clients issues its new certificate".to_owned());
@@ -120,8 +253,7 @@ fn authentication(name: &str, users: &[User]) -> Vec<String> {
         }
     });
 
-    let is_managed = |user: &&User| user.roles.contains(&role_of(&String::from_utf8_lossy(&user.name)));
-    let managed = Vec::from_iter(users.iter().filter(is_managed));
+    let managed = Vec::from_iter(users.iter().filter(|user| is_managed(user)));
     let mut warning =
         "  before you set spec.auth.enabled, put root's password into auth.rootPasswordSecretRef".to_owned();
     if !managed.is_empty() {

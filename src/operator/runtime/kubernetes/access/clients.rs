@@ -17,6 +17,7 @@ use crate::api::schedule::rfc3339;
 use crate::api::status::ClientStatus;
 use crate::certificates::{Identity, Issued, Signer};
 use crate::etcd_client::Access;
+use crate::operator::reconciler::access::may_issue;
 use crate::operator::reconciler::certificates::CLIENT;
 use crate::operator::reconciler::client_secret::{self, Credentials, SecretContent};
 use crate::operator::reconciler::runtime::Event;
@@ -213,6 +214,15 @@ impl CredentialManager<'_> {
             .as_ref()
             .and_then(|data| secrets::identity(data, certificate, key))
             .filter(|old| record.as_ref().is_none_or(|record| !record.is_revoked(old)));
+
+        let (connections, endpoints) = (&self.observer.connections, self.observer.endpoints.values());
+        if old_identity.is_none()
+            && !may_issue(connections, endpoints, client)
+                .await
+                .map_err(|error| Failure::Other(error.to_string()))?
+        {
+            return Ok(Vec::new());
+        }
 
         // Clients that log in only with a password get the CA bundle, but no certificate.
         let source = if self.observer.render.desired.issues_client_certificates() {

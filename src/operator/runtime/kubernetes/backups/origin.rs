@@ -5,6 +5,7 @@ use super::pod::Origin;
 use super::{KubernetesBackups, cluster_of, policy_of};
 use crate::api::parts::NameRef;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::backup::artifact::settings::Settings;
 use crate::operator::reconciler::backups::{JobInputs, Obstacle};
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, FENCE_PORT, Names};
@@ -46,6 +47,7 @@ impl KubernetesBackups<'_> {
             cluster_id: None,
             cluster_uid: None,
             undecided: Vec::new(),
+            settings: None,
             parent: None,
             tls_secret: object
                 .spec
@@ -165,6 +167,16 @@ impl KubernetesBackups<'_> {
             tls_secret: (!spec.tls.insecure).then(|| names.operator_secret()),
             ..origin
         })
+    }
+
+    /// The encoded settings that a backup carries.
+    pub(super) fn carried_settings(&self, backup: &EtcdBackup) -> Option<String> {
+        let cluster = self.context.clusters.get(&cluster_of(backup)?)?;
+        let policies = self
+            .context
+            .backups
+            .filter(Some(self.namespace), |other| other.spec.schedule.is_some());
+        Settings::of(&cluster.spec, backup, policies.iter().map(|policy| &**policy))?.encode()
     }
 
     /// Pull secrets for the operator's image.

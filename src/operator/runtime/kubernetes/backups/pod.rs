@@ -45,6 +45,8 @@ pub struct Origin {
     pub parent: Option<String>,
     /// See [`SourceCluster::undecided`](crate::backup::jobs::run::SourceCluster::undecided).
     pub undecided: Vec<u64>,
+    /// See [`Settings::encode`](crate::backup::artifact::settings::Settings::encode).
+    pub settings: Option<String>,
     /// Secret with the client certificate.
     pub tls_secret: Option<String>,
     pub login: Option<LoginSource>,
@@ -213,6 +215,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
                     arguments.extend(origin.cluster_id.iter().map(|id| format!("--cluster-id={id}")));
                     arguments.extend(origin.parent.iter().map(|parent| format!("--parent={parent}")));
                     arguments.extend(origin.undecided.iter().map(|id| format!("--undecided={id}")));
+                    arguments.extend(origin.settings.iter().map(|settings| format!("--settings={settings}")));
                 }
             }
         }
@@ -243,6 +246,7 @@ mod tests {
             cluster_uid: None,
             parent: None,
             undecided: Vec::new(),
+            settings: None,
             cluster: "db".into(),
             endpoints: vec!["https://a:2379".into(), "https://b:2379".into()],
             cluster_id: Some(ClusterId(0xcafe)),
