@@ -129,7 +129,7 @@ pub async fn kubeadm(programs: &Programs) -> anyhow::Result<String> {
     adoption.finished().await?;
     adoption
         .local
-        .wait_for_log("peer CA: a new CA is trusted", TIMEOUT)
+        .wait_for_log("peer CA: the old CA is no longer trusted", TIMEOUT)
         .await?;
     let access = tls.access(adoption.local.access()?.endpoints);
     access
