@@ -167,7 +167,7 @@ keys! {
     DELETED_AT = "quorate.dev/deleted-at", Internal Annotation on "EtcdCluster";
     /// The selector and the ports of an adopted Service before the adoption, as JSON.
     PREVIOUS_TARGET = "quorate.dev/previous-target", Internal Annotation on "Service";
-    /// Changes during a revocation, so that the kubelet updates the mounted Secrets at once.
+    /// A revocation changes this value, so that the kubelet updates the mounted Secrets at once.
     SECRETS_CHANGED = "quorate.dev/secrets-changed", Internal Annotation on "Pod";
     /// When a CA's bundle last changed, in milliseconds since the Unix epoch.
     BUNDLE_CHANGED = "quorate.dev/changed", Internal Annotation on "Secret";
