@@ -15,7 +15,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::time::Duration;
 
 pub use cached::without_waiting;
 pub use memory::{MemoryDisk, MemoryFile};
@@ -67,10 +66,6 @@ pub trait Pacer: Debug + Send + Sync {
     }
     /// Records the end of that read. It may let the writer pause.
     fn finish_read(&self) {}
-    /// The sum of all pauses.
-    fn paused(&self) -> Duration {
-        Duration::ZERO
-    }
 }
 
 /// The file system operations that a member needs. Cheap to clone.

@@ -280,7 +280,7 @@ impl<D: Disk> Replica<D> {
                 self.snapshots.requested = true;
                 self.commit_if_due(now)?;
             }
-            Input::Defragment => self.defragment(now),
+            Input::Defragment => self.defragment(),
             Input::DiskFull(is_full) => self.space_work.is_disk_full = is_full,
             Input::TransferLeader(id) => self.raft.transfer_leader(id)?,
             Input::Versions(servers) => self.propose_cluster_version(&servers, now),

@@ -558,9 +558,8 @@ fn member_that_catches_up_repeats_no_old_alarm() {
 }
 
 #[test]
-fn only_background_defragmentation_rests() {
-    // Returns the ticks until the file has shrunk, on a disk on which every job takes one.
-    let duration = |is_for_client: bool| {
+fn only_background_defragmentation_leaves_the_disk_to_the_log() {
+    for is_for_client in [false, true] {
         let mut cluster = mostly_free(|config| {
             quota_only(config);
             config.defragment_pages = 1;
@@ -571,16 +570,19 @@ fn only_background_defragmentation_rests() {
         if is_for_client {
             cluster.world.feed(id, Input::Defragment);
         }
-        (0..60 * SECOND).position(|_| {
+
+        let mut has_left_disk = false;
+        let has_shrunk = (0..60 * SECOND).any(|_| {
             cluster.world.tick();
+            has_left_disk |= cluster.world.node(id).replica.leaves_disk_to_log();
             for job in std::mem::take(&mut cluster.world.node(id).commits) {
                 cluster.world.feed(id, Input::Database(job.run().unwrap()));
             }
             cluster.percent_of_file() < 15
-        })
-    };
-    let (own, requested) = (duration(false).unwrap(), duration(true).unwrap());
-    assert!(own > 2 * requested, "{own} and {requested}");
+        });
+        assert!(has_shrunk);
+        assert_eq!(has_left_disk, !is_for_client);
+    }
 }
 
 #[test]

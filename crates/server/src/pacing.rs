@@ -11,6 +11,7 @@
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use replica::budget;
 
 /// Work is measured in bytes. Cloud volumes count a separate write as one operation, and this much as well.
 const OPERATION: u64 = 256 << 10;
@@ -23,15 +24,6 @@ const ALLOWANCE_MIN: Duration = Duration::from_millis(10);
 const ALLOWANCE_MAX: Duration = Duration::from_millis(250);
 /// The allowance doubles for each such amount of changes that wait for the next commit.
 const BACKLOG_STEP_BYTES: usize = 3 << 20;
-/// A volume serves a few operations at once, from those that it has saved up, so the time that a writer waits
-/// understates its cost. A writer that can wait therefore uses a part of the window, and then pauses for many
-/// times as long.
-const UNHURRIED_WINDOWS_PER_WINDOW: u64 = 4;
-const PAUSE_PER_WAIT: u32 = 24;
-/// A faster read has come from the page cache.
-const WAIT_MIN: Duration = Duration::from_micros(200);
-/// Work that becomes urgent waits at most this long.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub struct DiskPacer(Mutex<Window>);
@@ -108,15 +100,15 @@ impl Window {
 
     fn limit(&self) -> u64 {
         if self.is_unhurried() {
-            WINDOW_MIN.max(self.size / UNHURRIED_WINDOWS_PER_WINDOW)
+            WINDOW_MIN.max(self.size / budget::SMALL_PIECES)
         } else {
             self.size
         }
     }
 
     fn pause_after(&self, wait: Duration) -> Duration {
-        if self.is_unhurried() && wait >= WAIT_MIN {
-            PAUSE_MAX.min(wait * PAUSE_PER_WAIT)
+        if self.is_unhurried() {
+            budget::pause_after(wait)
         } else {
             Duration::ZERO
         }
@@ -178,10 +170,6 @@ impl disk::Pacer for DiskPacer {
         let wait = self.0.lock().waits_since.elapsed();
         self.pause_after(wait);
     }
-
-    fn paused(&self) -> Duration {
-        self.0.lock().paused
-    }
 }
 
 #[cfg(test)]
@@ -241,7 +229,7 @@ mod tests {
             (writes, pacer.0.lock().pause_after(2 * MS))
         };
         let (writes, pause) = pace(true, 0);
-        assert!(writes <= 16 && pause == 48 * MS, "{writes} writes, {pause:?}");
+        assert!(writes <= 16 && pause == 96 * MS, "{writes} writes, {pause:?}");
         assert_eq!(pace(false, 0), (64, Duration::ZERO));
         assert_eq!(pace(true, BACKLOG_STEP_BYTES), (64, Duration::ZERO));
     }

@@ -3,23 +3,17 @@
 //! Invariants:
 //! - It starts behind a commit, so that it reclaims what was deleted before the request.
 //! - It takes one step at a time, so commits that are waiting come before the next one.
-//! - Unless writes depend on the member's own one, it leaves most of the disk's time to the log.
-
-use std::time::Duration;
+//! - Unless writes depend on the member's own one, it keeps to the [`budget`], and lets other work of the database go first.
 
 use disk::Disk;
 use mutant::failpoint::{self, Point};
 use state_machine::Uptime;
 
 use super::Replica;
+use crate::budget;
 use crate::error::Fatal;
 use crate::io::{JobKind, Output, SpaceEvent};
-use crate::rest::Rest;
 use crate::space::must_pause_defragmentation;
-
-/// One that can wait takes steps that are so many times smaller, and works for one part in so many of the time.
-const SMALL_STEPS_PER_STEP: u64 = 4;
-const TIME_PER_WORK: u32 = 25;
 
 #[derive(Debug, Default)]
 pub(super) struct Defragmentation {
@@ -30,9 +24,6 @@ pub(super) struct Defragmentation {
     has_waiting_client: bool,
     /// Writes depend on the member's own one.
     is_urgent: bool,
-    rest: Rest,
-    /// The sum of the pacer's pauses at the start of the step. Later ones are rest, not work.
-    paused_before: Duration,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -57,14 +48,6 @@ impl Defragmentation {
         self.is_for_client || self.has_waiting_client
     }
 
-    fn can_wait(&self) -> bool {
-        !self.is_urgent && !self.is_awaited()
-    }
-
-    fn rests(&self, now: Uptime) -> bool {
-        self.can_wait() && self.rest.is_due(now)
-    }
-
     pub fn is_under_way(&self) -> bool {
         self.stage != Stage::Idle
     }
@@ -72,7 +55,7 @@ impl Defragmentation {
 
 impl<D: Disk> Replica<D> {
     /// A client requests one.
-    pub(super) fn defragment(&mut self, now: Uptime) {
+    pub(super) fn defragment(&mut self) {
         let defragmentation = &mut self.defragmentation;
         match defragmentation.stage {
             Stage::Idle => self.request_defragmentation(true),
@@ -80,30 +63,37 @@ impl<D: Disk> Replica<D> {
             Stage::AwaitingCommit | Stage::Running => defragmentation.has_waiting_client = true,
             Stage::Paused => {
                 defragmentation.has_waiting_client = true;
-                self.start_defragment_step(now);
+                self.start_defragment_step();
             }
         }
     }
 
-    /// Whether a defragmentation that can wait is under way, and nothing else waits for the database. Commits may then
-    /// be slow too: they fill the gaps of the file, and need as many operations as a step.
+    /// Whether the jobs of the database keep to the [`budget`]. That includes commits: they fill the gaps of the file,
+    /// and need as many operations as a step.
     pub fn leaves_disk_to_log(&self) -> bool {
-        let is_database_awaited = || {
-            self.has_unfinished_compaction()
-                || self.snapshots.is_awaited()
-                || self.catch_up.has_followers
-                || self.is_short_of_room()
-        };
-        self.defragmentation.stage != Stage::Idle && self.defragmentation.can_wait() && !is_database_awaited()
+        self.defragmentation.is_under_way() && self.can_defragmentation_wait() && !self.is_database_awaited()
+    }
+
+    fn can_defragmentation_wait(&self) -> bool {
+        !self.defragmentation.is_urgent && !self.defragmentation.is_awaited() && !self.is_short_of_room()
+    }
+
+    fn is_database_awaited(&self) -> bool {
+        self.has_unfinished_compaction() || self.snapshots.is_awaited() || self.catch_up.has_followers
+    }
+
+    fn pauses_defragmentation(&self) -> bool {
+        let yields = self.can_defragmentation_wait() && self.is_database_awaited();
+        !self.defragmentation.is_awaited() && (yields || must_pause_defragmentation(&self.space_facts()))
     }
 
     /// Starts the member's own one, or continues one.
-    pub(super) fn defragment_in_background(&mut self, is_urgent: bool, now: Uptime) {
+    pub(super) fn defragment_in_background(&mut self, is_urgent: bool) {
         let defragmentation = &mut self.defragmentation;
         defragmentation.is_urgent = is_urgent || (defragmentation.is_urgent && defragmentation.is_under_way());
 
-        match defragmentation.stage {
-            Stage::Paused if !defragmentation.rests(now) => self.start_defragment_step(now),
+        match self.defragmentation.stage {
+            Stage::Paused if !self.pauses_defragmentation() => self.start_defragment_step(),
             Stage::Idle => {
                 self.request_defragmentation(false);
                 self.outputs
@@ -122,13 +112,11 @@ impl<D: Disk> Replica<D> {
         self.claim_pages_from_watchers();
     }
 
-    pub(super) fn start_defragment_step(&mut self, now: Uptime) {
+    pub(super) fn start_defragment_step(&mut self) {
         self.defragmentation.stage = Stage::Running;
-        self.defragmentation.rest.start_job(now);
-        self.defragmentation.paused_before = self.paused();
         let (db, mut pages) = (self.state.backend().db().clone(), self.config.defragment_pages);
-        if self.defragmentation.can_wait() {
-            pages = pages.div_ceil(SMALL_STEPS_PER_STEP);
+        if self.can_defragmentation_wait() {
+            pages = pages.div_ceil(budget::SMALL_PIECES);
         }
         self.start_database_job(JobKind::Defragment(Box::new(move || {
             failpoint::reach(Point::BeforeDefragmentStep);
@@ -140,20 +128,12 @@ impl<D: Disk> Replica<D> {
 
     pub(super) fn defragment_step_done(&mut self, result: Result<bool, String>, now: Uptime) -> Result<(), Fatal> {
         self.refresh_database()?;
-        let worked_until = now.saturating_sub(self.paused() - self.defragmentation.paused_before);
-        self.defragmentation.rest.finish_job(worked_until, TIME_PER_WORK);
-        let pauses = must_pause_defragmentation(&self.space_facts()) || self.defragmentation.rests(now);
         match result {
-            Ok(false) if pauses && !self.defragmentation.is_awaited() => self.defragmentation.stage = Stage::Paused,
-            Ok(false) => self.start_defragment_step(now),
+            Ok(false) if self.pauses_defragmentation() => self.defragmentation.stage = Stage::Paused,
+            Ok(false) => self.start_defragment_step(),
             result => self.end_defragmentation(result.map(drop), now),
         }
         Ok(())
-    }
-
-    fn paused(&self) -> Duration {
-        let pacer = self.state.config().backend.file.pacer.as_ref();
-        pacer.map_or(Duration::ZERO, |pacer| pacer.paused())
     }
 
     fn end_defragmentation(&mut self, result: Result<(), String>, now: Uptime) {

@@ -154,7 +154,7 @@ impl<D: Disk> Replica<D> {
         }
 
         if defragments {
-            self.start_defragment_step(now);
+            self.start_defragment_step();
         }
         Ok(())
     }

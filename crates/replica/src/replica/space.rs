@@ -208,7 +208,7 @@ impl<D: Disk> Replica<D> {
         match step {
             Step::ChooseCut { kept_bytes } => self.start_database_job(JobKind::Cut(self.state.reader(), kept_bytes)),
             Step::Compact { revision } => self.propose_cut(revision, now),
-            Step::Defragment { is_urgent } => self.defragment_in_background(is_urgent, now),
+            Step::Defragment { is_urgent } => self.defragment_in_background(is_urgent),
             Step::RaiseAlarm => self.propose_alarm(AlarmAction::Activate, self.identity.member_id, now),
             Step::Disarm { .. } if !self.config.quota_compaction => {}
             Step::Disarm { member_id } => self.propose_alarm(AlarmAction::Deactivate, member_id, now),

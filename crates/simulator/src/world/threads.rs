@@ -1,9 +1,11 @@
 //! A member's other threads: they write the log and the database, and update watchers that are behind.
 
+use std::time::Duration;
+
 use disk::MemoryDisk;
 use replica::state_machine::mvcc::watch;
 use replica::state_machine::txn::Prefetch;
-use replica::{DatabaseJob, DatabaseReport, Fatal, Input, PersistJob, PersistReport};
+use replica::{DatabaseJob, DatabaseReport, Fatal, Input, PersistJob, PersistReport, budget};
 
 use super::{Event, MS, ProcessId, Time, World};
 
@@ -101,7 +103,11 @@ impl World {
             return;
         }
         process.database_busy = true;
-        let delay = self.disk_time(pid.member);
+        let pauses = process.replica.leaves_disk_to_log();
+        let mut delay = self.disk_time(pid.member);
+        if pauses {
+            delay += budget::pause_after(Duration::from_micros(delay)).as_micros() as Time;
+        }
         self.schedule(delay, Event::RunDatabaseJob(pid));
     }
 
