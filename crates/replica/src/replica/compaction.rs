@@ -17,8 +17,6 @@ use crate::io::JobKind;
 
 /// About a tenth of a core. A compaction reads every record, because members compare its hash.
 const BUSY_BYTES_PER_SECOND: f64 = 128e6;
-/// The most batches between two ticks.
-const BATCHES_MAX: u128 = 20;
 
 /// What a compaction may still do until the next refill.
 #[derive(Debug, Default)]
@@ -51,7 +49,7 @@ impl<D: Disk> Replica<D> {
         }
         let (tick, pause, applied) = (self.config.tick, self.config.compaction_pause, self.applied());
         // Ticks are usually longer than etcd's pause between batches.
-        let batches = (tick.as_nanos() / pause.as_nanos().max(1)).clamp(1, BATCHES_MAX) as usize;
+        let batches = (tick.as_nanos() / pause.as_nanos().max(1)).max(1) as usize;
         let is_busy = applied > self.compaction.applied && !self.state.store().has_compaction_backlog();
         let busy_bytes = (BUSY_BYTES_PER_SECOND * tick.max(pause).as_secs_f64()) as usize;
         self.compaction = CompactionPace {

@@ -11,8 +11,9 @@ use super::Step;
 use super::facts::{Facts, Usage};
 
 const KEPT_PERCENT: u64 = 5;
-/// With less room than this, keeping that much no longer has priority.
-const URGENT_PERCENT: u64 = 3;
+/// Once the history is so many times the room that is left, keeping that much no longer has priority. An earlier cut
+/// would free next to nothing where live data leaves little room.
+const HISTORY_PER_ROOM: u64 = 3;
 /// A history below one byte in so many of the quota is not worth a compaction. Under an alarm, a smaller one is.
 const QUOTA_PER_HISTORY_BYTE: u64 = 100;
 const QUOTA_PER_HISTORY_BYTE_UNDER_ALARM: u64 = 1000;
@@ -57,10 +58,9 @@ impl Cuts {
 
     /// A cut is needed. `is_awaited` if it makes room for a write that waits.
     pub fn decide(&mut self, facts: &Facts, usage: &Usage, is_awaited: bool, now: Uptime, steps: &mut Vec<Step>) {
-        let (kept_bytes, urgent_bytes) = (usage.percent(KEPT_PERCENT), usage.percent(URGENT_PERCENT));
+        let kept_bytes = usage.percent(KEPT_PERCENT);
         let is_due = |cut: &Cut| {
-            // The less room live data leaves, the later a cut is urgent. Otherwise each would free next to nothing.
-            let is_urgent = usage.room() < urgent_bytes.min(cut.history_bytes / 3);
+            let is_urgent = usage.room() < cut.history_bytes / HISTORY_PER_ROOM;
             cut.kept_bytes >= kept_bytes || is_urgent || is_awaited || facts.has_alarm
         };
 
@@ -69,7 +69,7 @@ impl Cuts {
         let due_since = self.due_since.take().unwrap_or(now);
         if let Some(Cut { revision, .. }) = cut.filter(is_due) {
             self.due_since = Some(due_since);
-            let can_wait = usage.room() >= urgent_bytes || facts.has_alarm;
+            let can_wait = usage.unfit_bytes.is_none() || facts.has_alarm;
             if facts.turn.is_some_and(|turn| !can_wait || now >= due_since + turn) {
                 steps.push(Step::Compact { revision });
             }
@@ -100,6 +100,6 @@ impl Cuts {
         let change = now.stored_bytes.abs_diff(then.stored_bytes) + now.live_bytes.abs_diff(then.live_bytes);
         let live_data_fits = now.live_stored_bytes() as f64 * usage.density(now) < usage.quota_bytes as f64;
         let worthwhile = cut.filter(|cut| cut.history_bytes >= history_min && live_data_fits);
-        (worthwhile, change > history_min / 2)
+        (worthwhile, change > history_min)
     }
 }

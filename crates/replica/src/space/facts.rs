@@ -97,13 +97,9 @@ impl Usage {
         self.used_bytes.saturating_sub(self.pinned_bytes) as f64 / records.stored_bytes.max(1) as f64
     }
 
-    /// How far the quota may be exceeded while room is being made.
-    pub fn excess_bytes(&self) -> u64 {
-        EXCESS_BYTES_MAX.min(self.percent(EXCESS_PERCENT_MAX))
-    }
-
+    /// Whether the quota is exceeded no further than is allowed while room is being made.
     pub fn is_within_excess(&self) -> bool {
-        self.used_bytes < self.quota_bytes + self.excess_bytes()
+        self.used_bytes < self.quota_bytes + EXCESS_BYTES_MAX.min(self.percent(EXCESS_PERCENT_MAX))
     }
 
     pub fn room(&self) -> u64 {

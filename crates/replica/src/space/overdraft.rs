@@ -51,7 +51,7 @@ impl Overdraft {
 
         // Entries must not wait for a disk that makes no progress: reads would wait with them.
         let can_wait = can_make_room && !facts.is_disk_full && !facts.is_commit_overdue;
-        if can_wait && usage.is_settled && usage.pinned_bytes >= usage.excess_bytes() / 2 {
+        if can_wait && usage.is_settled && usage.pinned_bytes > 0 {
             self.evicting_since = Some(evicting_since.unwrap_or(now));
         }
         let is_evicting = self.evicting_since.is_some_and(|since| now < since + EVICTION_TIME);

@@ -7,18 +7,15 @@ use std::time::Duration;
 use state_machine::Uptime;
 
 use super::Step;
-use super::facts::{Facts, NEAR_PERCENT, SHORT_PERCENT, Usage, share};
+use super::facts::{Facts, SHORT_PERCENT, Usage, share};
 use crate::config::AutoDefrag;
 
 /// How long a file near the quota may be more than half free.
 const NEAR_QUOTA_DELAY: Duration = Duration::from_secs(60);
 /// The same for other files. Kubernetes compacts every five minutes, and fills the free pages again in between.
 const ROUTINE_DELAY: Duration = Duration::from_secs(3600);
-const ROUTINE_FREE_BYTES_MIN: u64 = 64 << 20;
-/// At least this share of a defragmented file is in use.
-const DENSE_PERCENT: u64 = 90;
-/// Compactions leave pages partly empty. Merging them must gain this share of the quota.
-const SPARSE_PERCENT_MIN: u64 = 3;
+/// A defragmentation reads and writes the whole file, so it must gain this share of the quota.
+const GAIN_PERCENT_MIN: u64 = 3;
 /// The size of merged pages relative to their records, until a defragmentation has shown it.
 const PAGES_PERCENT: u64 = 115;
 
@@ -45,6 +42,10 @@ pub(crate) fn must_pause(facts: &Facts) -> bool {
     facts.is_disk_full || facts.has_snapshot
 }
 
+fn gain_min(facts: &Facts) -> u64 {
+    share(facts.file.quota_bytes.unwrap_or(facts.file.size), GAIN_PERCENT_MIN)
+}
+
 impl Pages {
     /// A defragmentation starts, by the member's decision or for a client.
     pub fn started(&mut self, compacted: i64, is_compacting: bool) {
@@ -60,8 +61,7 @@ impl Pages {
             last.result = Some((file.size, now));
         }
         // A small file says little about a full one.
-        let is_large = |quota_bytes| file.size_in_use >= quota_bytes / 4;
-        if shows_density && file.quota_bytes.is_some_and(is_large) {
+        if shows_density && file.size_in_use >= gain_min(facts) {
             self.pages_percent = Some((100 * file.size_in_use).div_ceil(facts.records.stored_bytes.max(1)));
         }
     }
@@ -74,7 +74,7 @@ impl Pages {
     pub(super) fn can_make_room(&self, facts: &Facts, usage: &Usage, cost_bytes: u64) -> bool {
         let is_possible = facts.auto_defrag != AutoDefrag::Off && !facts.is_disk_full;
         // Such a write lacks only adjacent pages.
-        let helps = cost_bytes < usage.room() || self.are_sparse(facts, usage);
+        let helps = cost_bytes < usage.room() || self.are_sparse(facts);
         is_possible && helps && !self.has_done_its_best(facts)
     }
 
@@ -96,8 +96,8 @@ impl Pages {
         let last = self.last.filter(|last| last.compacted == facts.compacted);
         self.is_last_current = last.and_then(|last| last.result).is_some_and(|(size_then, at)| {
             // A reader or a full disk may have kept it from shrinking the file.
-            let may_retry = now >= at + NEAR_QUOTA_DELAY && in_use < share(size, DENSE_PERCENT);
-            size <= size_then + size_then / 100 && !may_retry
+            let may_retry = now >= at + NEAR_QUOTA_DELAY && in_use + gain_min(facts) <= size;
+            size < size_then + gain_min(facts) && !may_retry
         });
     }
 
@@ -105,11 +105,10 @@ impl Pages {
         let (Some(since), file) = (self.half_free_since, facts.file) else {
             return false;
         };
-        let is_near_quota = |quota_bytes| file.size > share(quota_bytes, NEAR_PERCENT);
-        if file.quota_bytes.is_some_and(is_near_quota) {
+        if file.is_near_quota() {
             return now >= since + NEAR_QUOTA_DELAY;
         }
-        let is_worthwhile = file.size.saturating_sub(file.size_in_use) >= ROUTINE_FREE_BYTES_MIN;
+        let is_worthwhile = file.size.saturating_sub(file.size_in_use) >= gain_min(facts);
         facts.auto_defrag == AutoDefrag::On && is_worthwhile && now >= since + ROUTINE_DELAY
     }
 
@@ -117,13 +116,13 @@ impl Pages {
     fn is_needed(&self, facts: &Facts, usage: &Usage) -> bool {
         let is_awaited = facts.has_alarm && usage.file_bytes >= usage.percent(SHORT_PERCENT) && !usage.is_short();
         let lacks_long_extents = |bytes| (usage.room_for(bytes)..usage.room()).contains(&bytes);
-        let is_sparse = (usage.is_short() || usage.unfit_bytes.is_some()) && self.are_sparse(facts, usage);
+        let is_sparse = (usage.is_short() || usage.unfit_bytes.is_some()) && self.are_sparse(facts);
         let helps = is_awaited || usage.unfit_bytes.is_some_and(lacks_long_extents) || is_sparse;
         usage.is_settled && helps && !self.has_done_its_best(facts)
     }
 
-    fn are_sparse(&self, facts: &Facts, usage: &Usage) -> bool {
+    fn are_sparse(&self, facts: &Facts) -> bool {
         let merged_bytes = share(facts.records.stored_bytes, self.pages_percent.unwrap_or(PAGES_PERCENT));
-        facts.compacted > 0 && facts.file.size_in_use >= merged_bytes + usage.percent(SPARSE_PERCENT_MIN)
+        facts.compacted > 0 && facts.file.size_in_use >= merged_bytes + gain_min(facts)
     }
 }
