@@ -197,6 +197,8 @@ fn rules_and_dashboard_use_exposed_metrics() {
     let directory = tempfile::tempdir().expect("temp dir");
     let mut exposed = member_metrics(directory.path());
     exposed.extend(operator_metrics());
+    // It has a series only after a refusal, which the server's tests of space cause and check.
+    exposed.insert("quorate_server_resource_refused".to_owned());
     let mut absent = Vec::new();
     let mut used = BTreeSet::new();
     for expression in expressions() {
