@@ -277,6 +277,16 @@ impl<S: Storage> RawNode<S> {
         self.raft.step(message_from(MessageType::MsgForgetLeader, NONE))
     }
 
+    /// Whether this node is a candidate, and knows that nobody can win its term without the vote of `absent`.
+    pub fn is_vote_split(&self, absent: u64) -> bool {
+        self.raft.is_vote_split(absent)
+    }
+
+    /// Makes a candidate ask the voters again that have not responded. Does nothing on other nodes.
+    pub fn repeat_vote_requests(&mut self) -> Result<(), Error> {
+        self.raft.repeat_vote_requests()
+    }
+
     /// The full status. Clones the configuration and progress.
     pub fn status(&self) -> Status {
         let progress = match self.raft.state {

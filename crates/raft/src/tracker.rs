@@ -141,4 +141,18 @@ impl ProgressTracker {
             self.config.voters.vote_result(|id| self.votes.get(&id).copied()),
         )
     }
+
+    /// Whether neither this node nor any other can win the election without the vote of `absent`.
+    pub(crate) fn is_vote_split(&self, absent: u64) -> bool {
+        let vote = |id| self.votes.get(&id).copied();
+        let own = |id| if id == absent { Some(false) } else { vote(id) };
+        // At best, a rival has all votes that this node lacks.
+        let rival = |id| Some(id != absent && vote(id) != Some(true));
+        let voters = &self.config.voters;
+        voters.vote_result(own) == VoteResult::Lost && voters.vote_result(rival) == VoteResult::Lost
+    }
+
+    pub(crate) fn has_voted(&self, id: u64) -> bool {
+        self.votes.contains_key(&id)
+    }
 }

@@ -104,6 +104,8 @@ pub struct Replica<D: Disk> {
     overload: Overload,
     stalls: Stalls,
     handover: Handover,
+    /// The leader whose process has exited, until it has a successor.
+    gone_leader: Option<u64>,
     transfers: Transfers,
     catch_up: CatchUp,
     origins: Origins,
@@ -221,6 +223,7 @@ impl<D: Disk> Replica<D> {
             overload: Overload::default(),
             stalls: Stalls::default(),
             handover: Handover::default(),
+            gone_leader: None,
             transfers: Transfers::default(),
             catch_up: CatchUp::default(),
             origins,
@@ -291,7 +294,7 @@ impl<D: Disk> Replica<D> {
                 }
             }
         }
-        Ok(())
+        self.retry_split_vote()
     }
 
     /// The last message of a leader that stops after a [`Fatal`] error. It makes the most recent follower campaign
@@ -329,6 +332,7 @@ impl<D: Disk> Replica<D> {
         if !self.delays_election() {
             self.raft.tick()?;
         }
+        self.remind_voters()?;
         // A leader steps down when it applies its own removal.
         if self.state.membership().is_removed(self.leader()) {
             self.peer_gone(self.leader())?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::world::World;
-use proto::raftpb::{ConfChangeType, MessageType};
+use proto::raftpb::{ConfChangeType, Message, MessageType};
 use replica::{Config, Input, Proposal};
 
 /// Ticks of an election timeout.
@@ -147,6 +147,69 @@ fn replaces_a_dead_leader_in_one_term_without_a_tick() {
             );
         }
     }
+}
+
+/// Five members, whose leader has exited. Two of the others are candidates in one term, and their requests are returned.
+fn two_candidates(unaware: usize) -> (World, Vec<u64>, Vec<Message>) {
+    let mut world = World::new(5, 1, defaults);
+    let (leader, followers) = elect(&mut world);
+    world.crash(leader);
+    world.drops = |_| true;
+    report_gone(&mut world, &followers[..4 - unaware], leader);
+
+    let (term, mut requests) = (world.node(followers[0]).replica.term() + 1, Vec::new());
+    for &to in &followers[..2] {
+        for &from in followers.iter().filter(|from| **from != to).take(2) {
+            let granted = Message {
+                r#type: MessageType::MsgPreVoteResp as i32,
+                from,
+                to,
+                term,
+                ..Message::default()
+            };
+            world.feed(to, Input::Message(granted));
+        }
+        world.persist(to);
+        requests.extend(world.queue.drain(..));
+    }
+    assert_eq!(requests.len(), 8);
+    world.drops = |_| false;
+    (world, followers, requests)
+}
+
+#[test]
+fn split_vote_is_repeated_without_a_tick() {
+    let (mut world, followers, mut requests) = two_candidates(0);
+    let term = world.node(followers[0]).replica.term();
+    let is_first = |m: &Message| [(followers[0], followers[2]), (followers[1], followers[3])].contains(&(m.from, m.to));
+    requests.sort_by_key(|request| !is_first(request));
+    world.queue.extend(requests);
+    world.pump();
+    let leader = world.leader().expect("a leader");
+    assert_eq!(world.node(leader).replica.term(), term + 1);
+}
+
+#[test]
+fn loser_does_not_disturb_the_winner() {
+    let (mut world, followers, requests) = two_candidates(0);
+    let term = world.node(followers[0]).replica.term();
+    world.queue.extend(requests);
+    world.pump();
+    assert_eq!(world.leader(), Some(followers[0]));
+    assert_eq!(world.node(followers[0]).replica.term(), term);
+}
+
+#[test]
+fn voter_that_notices_the_exit_late_is_asked_again() {
+    let (mut world, followers, requests) = two_candidates(1);
+    world.queue.extend(requests);
+    world.pump();
+    assert_eq!(world.leader(), None);
+
+    let gone = world.node(followers[3]).replica.leader();
+    report_gone(&mut world, &followers[3..], gone);
+    world.tick();
+    assert!(world.leader().is_some());
 }
 
 #[test]

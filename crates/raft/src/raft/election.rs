@@ -200,6 +200,22 @@ impl<S: Storage> Raft<S> {
         Ok(())
     }
 
+    pub(crate) fn is_vote_split(&self, absent: u64) -> bool {
+        self.state == StateType::Candidate && self.tracker.is_vote_split(absent)
+    }
+
+    pub(crate) fn repeat_vote_requests(&mut self) -> Result<(), Error> {
+        if self.state != StateType::Candidate {
+            return Ok(());
+        }
+        for id in self.tracker.config.voters.ids() {
+            if id != self.id && !self.tracker.has_voted(id) {
+                self.request_vote(Campaign::Election, id)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Counts a response to a vote request of this node.
     pub(super) fn count_vote(&mut self, kind: MessageType, m: &Message) -> Result<(), Error> {
         let name = kind.as_str_name();

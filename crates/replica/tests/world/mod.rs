@@ -356,6 +356,17 @@ impl World {
         !self.cut.contains(&from) && !self.cut.contains(&to) && up(to)
     }
 
+    /// Finishes the jobs of a member's log. Returns whether there were any.
+    pub fn persist(&mut self, id: u64) -> bool {
+        let mut jobs = std::mem::take(&mut self.node(id).jobs);
+        if jobs.is_empty() {
+            return false;
+        }
+        let report = self.node(id).writer.persist(&mut jobs).unwrap();
+        self.feed(id, Input::Persisted(report));
+        true
+    }
+
     /// Persists jobs and delivers messages until no member has work.
     pub fn pump(&mut self) {
         loop {
@@ -368,12 +379,7 @@ impl World {
                 if self.hung.contains(&id) {
                     continue;
                 }
-                let mut jobs = std::mem::take(&mut self.node(id).jobs);
-                if !jobs.is_empty() {
-                    idle = false;
-                    let report = self.node(id).writer.persist(&mut jobs).unwrap();
-                    self.feed(id, Input::Persisted(report));
-                }
+                idle &= !self.persist(id);
             }
             while let Some(mut message) = self.queue.pop_front() {
                 (self.rewrites)(&mut message);
