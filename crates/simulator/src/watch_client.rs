@@ -134,11 +134,14 @@ impl World {
         }
 
         let close = !self.faults_over && self.random.chance(20);
+        let now = self.now;
+        let process = pid.and_then(|pid| self.process(pid.member));
+        let uptime = process.map(|process| process.uptime(now)).unwrap_or_default();
         let watcher = &mut self.watchers[number];
         watcher.turns += 1;
         if let Some((_, stream)) = &watcher.stream {
             if watcher.turns.is_multiple_of(7) {
-                stream.request_progress();
+                stream.request_progress(uptime);
             }
             // An isolated member has no events to send.
             watcher.idle_turns += 1;
@@ -272,6 +275,12 @@ impl World {
                 if let Some(due) = watcher.next_match(model).filter(|due| *due <= revision) {
                     return Err(format!(
                         "progress notification at revision {revision}, but revision {due} is missing"
+                    ));
+                }
+                if revision + 1 < watcher.next {
+                    return Err(format!(
+                        "progress notification at revision {revision}, after revision {}",
+                        watcher.next - 1
                     ));
                 }
                 watcher.next = watcher.next.max(revision + 1);

@@ -144,7 +144,7 @@ impl Session {
                 }
             }
             Some(RequestUnion::CancelRequest(request)) => self.watchers.cancel(request.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.watchers.stream.request_progress(),
+            Some(RequestUnion::ProgressRequest(_)) => self.watchers.stream.request_progress(self.member.uptime()),
             None => tracing::info!("invalid watch request received in gRPC stream"),
         }
     }

@@ -27,6 +27,7 @@ mod activity;
 mod catch_up;
 mod delivery;
 mod dispatch;
+mod follow_ups;
 mod large;
 mod matcher;
 mod piece;
@@ -123,6 +124,7 @@ impl<D: Disk> WatchHub<D> {
         self.shared.watchers().release_large_revisions(now);
         let _one_at_a_time = self.shared.catching_up.lock();
         dispatch::drain(&self.shared);
+        self.shared.watchers().send_follow_ups(now);
         let status = catch_up::step(&self.shared, budget)?;
         let is_copying = self.copy_large_revision();
         Ok(if self.shared.backlog.is_empty() && !is_copying {
@@ -146,12 +148,13 @@ impl<D: Disk> WatchHub<D> {
     pub fn time_to_step(&self, now: Uptime) -> Uptime {
         let watchers = self.shared.watchers();
         // The driver is not notified when events are freed.
-        if watchers.waiting.is_some() {
-            return STEP_PERIOD_MIN;
-        }
-        watchers.next_progress().map_or(STEP_PERIOD, |due| {
-            due.saturating_sub(now).clamp(STEP_PERIOD_MIN, STEP_PERIOD)
-        })
+        let period = match watchers.next_progress() {
+            _ if watchers.waiting.is_some() => STEP_PERIOD_MIN,
+            Some(due) => due.saturating_sub(now).clamp(STEP_PERIOD_MIN, STEP_PERIOD),
+            None => STEP_PERIOD,
+        };
+        let follow_up = watchers.follow_ups.due_at();
+        follow_up.map_or(period, |due| due.saturating_sub(now).min(period))
     }
 
     /// Sets the account for the events of streams that are opened from now on.
@@ -211,9 +214,12 @@ impl<D: Disk> WatchStream<D> {
     }
 
     /// Requests a progress notification for the whole stream. It is only sent if every watcher is synced; otherwise the
-    /// client must retry.
-    pub fn request_progress(&self) {
-        self.shared.watchers().request_progress(self.id, self.revision());
+    /// client must retry. For a short time, watchers with `progress_notify` are told of later revisions too.
+    pub fn request_progress(&self, now: Uptime) {
+        let mut watchers = self.shared.watchers();
+        let revision = self.revision();
+        watchers.request_progress(self.id, revision);
+        watchers.request_follow_ups(self.id, revision, now);
     }
 
     /// Returns the next delivery to send.

@@ -205,7 +205,7 @@ fn watchers_receive_every_event_once_or_a_compaction() {
                     client.stream.cancel(watched.id);
                 }
                 if rng.chance(8) {
-                    client.stream.request_progress();
+                    client.stream.request_progress(now);
                 }
                 // The first client is slow at times.
                 if !(pick == 0 && round % 400 < 200) {

@@ -1,5 +1,6 @@
 //! Tests of watch streams from the client's perspective.
 
+mod follow_ups;
 mod large;
 mod memory;
 
@@ -281,17 +282,17 @@ fn progress_requires_all_watchers_to_be_synced() {
     let mut f = Fixture::new();
     f.put("a", "1");
     let stream = f.open();
-    stream.request_progress();
+    stream.request_progress(START);
     assert_eq!(read(&stream), [] as [&str; 0], "no watchers");
     stream.create(&watch("a", 0));
-    stream.request_progress();
+    stream.request_progress(START);
     stream.create(&watch("a", 2));
-    stream.request_progress();
+    stream.request_progress(START);
     assert_eq!(read(&stream), ["0 created", "-1 progress 2", "1 created"]);
     f.catch_up();
-    stream.request_progress();
+    stream.request_progress(START);
     f.put("z", "1");
-    stream.request_progress();
+    stream.request_progress(START);
     assert_eq!(
         read(&stream),
         ["1: a@2 put 1", "-1 progress 3"],
@@ -299,10 +300,10 @@ fn progress_requires_all_watchers_to_be_synced() {
     );
     // A watcher of a future revision receives neither earlier events nor progress notifications.
     stream.create(&watch("a", 6));
-    stream.request_progress();
+    stream.request_progress(START);
     f.put("a", "2");
     f.put("a", "3");
-    stream.request_progress();
+    stream.request_progress(START);
     assert_eq!(
         read(&stream),
         [
@@ -314,7 +315,7 @@ fn progress_requires_all_watchers_to_be_synced() {
         ]
     );
     f.put("a", "4");
-    stream.request_progress();
+    stream.request_progress(START);
     assert_eq!(
         read(&stream),
         ["0: a@6 put 4", "1: a@6 put 4", "2: a@6 put 4", "-1 progress 6"]
@@ -529,7 +530,7 @@ fn accepts_any_start_revision() {
         stream.create(&watch("a", start));
         f.catch_up();
         f.put("b", "1");
-        stream.request_progress();
+        stream.request_progress(START);
         f.catch_up();
         assert!(!read(&stream).is_empty(), "start {start}");
     }
@@ -586,7 +587,7 @@ fn restore_neither_repeats_nor_skips_events() {
         other.put("a", value);
     }
     f.store.restore(LoadedStore::read(&other.backend).unwrap());
-    stream.request_progress();
+    stream.request_progress(START);
     f.catch_up();
     assert_eq!(read(&stream), ["0: a@4 put 3, a@5 put 4"]);
     let mut write = f.store.write(&mut other.backend);
@@ -673,7 +674,7 @@ fn large_fan_out_is_left_to_the_driver_and_survives_a_compaction() {
         let deleted = write.end();
         let last = f.put("x", "1");
         late.create(&watch_prefix());
-        other.request_progress();
+        other.request_progress(START);
         assert_eq!((busy.queued(), read(&other)), (0, vec!["0 created".to_owned()]));
         if compacts {
             f.compact(last);
@@ -717,7 +718,7 @@ fn revocation_drops_queued_events_and_later_progress() {
         stream.create(&watch(key, 0));
         f.put(key, "1");
     }
-    stream.request_progress();
+    stream.request_progress(START);
     stream.revoke(|key, _| (key == b"a").then(|| "denied".to_owned()));
     f.put("a", "2");
     assert_eq!(read(&stream), ["0 created", "1 created", "1: b@3 put 1", "0 canceled"]);

@@ -17,6 +17,7 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::activity::{Activity, Clock};
 use super::delivery::{Delivery, Event};
+use super::follow_ups::{self, FollowUps};
 use super::large::LargeRevisions;
 use super::matcher::{Keys, Matcher, WatcherId};
 use super::queue::{Notify, Queue, StreamOptions};
@@ -56,6 +57,7 @@ pub(crate) struct Watchers {
     timers: BTreeSet<(Uptime, u64)>,
     /// Streams that have requested progress, by the revision that must be dispatched first.
     progress_requests: BTreeSet<(i64, u64)>,
+    pub(super) follow_ups: FollowUps,
     pub(super) driver: Arc<dyn Notify>,
     pub(super) account: Arc<Account>,
     pub(super) large: LargeRevisions,
@@ -76,6 +78,13 @@ struct Stream {
 impl Stream {
     fn has(&self, watch_id: i64) -> bool {
         self.watchers.contains_key(&watch_id) || self.compacted_ids.contains(&watch_id)
+    }
+
+    /// The watchers that want progress notifications. None in a stream with so many that they would fill its queue.
+    fn following(&self) -> impl Iterator<Item = (&i64, &Watcher)> {
+        let has_room = self.watchers.len() + self.queue.len() <= follow_ups::WATCHERS_MAX;
+        let watchers = self.watchers.iter().take_while(move |_| has_room);
+        watchers.filter(|(_, watcher)| watcher.progress_notify)
     }
 }
 
@@ -168,6 +177,7 @@ impl Watchers {
             last_start: (0, (0, 0)),
             timers: BTreeSet::new(),
             progress_requests: BTreeSet::new(),
+            follow_ups: FollowUps::default(),
             driver: Arc::new(NoDriver),
             account: Arc::default(),
             large: LargeRevisions::default(),
@@ -409,6 +419,29 @@ impl Watchers {
         }
     }
 
+    pub(super) fn request_follow_ups(&mut self, stream_id: u64, revision: i64, now: Uptime) {
+        if let Some(stream) = self.streams.get(&stream_id) {
+            let watchers = stream.following().count();
+            self.follow_ups.requested(stream_id, watchers, revision, now);
+        }
+    }
+
+    /// Each watcher gets its own notification. Go's client would pass one for the whole stream to all its watchers,
+    /// and buffer it for those that do not read.
+    pub(super) fn send_follow_ups(&mut self, now: Uptime) {
+        for stream_id in self.follow_ups.take_due(self.current, now) {
+            let Some(stream) = self.streams.get(&stream_id) else {
+                continue;
+            };
+            for (watch_id, watcher) in stream.following() {
+                let is_synced = watcher.synced || mutant::planted(Bug::ReportProgressBeforePendingEvents);
+                if is_synced && watcher.has_started(self.current) {
+                    stream.queue.push_progress(*watch_id, self.current);
+                }
+            }
+        }
+    }
+
     pub(super) fn next_progress(&self) -> Option<Uptime> {
         self.timers.first().map(|(due, _)| *due)
     }
@@ -439,6 +472,9 @@ impl Watchers {
     /// Records that all synced watchers have the events up to `revision` in their queues.
     pub(super) fn dispatched(&mut self, revision: i64) {
         self.current = self.current.max(revision);
+        if self.follow_ups.dispatched() {
+            self.driver.notify();
+        }
         while let Some((awaited, stream)) = self.progress_requests.first().copied()
             && awaited <= self.current
         {
