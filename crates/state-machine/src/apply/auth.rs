@@ -103,6 +103,11 @@ impl<D: Disk> StateMachine<D> {
         let auth = self.auth.clone();
         let mut table = auth.write();
         let before = (table.is_enabled(), table.revision());
+        // A granted permission may replace a wider one for the same keys.
+        let only_adds = matches!(
+            request,
+            Request::AuthUserAdd(_) | Request::AuthRoleAdd(_) | Request::AuthUserGrantRole(_)
+        );
         let mut writes = Vec::new();
         let sink = &mut |bucket, key, value| writes.push((bucket, key, value));
 
@@ -190,8 +195,10 @@ impl<D: Disk> StateMachine<D> {
 
         if before != (table.is_enabled(), table.revision()) {
             actions.push(Action::AuthChanged);
-            // Watch streams must check their permissions again.
-            self.store.watch_hub().wake_consumers();
+            // Watch streams check their permissions before each delivery. Idle ones must do so now if they may lose some.
+            if table.is_enabled() && !only_adds {
+                self.store.watch_hub().wake_consumers();
+            }
         }
         drop(table);
 
