@@ -26,6 +26,7 @@ pub mod pace;
 pub mod passwords;
 mod prerequisites;
 pub mod preview;
+mod remedies;
 mod reported_quota;
 pub mod running_settings;
 pub mod runtime;
@@ -103,6 +104,7 @@ pub struct Memory {
     failed: Option<String>,
     complaints: BTreeSet<String>,
     space: SpaceReport,
+    remedies: remedies::Reported,
     limits: limits::LimitSync,
     comparer: comparison::Comparer,
     credentials: credentials::CredentialTracker,
@@ -168,6 +170,9 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     memory.complaints(runtime, complaints).await;
     memory.crashes(runtime, &observed).await;
     memory.space(runtime, &plan.next).await;
+    for event in memory.remedies.new_events(&observed.members) {
+        runtime.emit(&event).await;
+    }
 
     let requeue = match &plan.next {
         // A Secret could not be applied, so the step would start a member without its certificates or its token key.

@@ -28,6 +28,12 @@ pub enum EventReason {
     /// The message lists what uses the space of a database that is nearly full.
     #[strum(props(object = "EtcdCluster"))]
     SpaceUsed,
+    /// Members have compacted the history early to stay writable. The message names the key that fills it.
+    #[strum(props(object = "EtcdCluster"))]
+    HistoryCutShort,
+    /// Members refuse new objects of a Kubernetes resource that fills the quota.
+    #[strum(props(object = "EtcdCluster"))]
+    ResourceRefused,
     /// A client has used 80% of a limit.
     #[strum(props(object = "EtcdCluster"))]
     LimitNearlyUsed,

@@ -420,6 +420,8 @@ pub struct Status {
     pub scrubbed: Option<u64>,
     /// Our server compacts and defragments by itself near its quota.
     pub frees_space: bool,
+    /// Our server reports this to root, or to everybody without authentication.
+    pub space: planner::space::SpaceReport,
 }
 
 /// An entry of the member list.

@@ -5,5 +5,6 @@ pub(crate) mod program;
 pub(crate) mod quota;
 pub(crate) mod revocation;
 pub(crate) mod rollout;
+pub(crate) mod switches;
 pub(crate) mod update;
 pub(crate) mod volumes;

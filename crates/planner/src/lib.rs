@@ -52,9 +52,8 @@ pub use forecast::estimate;
 pub use members::migration;
 pub use report::status::{self, Status};
 pub use vocabulary::{access, credentials, journal, limits, reason, replacement, requests, resources, revocation};
-pub use vocabulary::{settings, spec, state, step, survey, update, verification};
+pub use vocabulary::{settings, space, spec, state, step, survey, update, verification};
 
-pub use data::maintenance::DISARM_BELOW_PERCENT;
 use facts::view::ClusterView;
 pub use ids::{ClusterId, LineageLabel, MemberId};
 pub use plan::{Plan, plan};

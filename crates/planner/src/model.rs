@@ -62,6 +62,13 @@ struct Disk {
     config_version: u64,
 }
 
+/// What a member does to stay writable.
+#[derive(Clone, Copy, Debug, Default)]
+struct Remedies {
+    cuts: bool,
+    refuses: bool,
+}
+
 /// Sizes of a database in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Database {
@@ -70,6 +77,7 @@ struct Database {
     /// In use after compaction.
     live: u64,
     frees_space: bool,
+    space: Remedies,
 }
 
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use alloc::sync::Arc;
 
 use crate::changes::program::SelectedProgram;
-use crate::changes::{ca_separation, program, quota, revocation, update};
+use crate::changes::{ca_separation, program, quota, revocation, switches, update};
 use crate::data::{recovery, restorable, survey, verification};
 use crate::members::{bootstrap, deletion, migration, replacement, resources, retention};
 use crate::prelude::*;
@@ -68,6 +68,7 @@ struct Target {
 /// Derives the target from the spec as the user has `written` it. This advances the update, which determines the
 /// member settings.
 fn find_target(written: &ClusterSpec, state: &ClusterState, now: Timestamp) -> (Target, Decision) {
+    let written = &switches::with_unhashed_value(written, state);
     // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
     let requested = Requests::of(&state.journal).remove_from(written, state.journal.updates.as_ref());
     let requested = revocation::with_list(&requested, state);

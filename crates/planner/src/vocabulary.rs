@@ -12,6 +12,7 @@ pub mod requests;
 pub mod resources;
 pub mod revocation;
 pub mod settings;
+pub mod space;
 pub mod spec;
 pub mod state;
 pub mod step;

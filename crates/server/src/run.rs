@@ -12,6 +12,7 @@
 //!   wrong result.
 
 mod commands;
+mod cuts;
 mod drain;
 mod log_messages;
 mod observer;

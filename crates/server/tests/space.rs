@@ -1,10 +1,12 @@
 //! Real members whose quota only live data fills. `crates/replica/tests/space.rs` has the rules in detail.
 
+use prost::Message;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RequestOp, SnapshotRequest, TxnRequest, compare, request_op,
+    Compare, DeleteRangeRequest, PutRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest, compare, request_op,
 };
+use proto::quoratepb::SpaceReport;
 use test_support::eventually;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -66,6 +68,15 @@ async fn quota_compactions(cluster: &Cluster) -> u64 {
     total
 }
 
+async fn space_report(cluster: &Cluster, n: usize) -> SpaceReport {
+    let response = MaintenanceClient::new(cluster.channel(n))
+        .status(StatusRequest {})
+        .await
+        .unwrap();
+    let encoded = response.metadata().get_bin("quorate-space-bin").unwrap();
+    SpaceReport::decode(encoded.to_bytes().unwrap()).unwrap()
+}
+
 #[tokio::test]
 async fn loops_on_all_members_raise_no_alarm() {
     let cluster = start(&[DISPOSABLE]).await;
@@ -75,6 +86,19 @@ async fn loops_on_all_members_raise_no_alarm() {
     tokio::try_join!(a, b, c).unwrap();
     assert_eq!(cluster.alarms(0).await, []);
     assert!(quota_compactions(&cluster).await > 3);
+
+    let mut cuts = Vec::new();
+    for n in 0..3 {
+        cuts.extend(space_report(&cluster, n).await.cut);
+    }
+    let latest = cuts.iter().min_by_key(|cut| cut.age_seconds).unwrap();
+    assert_eq!(latest.source, "hot");
+    assert!(latest.kept_seconds > 0, "{latest:?}");
+    eventually("the live data is reported without the history", async || {
+        let percent = space_report(&cluster, 0).await.live_bytes as usize * 100 / QUOTA;
+        (60..80).contains(&percent).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -153,6 +177,7 @@ async fn flood_is_refused_alone_and_can_be_deleted() {
     assert_eq!(cluster.alarms(0).await, []);
     let metrics = http(&cluster.client_address(0), "GET", "/metrics", "", "").await.body;
     assert!(metrics.contains("quorate_server_resource_refused{prefix=\"/registry/events/\"} 1"));
+    assert_eq!(space_report(&cluster, 0).await.refused, ["/registry/events/"]);
 
     cluster.put(0, "/registry/pods/default/new", b"pod").await.unwrap();
     let update = |n: usize, bytes: usize| TxnRequest {

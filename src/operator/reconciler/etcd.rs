@@ -57,6 +57,7 @@ async fn observe(
         downgrade: status.downgrade.clone(),
         scrubbed: status.scrubbed.map(Timestamp::from_seconds),
         frees_space: status.frees_space,
+        space: status.space.clone(),
         alarms: Vec::new(),
         linearizable: false,
         // Every write passes through the leader, so only the leader's stall counts as a write error.

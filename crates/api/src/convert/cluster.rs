@@ -193,6 +193,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         extra_args: spec.extra_args.clone(),
         pod: pod_settings(spec),
         has_revocation_list: None,
+        unhashed_quota_compaction: true,
         stored_settings: None,
         client_service: client_service(check, &spec.service.client),
         disruption_budget: spec.pod_disruption_budget.enabled,

@@ -9,6 +9,8 @@ use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, AuthClient, Certificate, Channel, Client, CompactionOptions, ConnectOptions,
     DowngradeOptions, GetOptions, Identity, MemberAddOptions, SnapshotStreaming, TlsOptions,
 };
+use planner::space::{HistoryCut, SpaceReport};
+use prost::Message;
 use proto::etcdserverpb::StatusRequest;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use std::fmt::Debug;
@@ -130,6 +132,10 @@ impl Connection {
                     .get("quorate-scrubbed")
                     .and_then(|value| value.to_str().ok()?.parse().ok()),
                 frees_space: metadata.contains_key("quorate-frees-space"),
+                space: metadata
+                    .get_bin("quorate-space-bin")
+                    .and_then(|value| space_report(&value.to_bytes().ok()?))
+                    .unwrap_or_default(),
             })
         })
     }
@@ -358,6 +364,21 @@ pub(super) async fn dial(endpoints: &[&str], access: Option<&Access>) -> Result<
         source: Box::new(source),
     };
     Client::connect(endpoints, Some(options)).await.map_err(failed)
+}
+
+fn space_report(encoded: &[u8]) -> Option<SpaceReport> {
+    let report = proto::quoratepb::SpaceReport::decode(encoded).ok()?;
+    let printable = |key: &[u8]| String::from_utf8_lossy(key).escape_debug().to_string();
+    Some(SpaceReport {
+        live_bytes: Some(report.live_bytes),
+        cut: report.cut.map(|cut| HistoryCut {
+            age: Duration::from_secs(cut.age_seconds),
+            kept_revisions: cut.kept_revisions,
+            kept: (cut.kept_seconds > 0).then(|| Duration::from_secs(cut.kept_seconds)),
+            source: (!cut.source.is_empty()).then(|| printable(&cut.source)),
+        }),
+        refused: report.refused.iter().map(|prefix| printable(prefix)).collect(),
+    })
 }
 
 fn listed(member: &etcd_client::Member) -> Listed {

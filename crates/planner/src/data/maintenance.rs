@@ -5,6 +5,7 @@
 //! Invariants:
 //! - One member at a time, followers first, the leader last; only if all voters are healthy. NOSPACE is the exception
 //!   for our server, which keeps serving meanwhile.
+//! - The operator neither compacts nor defragments to make room for a member that frees space itself.
 //! - An alarm is disarmed only when its cause is gone: every member is below the threshold, or the corrupt member was
 //!   removed.
 
@@ -13,7 +14,7 @@ use core::time::Duration;
 use super::verification;
 use crate::changes::quota;
 use crate::facts::comparison;
-use crate::facts::room::quota;
+use crate::facts::room::{SHORT_PERCENT, charged_bytes, charged_percent, quota};
 use crate::members::membership;
 use crate::prelude::*;
 use crate::vocabulary::journal::{DatabaseContent, Defragmentation, Journal};
@@ -22,8 +23,6 @@ use crate::vocabulary::spec::{AutoCompaction, Engine};
 use crate::vocabulary::state::{AlarmKind, Member, MemberReport};
 use crate::{ClusterView, Next, Reason, Step, Timestamp, safety};
 
-/// NOSPACE is disarmed if every member uses less than this share of its quota.
-pub const DISARM_BELOW_PERCENT: u32 = 90;
 /// Interval between compactions while NOSPACE persists.
 const NOSPACE_THROTTLE: Duration = Duration::from_secs(600);
 /// Interval if keys were deleted since the last compaction: no other write is accepted, so there is space to gain.
@@ -34,6 +33,8 @@ const NOSPACE_PAUSE: Duration = Duration::from_secs(5);
 const NEARLY_FULL_PERCENT: u32 = 95;
 /// Interval between these compactions.
 const NEARLY_FULL_THROTTLE: Duration = Duration::from_secs(3600);
+/// For this long after an early compaction, the writes that caused it would probably fill a defragmented file again.
+const QUIET_AFTER_CUT: Duration = Duration::from_secs(60);
 
 /// A compaction waits this long for the recorder of a continuous backup, ...
 const RECORDER_WAIT: Duration = Duration::from_secs(300);
@@ -92,7 +93,8 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
     Some(Next::blocked(reason))
 }
 
-/// Compacts all history, defragments one member after the other, then disarms the alarm.
+/// Compacts all history and defragments one member after the other, if a full member does not do that itself. Disarms
+/// the alarm once no member is full.
 fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let alarm = view.alarms().find(|a| a.kind == AlarmKind::NoSpace)?;
     if !view.spec.maintenance.nospace_auto {
@@ -118,22 +120,37 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let compacted_at = journal.compacted.filter(is_recent).map(|(_, at)| at);
     let (fullest, used) = view
         .members_with_reports()
-        .map(|(m, a)| (m, percent(a.db_bytes, quota(view.spec, a))))
+        .map(|(m, a)| (m, charged_percent(view.spec, a)))
         .max_by_key(|(m, used)| (*used, m.name.clone()))?;
+    if used < SHORT_PERCENT || revision < 1 {
+        return Some(disarm);
+    }
 
-    // Compaction removes only history, never current values. Skip it if it cannot help.
+    let report = fullest.report.as_ref()?;
+    let limit = quota(view.spec, report) / 100 * u64::from(SHORT_PERCENT);
+    let still_full = Reason::NoSpaceStillFull {
+        member: fullest.name.clone(),
+        percent: used,
+        excess_bytes: charged_bytes(report).saturating_sub(limit).max(1),
+        is_shrinking: report.db_in_use_bytes < limit,
+        external: view.spec.is_external(),
+        obstacle: quota::obstacle(view).map(Box::new),
+    };
+
+    // A member that frees space itself keeps the newest history for watchers, which this compaction would not.
+    let needs_help = |a: &MemberReport| !a.frees_space && charged_percent(view.spec, a) >= SHORT_PERCENT;
+    if !view.members_with_reports().any(|(_, a)| needs_help(a)) {
+        return Some(Next::wait(still_full, NOSPACE_PAUSE));
+    }
     let Some(compacted_at) = compacted_at else {
-        if used < DISARM_BELOW_PERCENT || revision < 1 {
-            return Some(disarm);
-        }
         return Some(compact(view, revision, reason));
     };
 
     // Defragment each member once per compaction, and again while it has enough free space to fall below the threshold:
     // compaction runs in the background, and the first defragmentation may have come too early.
     let needs_defrag = |m: &Member, a: &MemberReport| {
-        let reclaimable = percent(a.db_in_use_bytes, quota(view.spec, a)) < DISARM_BELOW_PERCENT;
-        percent(a.db_bytes, quota(view.spec, a)) >= DISARM_BELOW_PERCENT
+        let reclaimable = percent(a.db_in_use_bytes, quota(view.spec, a)) < SHORT_PERCENT;
+        needs_help(a)
             && journal.last_defrag(&m.name).is_none_or(|d| {
                 if reclaimable {
                     d.at < compacted_at || view.now.since(d.at) >= NOSPACE_PAUSE
@@ -146,21 +163,8 @@ fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
         return Some(defragment_member(view, member, reason, Duration::ZERO));
     }
 
-    if used < DISARM_BELOW_PERCENT {
-        return Some(disarm);
-    }
-    let report = fullest.report.as_ref()?;
-    let limit = quota(view.spec, report) / 100 * u64::from(DISARM_BELOW_PERCENT);
-    let reason = Reason::NoSpaceStillFull {
-        member: fullest.name.clone(),
-        percent: used,
-        excess_bytes: report.db_bytes.saturating_sub(limit).max(1),
-        is_shrinking: report.db_in_use_bytes < limit,
-        external: view.spec.is_external(),
-        obstacle: quota::obstacle(view).map(Box::new),
-    };
     Some(Next::wait(
-        reason,
+        still_full,
         NOSPACE_THROTTLE
             .saturating_sub(view.now.since(compacted_at))
             .min(NOSPACE_PAUSE),
@@ -284,7 +288,12 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let is_nearly_full = |report: &MemberReport| {
         view.spec.maintenance.nospace_auto && !report.frees_space && used(report) >= NEARLY_FULL_PERCENT
     };
+    let mut cuts = view.reports().filter_map(|report| report.space.cut.as_ref());
+    let is_cutting = cuts.any(|cut| cut.age < QUIET_AFTER_CUT);
     let exceeds_thresholds = |report: &MemberReport| {
+        if is_cutting && report.frees_space {
+            return false;
+        }
         let free = report.db_bytes.saturating_sub(report.db_in_use_bytes);
         free >= rule.free_above_bytes
             || ((used(report) >= rule.quota_above_percent || is_nearly_full(report)) && free >= rule.min_reclaim_bytes)

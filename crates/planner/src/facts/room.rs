@@ -4,12 +4,15 @@
 use super::view::ClusterView;
 use crate::ClusterSpec;
 use crate::prelude::*;
+use crate::vocabulary::limits::percent;
 use crate::vocabulary::reason::{Reason, in_units};
 use crate::vocabulary::state::{Member, MemberReport};
 
 /// Six log segments of 64 MB, the log that a recovery creates beside them, and the file system's own structures.
 const LOG_BYTES: u64 = 512 << 20;
 const OVERSHOOT_BYTES: u64 = 16 << 20;
+/// NOSPACE is disarmed if every member is charged less than this share of its quota.
+pub const SHORT_PERCENT: u32 = mutant::quota::SHORT_PERCENT as u32;
 /// `StorageReady` turns `False` at this share of the quota, in percent.
 pub(crate) const QUOTA_NEARLY_USED_PERCENT: u32 = 85;
 
@@ -25,6 +28,25 @@ pub(crate) fn quota(spec: &ClusterSpec, report: &MemberReport) -> u64 {
     } else {
         spec.options.quota_bytes
     }
+}
+
+/// What counts against a member's quota. For one that frees space itself, free pages are room.
+pub(crate) fn charged_bytes(report: &MemberReport) -> u64 {
+    if report.frees_space {
+        report.db_in_use_bytes
+    } else {
+        report.db_bytes
+    }
+}
+
+pub(crate) fn charged_percent(spec: &ClusterSpec, report: &MemberReport) -> u32 {
+    percent(charged_bytes(report), quota(spec, report))
+}
+
+/// The share of the quota that a member cannot free by itself, as far as that is known.
+pub(crate) fn needed_percent(spec: &ClusterSpec, report: &MemberReport) -> u32 {
+    let live_bytes = report.space.live_bytes.filter(|_| report.frees_space);
+    percent(live_bytes.unwrap_or(charged_bytes(report)), quota(spec, report))
 }
 
 /// The size of a member's volume. Where the platform reports none, it is that of the spec.

@@ -149,6 +149,16 @@ impl World {
             downgrade: self.downgrade.map(|to| format!("{to}.0")),
             scrubbed: None,
             frees_space: m.database.frees_space,
+            space: crate::space::SpaceReport {
+                live_bytes: m.database.frees_space.then_some(m.database.live),
+                cut: m.database.space.cuts.then(|| crate::space::HistoryCut {
+                    age: core::time::Duration::ZERO,
+                    kept_revisions: 100,
+                    kept: Some(core::time::Duration::from_secs(200)),
+                    source: Some("/hot".into()),
+                }),
+                refused: Vec::from_iter(m.database.space.refuses.then(|| "/registry/events/".into())),
+            },
             alarms: self.alarms.clone(),
             linearizable: follows.is_some(),
             write_error: (2 * stuck > d.config.len()).then(|| "timed out".into()),

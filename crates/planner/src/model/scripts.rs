@@ -23,8 +23,10 @@
 //! - `flip NAME` damages data without the member noticing; `trust NAME` decides a difference in favour of that member
 //! - `silence NAME SECONDS`: the member serves, but does not respond to the operator
 //! - `reject login|certificate|connection SECONDS`: all members serve, but deny the operator access
-//! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `db NAME SIZE USED LIVE [frees]` (MiB),
-//!   `leader NAME`
+//! - `data NAME lost|corrupt|foreign`, `alarm NAME nospace|corrupt`, `leader NAME`,
+//!   `db NAME SIZE USED LIVE [frees [cuts] [refuses]]` (MiB)
+//! - `variables` prints those of the members; `earlier-record` removes them from the record, and `lose-settings` all
+//!   member settings
 //! - `recorder REVISION`: the policies are continuous, and their recorders are stuck at that revision
 //! - `delete-keys N` raises the revision by N, which is possible without space too
 //! - `unschedulable spec`: members with the settings of the current spec wait for a node
@@ -125,6 +127,15 @@ impl Script {
             "service" => {
                 let (name, route) = (rest[0].into(), Route::OldMembers);
                 self.world.services = vec![AdoptedService { name, route }];
+            }
+            "earlier-record" => {
+                let updates = self.world.journal.updates.as_mut().ok_or("no settings are recorded")?;
+                updates.working.quota_compaction = None;
+            }
+            "lose-settings" => self.world.journal.updates = None,
+            "variables" => {
+                let plan = plan(&self.world.spec.clone(), &self.world.observe(), self.world.now);
+                let _ = writeln!(out, "{:?}", crate::resources::member_variables(&plan.effective));
             }
             "flags" => {
                 let plan = plan(&self.world.spec.clone(), &self.world.observe(), self.world.now);
@@ -281,6 +292,10 @@ impl Script {
                     used: number(2)? * MIB,
                     live: number(3)? * MIB,
                     frees_space: rest.get(4) == Some(&"frees"),
+                    space: super::Remedies {
+                        cuts: rest.contains(&"cuts"),
+                        refuses: rest.contains(&"refuses"),
+                    },
                 };
                 self.each(&rest[..1], move |w, i| w.members[i].database = database)?;
             }
@@ -419,7 +434,7 @@ impl Script {
             }
             ["rejected"] => spec.rejected = Some("spec.replicas is invalid".into()),
             ["fromBackup", "automatic"] => spec.recovery.from_backup_automatic = true,
-            ["nospace", "detect"] => spec.maintenance.nospace_auto = false,
+            ["nospace", policy @ ("detect" | "auto")] => spec.maintenance.nospace_auto = *policy == "auto",
             ["corrupt", "detect"] => spec.maintenance.corrupt_replace = false,
             ["engine", "etcd"] => spec.engine = Engine::Etcd,
             ["engine", "etcd", version] => {

@@ -153,6 +153,7 @@ impl World {
                 used: MIB,
                 live: MIB,
                 frees_space: false,
+                space: Default::default(),
             },
             node: Node::default(),
             data_override: None,

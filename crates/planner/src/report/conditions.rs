@@ -19,6 +19,7 @@ use crate::members::placement::Spread;
 use crate::members::{deletion, evictions, hibernation, membership, migration, placement, replacement};
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause, UseVolumes};
+use crate::vocabulary::space;
 use crate::vocabulary::spec::Bootstrap;
 use crate::vocabulary::values::{ConditionReason, ConditionStatus, ConditionType};
 use crate::{ClusterView, Journal, Next};
@@ -439,24 +440,29 @@ fn volume_gone(view: &ClusterView<'_>) -> Draft {
 }
 
 fn storage_ready(view: &ClusterView<'_>, quota_percent: u32) -> Draft {
-    let usage = format!("{quota_percent}% of the quota used");
+    let reports = || view.state.reports();
+    let needed_percent = reports().map(|report| room::needed_percent(view.spec, report)).max();
+    let remedies = space::remedies(reports().map(|report| &report.space));
     let shortfall = room::shortfall(view);
-    let reason = if quota_percent >= QUOTA_NEARLY_USED_PERCENT {
-        ConditionReason::QuotaNearlyUsed
-    } else if shortfall.is_some() {
-        ConditionReason::VolumeTooSmall
-    } else {
-        ConditionReason::SpaceLeft
+
+    let reason = match remedies.first() {
+        Some(remedy) => remedy.code(),
+        None if needed_percent >= Some(QUOTA_NEARLY_USED_PERCENT) => ConditionReason::QuotaNearlyUsed,
+        None if shortfall.is_some() => ConditionReason::VolumeTooSmall,
+        None => ConditionReason::SpaceLeft,
     };
-    let message = match shortfall {
-        Some(shortfall) => format!("{usage}; {shortfall}"),
-        None => usage,
+    let usage = match needed_percent {
+        Some(needed) if needed < QUOTA_NEARLY_USED_PERCENT && quota_percent >= QUOTA_NEARLY_USED_PERCENT => {
+            format!("{quota_percent}% of the quota used, but members can free all except {needed}%")
+        }
+        _ => format!("{quota_percent}% of the quota used"),
     };
+    let parts = remedies.iter().map(ToString::to_string).chain([usage]).chain(shortfall);
     Draft::new(
         ConditionType::StorageReady,
         reason == ConditionReason::SpaceLeft,
         reason,
-        message,
+        Vec::from_iter(parts).join("; "),
     )
 }
 

@@ -204,6 +204,8 @@ pub enum ConditionReason {
     VolumesPresent,
     SpaceLeft,
     QuotaNearlyUsed,
+    ResourceRefused,
+    HistoryCutShort,
     NoSpaceOnDisk,
     NothingInTheWay,
     PlatformRefused,

@@ -758,7 +758,7 @@ pub fn approval_reason(message: &str) -> &str {
 
 /// The start of the remedy for a full database, and what takes its place once the user has acted.
 pub const DELETE_KEYS: &str = "delete keys, or raise";
-pub const SPACE_IS_BEING_FREED: &str = "enough has been removed since then, and the operator is freeing the space";
+pub const SPACE_IS_BEING_FREED: &str = "enough has been removed since then, and the space is being freed";
 
 const IF_VOLUME_STAYS: &str =
     "If it cannot grow while in use, set storage.expansion: Replace, or set storage.size back to status.volumeSize";

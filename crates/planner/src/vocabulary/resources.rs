@@ -4,7 +4,7 @@
 use core::time::Duration;
 
 use super::access::{Client, Passwords};
-use super::settings::MemberSettings;
+use super::settings::{MemberSettings, QuotaCompaction};
 use super::spec::{AutoCompaction, ClientService, ClusterSpec, Engine, Tls};
 use crate::ClusterId;
 pub use crate::ids::short_hash;
@@ -162,10 +162,10 @@ pub fn member_flags(spec: &ClusterSpec) -> Vec<(String, String)> {
 
 pub const MEMBER_VARIABLES: [&str; 2] = ["ETCD_QUOTA_COMPACTION", "ETCD_AUTO_DEFRAG"];
 
-/// Settings that reach our server as variables, which older releases ignore. They are not part of [`template`], so a
-/// member gets them at its next start. A flag of the user wins, because the server refuses to have both.
+/// Settings that reach our server as variables, which older releases ignore. A flag of the user wins, because the
+/// server refuses to have both.
 pub fn member_variables(spec: &ClusterSpec) -> Vec<(&'static str, String)> {
-    let compacts = spec.maintenance.nospace_auto.to_string();
+    let compacts = QuotaCompaction::of(spec).is_on.to_string();
     let all = [
         ("quota-compaction", MEMBER_VARIABLES[0], compacts),
         // Routine defragmentation is left to the operator, which knows the windows.
@@ -177,6 +177,21 @@ pub fn member_variables(spec: &ClusterSpec) -> Vec<(&'static str, String)> {
         all.into_iter()
             .filter_map(|(flag, name, value)| applies(flag).then_some((name, value))),
     )
+}
+
+/// What [`member_variables`] add to a hash of the settings. Only one of them has more than one value.
+pub fn hashed_variables(spec: &ClusterSpec) -> String {
+    let QuotaCompaction { is_on, unhashed } = QuotaCompaction::of(spec);
+    let is_given = || {
+        member_variables(spec)
+            .iter()
+            .any(|(name, _)| *name == MEMBER_VARIABLES[0])
+    };
+    if is_on != unhashed && is_given() {
+        format!("{}={is_on}\n", MEMBER_VARIABLES[0])
+    } else {
+        String::new()
+    }
 }
 
 /// Members compare the hashes of their data after each compaction; nothing else raises the alarm CORRUPT. An explicit
@@ -228,6 +243,8 @@ pub fn template(spec: &ClusterSpec) -> String {
         let key = tokens.key.as_ref().map(|key| format!("{}/{}", key.name, key.key));
         text.push_str(&format!("{}\n", tokens.flag(&key.unwrap_or_default())));
     }
+
+    text.push_str(&hashed_variables(spec));
 
     text.push_str(&spec.pod.resources);
     text.push('\n');

@@ -30,6 +30,41 @@ pub struct MemberSettings {
     pub tokens: Option<SignedTokens>,
     pub restart_token: String,
     pub pod: PodSettings,
+    /// `None` in the record of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quota_compaction: Option<QuotaCompaction>,
+}
+
+/// Whether members free space themselves, which follows `maintenance.alarms.nospace`.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct QuotaCompaction {
+    pub is_on: bool,
+    /// The value that adds nothing to the [hash](resources::template). The hashes of earlier releases lack the switch,
+    /// so their clusters keep the value that they had at the upgrade, which then restarts no member. In all other
+    /// clusters it is `true`.
+    pub unhashed: bool,
+}
+
+impl QuotaCompaction {
+    pub(crate) fn of(spec: &ClusterSpec) -> QuotaCompaction {
+        let requested = QuotaCompaction {
+            is_on: spec.maintenance.nospace_auto,
+            unhashed: spec.unhashed_quota_compaction,
+        };
+        match &spec.stored_settings {
+            Some(stored) => stored.quota_compaction.unwrap_or(QuotaCompaction::assumed(spec)),
+            None => requested,
+        }
+    }
+
+    /// That of settings which an earlier release has recorded.
+    pub(crate) fn assumed(spec: &ClusterSpec) -> QuotaCompaction {
+        QuotaCompaction {
+            is_on: spec.unhashed_quota_compaction,
+            unhashed: spec.unhashed_quota_compaction,
+        }
+    }
 }
 
 impl MemberSettings {
@@ -43,6 +78,7 @@ impl MemberSettings {
             tokens: spec.signed_tokens().cloned(),
             restart_token: spec.restart_token.clone(),
             pod: spec.pod.clone(),
+            quota_compaction: Some(QuotaCompaction::of(spec)),
         }
     }
 
@@ -79,8 +115,14 @@ impl MemberSettings {
         self.client_cert_auth != other.client_cert_auth
             || self.tokens != other.tokens
             || self.pod != other.pod
+            || self.differs_in_quota_compaction(other)
             || self.quota() != other.quota()
             || self.program.minor_version() != other.program.minor_version()
+    }
+
+    fn differs_in_quota_compaction(&self, other: &MemberSettings) -> bool {
+        let both = self.quota_compaction.zip(other.quota_compaction);
+        both.is_some_and(|(own, others)| own.is_on != others.is_on)
     }
 
     pub(crate) fn differs_only_in_restart_token(&self, other: &MemberSettings) -> bool {
@@ -104,6 +146,7 @@ impl MemberSettings {
             ),
             ("clients", self.checks_revocations && !other.checks_revocations),
             ("auth", self.tokens != other.tokens),
+            ("maintenance.alarms.nospace", self.differs_in_quota_compaction(other)),
             ("quorate.dev/restart", self.restart_token != other.restart_token),
         ];
         let (own, others): (BTreeSet<_>, BTreeSet<_>) = (self.flags.iter().collect(), other.flags.iter().collect());

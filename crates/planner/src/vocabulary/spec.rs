@@ -54,6 +54,8 @@ pub struct ClusterSpec {
     pub pod: PodSettings,
     /// Set by the planner, if it knows whether there is a list of revoked client certificates.
     pub has_revocation_list: Option<bool>,
+    /// Set by the planner: see [`QuotaCompaction::unhashed`](super::settings::QuotaCompaction::unhashed).
+    pub unhashed_quota_compaction: bool,
     /// Set by [`MemberSettings::apply_to`]. Members then get these flags and tokens instead of those of the spec.
     pub stored_settings: Option<Arc<MemberSettings>>,
     pub client_service: ClientService,
@@ -679,6 +681,7 @@ impl ClusterSpec {
             audit_log: None,
             pod: PodSettings::default(),
             has_revocation_list: None,
+            unhashed_quota_compaction: true,
             stored_settings: None,
             client_service: ClientService {
                 kind: "ClusterIP".into(),

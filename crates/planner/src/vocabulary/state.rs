@@ -9,6 +9,7 @@ use core::time::Duration;
 
 use super::journal::Journal;
 use super::settings::MemberSettings;
+use super::space::SpaceReport;
 use crate::backups::backup;
 use crate::prelude::*;
 use crate::{ClusterId, MemberId, Timestamp, cause};
@@ -463,6 +464,7 @@ pub struct MemberReport {
     pub scrubbed: Option<Timestamp>,
     /// It compacts and defragments by itself near its quota.
     pub frees_space: bool,
+    pub space: SpaceReport,
     /// Alarms of all members, as listed by this one.
     pub alarms: Vec<Alarm>,
     /// The member list was read linearizably, so a quorum confirmed it.

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use mutant::quota::SHORT_PERCENT;
 use state_machine::FreeSpace;
 use state_machine::mvcc::Totals;
 
 use crate::config::AutoDefrag;
 
-/// From this share of the quota on, a member is short of room.
-pub(super) const SHORT_PERCENT: u64 = 90;
-/// From this share on, a file is near the quota. Its free pages are measured, and the usual alerts fire.
+/// From this share of the quota on, a file is near the quota. Its free pages are measured, and the usual alerts fire.
 pub(super) const NEAR_PERCENT: u64 = 80;
 /// The size of one commit, by which the file can exceed the quota in any case.
 const EXCESS_BYTES_MAX: u64 = 64 << 20;

@@ -187,7 +187,7 @@ impl Auth for Api {
 }
 
 impl Api {
-    fn check_admin(&self, caller: &Caller) -> Result<(), Error> {
+    pub(super) fn check_admin(&self, caller: &Caller) -> Result<(), Error> {
         Ok(self.member.auth.table.check_admin(&caller.info()?)?)
     }
 

@@ -4,6 +4,7 @@
 
 use std::time::Instant;
 
+use prost::Message;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 use proto::etcdserverpb::maintenance_server::Maintenance;
@@ -12,7 +13,10 @@ use proto::etcdserverpb::{
     DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
+use proto::quoratepb::SpaceReport;
 use replica::state_machine::Error as Refusal;
+use replica::state_machine::mvcc::KeyRange;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::barrier::Precondition;
@@ -30,6 +34,24 @@ const DISK_FULL: &str = "the disk is full: writes wait until there is space";
 const SCRUBBED_KEY: &str = "quorate-scrubbed";
 /// The response metadata of Status by which the operator knows that it need not free this member's space.
 const FREES_SPACE_KEY: &str = "quorate-frees-space";
+/// The response metadata of Status with a [`SpaceReport`].
+const SPACE_KEY: &str = "quorate-space-bin";
+/// Clients limit the size of metadata, some to 8 KiB.
+const REPORTED_FLOODS_MAX: usize = 8;
+
+impl Api {
+    fn space_report(&self, in_use_bytes: i64) -> SpaceReport {
+        let records = self.member.kv.totals(KeyRange::From(b""));
+        let live_share = records.live_stored_bytes() as f64 / records.stored_bytes.max(1) as f64;
+        let floods = self.member.handle.floods().unwrap_or_default();
+        let refused = floods.iter().take(REPORTED_FLOODS_MAX);
+        SpaceReport {
+            live_bytes: (in_use_bytes as f64 * live_share.min(1.0)) as u64,
+            cut: self.member.handle.recent_cut(),
+            refused: Vec::from_iter(refused.map(|prefix| prefix.slice(..prefix.len().min(load::NAME_BYTES_MAX)))),
+        }
+    }
+}
 
 #[tonic::async_trait]
 impl Maintenance for Api {
@@ -60,8 +82,18 @@ impl Maintenance for Api {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let status = |_| async move { Ok(self.member.status()) };
-        let mut response = self.unary(Method::Status, request.metadata(), status).await?;
+        let status = |caller| async move { Ok((self.member.status(), self.check_admin(&caller).is_ok())) };
+        let (status, is_admin) = self
+            .unary(Method::Status, request.metadata(), status)
+            .await?
+            .into_inner();
+        // Every user may call Status, but the report names keys.
+        let space = is_admin.then(|| self.space_report(status.db_size_in_use));
+        let mut response = Response::new(status);
+        if let Some(space) = space {
+            let value = MetadataValue::from_bytes(&space.encode_to_vec());
+            response.metadata_mut().insert_bin(SPACE_KEY, value);
+        }
         let scrubbed = self.member.metrics.database_verified.get();
         if scrubbed > 0 {
             response.metadata_mut().insert(SCRUBBED_KEY, scrubbed.into());

@@ -5,12 +5,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::quoratepb::HistoryCut;
 
 use super::{Command, Handle};
 use crate::error::Error;
 
 /// While writes wait for pinned pages, a reader may make no progress for this long.
 const STALL_MAX: Duration = Duration::from_secs(10);
+/// A cut is reported for this long, which is the usual retention of the history.
+const CUT_REPORT_TIME: Duration = Duration::from_secs(3600);
 
 impl Handle {
     /// Whether a write fits for certain. Otherwise it needs [`Handle::wait_for_room`].
@@ -23,6 +26,16 @@ impl Handle {
         let status = &self.shared.status;
         let has_floods = status.has_floods.load(Ordering::Relaxed);
         has_floods.then(|| status.floods.lock().clone())
+    }
+
+    /// The last early compaction that this member has made, if it is recent.
+    pub fn recent_cut(&self) -> Option<HistoryCut> {
+        let (at, cut) = self.shared.status.last_cut.lock().clone()?;
+        let age = at.elapsed();
+        (age < CUT_REPORT_TIME).then(|| HistoryCut {
+            age_seconds: age.as_secs(),
+            ..cut
+        })
     }
 
     /// Waits while the member makes room for a write.

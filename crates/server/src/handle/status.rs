@@ -70,6 +70,8 @@ pub(crate) struct SharedStatus {
     /// The prefixes of the resources that flood the store, and whether there are any.
     pub floods: Mutex<Arc<[Bytes]>>,
     pub has_floods: AtomicBool,
+    /// The last early compaction that this member has made.
+    pub last_cut: Mutex<Option<(Instant, proto::quoratepb::HistoryCut)>>,
     pub published: AtomicBool,
     pub has_unchecked_origin: AtomicBool,
     pub leader_changes: AtomicU64,

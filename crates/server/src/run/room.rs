@@ -14,6 +14,7 @@ use replica::{AutoDefrag, Fatal, Input, Room, SpaceEvent};
 use tokio::sync::oneshot;
 
 use super::RunLoop;
+use super::cuts::RevisionTimes;
 use crate::error::Error;
 use crate::memory::{Charge, Fraction};
 
@@ -30,6 +31,7 @@ pub(super) struct WaitingWrites {
     arrived: u64,
     bytes: u64,
     cut_logged_at: Option<Instant>,
+    revision_times: RevisionTimes,
 }
 
 struct WaitingWrite {
@@ -115,6 +117,9 @@ impl RunLoop {
         let frees_space = replica.compacts_for_room() && replica.config().auto_defrag != AutoDefrag::Off;
         self.settings.metrics.frees_space.set(frees_space.into());
 
+        let revision = status.revision.load(Ordering::Relaxed);
+        self.waiting_writes.revision_times.sample(now, revision);
+
         let is_disk_full = status.waiting_for_space.load(Ordering::Relaxed) > 0;
         self.feed(Input::DiskFull(is_disk_full))
     }
@@ -146,11 +151,20 @@ impl RunLoop {
         match event {
             SpaceEvent::HistoryCut { revision } => {
                 metrics.quota_compactions.inc();
+                let (now, keys) = (Instant::now(), self.replica.state().reader());
+                let times = &self.waiting_writes.revision_times;
+                let cut = times.describe(revision, keys.current_revision(), now, |range| {
+                    keys.totals(range).history_bytes()
+                });
+                let source = cut.source.clone();
+                *self.shared.status.last_cut.lock() = Some((now, cut));
+
                 let logged_at = &mut self.waiting_writes.cut_logged_at;
                 if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-                    *logged_at = Some(Instant::now());
+                    *logged_at = Some(now);
                     tracing::warn!(
                         compact_revision = revision,
+                        most_history = %String::from_utf8_lossy(&source),
                         current_db_size_in_use_bytes,
                         "compacted the history early, because the database is near its quota; look for a client that \
                          writes in a loop, or raise --quota-backend-bytes"

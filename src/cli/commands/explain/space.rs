@@ -5,8 +5,8 @@ use crate::cli::commands::table::bytes;
 use crate::cli::commands::top::select_member;
 use crate::cli::describe;
 use crate::etcd_client::usage::{Prefix, Usage};
-use crate::planner::DISARM_BELOW_PERCENT;
 use crate::planner::reason::{DELETE_KEYS, SPACE_IS_BEING_FREED};
+use crate::planner::room::SHORT_PERCENT;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -18,12 +18,12 @@ const PREFIXES_MAX: usize = 5;
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Space {
-    /// By the size of their live keys, because the operator removes the history.
+    /// By the size of their live keys, because a compaction removes the history.
     largest_prefixes: Vec<Prefix>,
     /// Why they are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
-    /// The operator's next compaction will free enough.
+    /// The next compaction will free enough.
     #[serde(skip)]
     will_fit: bool,
 }
@@ -81,6 +81,6 @@ impl Space {
 fn will_fit(usage: &Usage) -> bool {
     // The pages have overhead, which shrinks with their content.
     let live_share = usage.bytes as f64 / (usage.bytes + usage.history_bytes).max(1) as f64;
-    let limit = usage.quota_bytes as f64 * f64::from(DISARM_BELOW_PERCENT) / 100.0;
+    let limit = usage.quota_bytes as f64 * f64::from(SHORT_PERCENT) / 100.0;
     usage.db_in_use_bytes as f64 * live_share < limit
 }

@@ -3,13 +3,9 @@
 //!
 //! Invariant: while a cluster is being adopted, its history is never compacted to clear an alarm.
 
-use crate::facts::room::quota;
-use crate::vocabulary::limits::percent;
+use crate::facts::room::{SHORT_PERCENT, charged_percent};
 use crate::vocabulary::state::{Alarm, AlarmKind};
 use crate::{ClusterView, Next, Reason, Step};
-
-/// NOSPACE is disarmed if every member uses less than this share of its quota.
-const DISARM_BELOW_PERCENT: u32 = 90;
 
 /// Disarms an alarm that one of the operator's members has left behind.
 pub(super) fn disarm_leftover(view: &ClusterView<'_>) -> Option<Next> {
@@ -36,7 +32,7 @@ pub(super) fn nospace(view: &ClusterView<'_>) -> Option<Next> {
         return Some(Next::blocked(reason));
     }
     let mut reports = view.own_members().filter_map(|m| m.report.as_ref());
-    if reports.all(|report| percent(report.db_bytes, quota(view.spec, report)) < DISARM_BELOW_PERCENT) {
+    if reports.all(|report| charged_percent(view.spec, report) < SHORT_PERCENT) {
         return Some(Next::take(Step::disarm(alarm), Reason::NoSpace));
     }
     let problem = format!(

@@ -4,6 +4,7 @@
 //! Invariant: a check passes only on what was observed. One that could not be made is reported as unchecked.
 
 use crate::ClusterView;
+use crate::facts::room::SHORT_PERCENT;
 use crate::facts::versions;
 use crate::members::denied;
 use crate::prelude::*;
@@ -11,8 +12,6 @@ use crate::vocabulary::reason::in_units;
 use crate::vocabulary::spec::{Engine, MinorVersion};
 use crate::vocabulary::state::{Member, PeerProblem, Route, Tokens};
 
-/// A database above this share of the new quota would raise NOSPACE soon, and for all members.
-const QUOTA_PERCENT_MAX: u64 = 90;
 const NO_RESPONSE: &str = "not all old members respond";
 
 /// A precondition of an adoption.
@@ -156,7 +155,8 @@ fn versions(view: &ClusterView<'_>, old: &[&Member]) -> Option<String> {
 pub(super) fn size(view: &ClusterView<'_>) -> Option<String> {
     let size = view.reports().map(|report| report.db_bytes).max()?;
     let (quota, volume) = (view.spec.options.quota_bytes, view.spec.storage.size_bytes);
-    if size > quota / 100 * QUOTA_PERCENT_MAX {
+    // A larger database would raise NOSPACE soon, and for all members.
+    if size > quota / 100 * u64::from(SHORT_PERCENT) {
         return Some(format!(
             "the database has {}, and a new member with a quota of {} would stop the writes of all members: raise \
              options.quotaBackendBytes (and storage.size), or compact and defragment the old members",

@@ -4,6 +4,14 @@ use super::super::facts::Facts;
 use super::super::{Finding, Section, Verdict};
 use super::{OBSERVATIONS_MIN, finding, joined, pass_if, remedy, smallest_quota, statuses, unseen, worst};
 use crate::cli::commands::table::bytes;
+use crate::etcd_client::load::Row;
+use crate::planner::space::remedies;
+
+const SIZE_PERCENT_MAX: u64 = 80;
+/// A client with this share of the load stands out if it also writes the whole quota within [`LOOP_SECONDS`]. The share
+/// alone shows nothing, because an API server is often the only client.
+const LOOP_SHARE: f64 = 0.5;
+const LOOP_SECONDS: u64 = 3600;
 
 pub(super) fn scraped(facts: &Facts) -> Finding {
     let check = "every member serves metrics";
@@ -106,13 +114,38 @@ pub(super) fn size(facts: &Facts) -> Finding {
     let (Some(size), Some(quota)) = (largest, smallest_quota(facts)) else {
         return unseen(Section::Monitoring, check, "no member reports it", fix);
     };
-    let percent = size * 100 / quota.max(1);
-    let seen = format!("{} of {}, {percent} %", bytes(size), bytes(quota));
-    finding(Section::Monitoring, check, pass_if(percent < 80), seen, fix)
+    let percent = |size: u64| size * 100 / quota.max(1);
+    let is_small = |size: u64| percent(size) < SIZE_PERCENT_MAX;
+    let seen = format!("{} of {}, {} %", bytes(size), bytes(quota), percent(size));
+    // Without a report of the live data, all that is in use may be live.
+    let live = statuses(facts).map(|(_, status)| status.space.live_bytes.unwrap_or(status.db_size_in_use));
+    let live = live.max().unwrap_or(size);
+    if is_small(size) || !is_small(live) {
+        return finding(Section::Monitoring, check, pass_if(is_small(size)), seen, fix);
+    }
+
+    let seen = format!("{seen}; without history and free pages, {} %", percent(live));
+    let (verdict, fix) = if statuses(facts).all(|(_, status)| status.frees_space) {
+        let fix = "the members free this space by themselves; to keep more history, stop the client that writes most \
+                   (kubectl quorate top --by client), or raise the quota";
+        (Verdict::Warn, fix)
+    } else {
+        let fix = "compact and defragment; kubectl quorate top shows the keys with the most history";
+        (Verdict::Fail, fix)
+    };
+    finding(Section::Monitoring, check, verdict, seen, fix)
 }
 
 pub(super) fn outliers(facts: &Facts) -> Finding {
     let check = "no client or key stands out";
+    // Members remember these for longer than their statistics, which cover only seconds.
+    let remedies = remedies(statuses(facts).map(|(_, status)| &status.space));
+    if !remedies.is_empty() {
+        let seen = Vec::from_iter(remedies.iter().map(ToString::to_string)).join("; ");
+        let fix = "kubectl quorate top shows the largest and the busiest keys: docs/runbooks/nospace.md";
+        return finding(Section::Monitoring, check, Verdict::Fail, seen, fix);
+    }
+
     // `sampled` means that no member has statistics, so nothing is known about clients.
     let Some(load) = facts.load.as_ref().filter(|load| !load.sampled) else {
         let why = if facts.load.is_some() {
@@ -129,15 +162,28 @@ pub(super) fn outliers(facts: &Facts) -> Finding {
     };
 
     let fix = "kubectl quorate top --by client shows what it does: docs/runbooks/noisy-client.md";
-    let found = load.outliers();
+    let mut found = load.outliers();
+    let fills_quota = |row: &Row| {
+        let written = row.written_bytes_per_second.saturating_mul(LOOP_SECONDS);
+        smallest_quota(facts).is_some_and(|quota| written >= quota)
+    };
+    let loops = |row: &&Row| row.share >= LOOP_SHARE && fills_quota(row);
+    found.extend(load.clients.iter().filter(loops).map(|row| {
+        let rate = bytes(row.written_bytes_per_second);
+        format!(
+            "{}, and fills the quota within an hour at {rate} a second",
+            row.headline()
+        )
+    }));
     // `unknown` describes what is missing from the statistics. An outlier could be hidden there.
     if found.is_empty() && !load.unknown.is_empty() {
         return unseen(Section::Monitoring, check, &load.unknown.join("; "), fix);
     }
     let seen = if found.is_empty() {
-        load.clients
-            .first()
-            .map_or("no requests".to_owned(), |row| row.headline())
+        load.clients.first().map_or("no requests".to_owned(), |row| {
+            let (name, rate) = (row.label(), bytes(row.written_bytes_per_second));
+            format!("the busiest client is {name}, which writes {rate} a second")
+        })
     } else {
         found[..found.len().min(3)].join("; ")
     };

@@ -48,6 +48,52 @@ fn memory_is_judged_by_the_fullest_member() {
     assert_eq!(metrics.map(verdict), [Verdict::Warn, Verdict::Pass, Verdict::Unseen]);
 }
 
+#[test]
+fn deleting_keys_is_advised_only_for_live_data() {
+    let size = |frees_space, live_bytes| {
+        let mut facts = healthy();
+        for status in facts.members.iter_mut().filter_map(|member| member.status.as_mut()) {
+            (status.db_size, status.db_size_in_use) = (7 << 30, 7 << 30);
+            (status.frees_space, status.space.live_bytes) = (frees_space, live_bytes);
+        }
+        let found = super::monitoring::size(&facts);
+        (found.verdict, found.remedy.contains("delete"))
+    };
+    assert_eq!(size(true, Some(1 << 20)), (Verdict::Warn, false));
+    assert_eq!(size(false, Some(1 << 20)), (Verdict::Fail, false));
+    assert_eq!(size(true, Some(7 << 30)), (Verdict::Fail, true));
+    assert_eq!(size(false, None), (Verdict::Fail, true));
+}
+
+#[test]
+fn busiest_client_stands_out_only_if_it_fills_the_quota() {
+    let verdict = |written_bytes_per_second| {
+        let mut facts = healthy();
+        facts
+            .load
+            .as_mut()
+            .unwrap()
+            .clients
+            .push(crate::etcd_client::load::Row {
+                name: "team-a".into(),
+                share: 0.86,
+                written_bytes_per_second,
+                ..Default::default()
+            });
+        super::monitoring::outliers(&facts).verdict
+    };
+    assert_eq!([100 << 10, 5 << 20].map(verdict), [Verdict::Pass, Verdict::Fail]);
+}
+
+#[test]
+fn refused_resource_is_named() {
+    let mut facts = healthy();
+    facts.members[1].status.as_mut().unwrap().space.refused = vec!["/registry/events/".into()];
+    let found = super::monitoring::outliers(&facts);
+    assert_eq!(found.verdict, Verdict::Fail);
+    assert!(found.seen.contains("/registry/events/"), "{}", found.seen);
+}
+
 fn healthy() -> Facts {
     let flags = [
         ("heartbeat-interval", "100"),
@@ -79,6 +125,7 @@ fn healthy() -> Facts {
             storage_version: "3.7.0".into(),
             scrubbed: None,
             frees_space: false,
+            space: Default::default(),
             downgrade: None,
             errors: Vec::new(),
         }),

@@ -19,7 +19,7 @@ use crate::operator::runtime::kubernetes::names::{
 use crate::operator::runtime::kubernetes::objects::containers;
 use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::ClusterSpec;
-use crate::planner::resources::{member_flags, member_variables, short_hash, template};
+use crate::planner::resources::{hashed_variables, member_flags, member_variables, short_hash, template};
 use crate::planner::spec::{ClientService, Engine, Issuer, Mode, Program};
 use crate::planner::step::{Placement, StartMode};
 use k8s_openapi::api::core::v1::{
@@ -204,14 +204,15 @@ impl Render {
             spec: Some(self.pod_spec(member, &StartMode::Resume, &own)),
             ..pod.clone()
         };
-        let shape = format!("{} {requested:?} {}", shape(&resumed), self.desired.restart_token);
+        let (token, variables) = (&self.desired.restart_token, hashed_variables(&self.desired));
+        let shape = format!("{} {requested:?} {token}{variables}", shape(&resumed));
         annotations.insert(SHAPE.into(), short_hash(&shape));
         pod.metadata.annotations = Some(annotations);
         self.add_member_variables(&mut pod);
         pod
     }
 
-    /// They are not part of the shape, or a pod without them could not be resized in place.
+    /// Only a change of them is part of the shape, or a pod without them could not be resized in place.
     fn add_member_variables(&self, pod: &mut Pod) {
         let containers = pod.spec.iter_mut().flat_map(|spec| &mut spec.containers);
         for variables in containers.filter_map(|container| container.env.as_mut()) {
@@ -965,7 +966,7 @@ spec:
     }
 
     #[test]
-    fn space_variables_cause_no_restart_and_yield_to_flags() {
+    fn space_variables_need_a_restart_only_if_edited_and_yield_to_flags() {
         let pod = |change: fn(&mut ClusterSpec)| {
             let mut desired = ClusterSpec::new("c", "u", 3);
             change(&mut desired);
@@ -985,7 +986,13 @@ spec:
             ["ETCD_QUOTA_COMPACTION=true", "ETCD_AUTO_DEFRAG=near-quota"]
         );
         assert_eq!(variables(&detect)[0], "ETCD_QUOTA_COMPACTION=false");
-        assert_eq!(default.metadata.annotations, detect.metadata.annotations);
+        for key in [TEMPLATE, SHAPE] {
+            let hash = |pod: &Pod| pod.metadata.annotations.as_ref().unwrap()[key].clone();
+            assert_ne!(hash(&default), hash(&detect));
+        }
+        let upgraded = pod(|spec| (spec.maintenance.nospace_auto, spec.unhashed_quota_compaction) = (false, false));
+        assert_eq!(variables(&upgraded), variables(&detect));
+        assert_eq!(upgraded.metadata.annotations, default.metadata.annotations);
 
         let flagged = pod(|spec| drop(spec.extra_args.insert("auto-defrag".into(), "off".into())));
         assert_eq!(variables(&flagged), ["ETCD_QUOTA_COMPACTION=true"]);
