@@ -551,6 +551,7 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
             settle: check.duration(&format!("{path}.settle"), &defrag.settle),
         },
         nospace_auto: maintenance.alarms.nospace == spec::NoSpacePolicy::Auto,
+        is_adopting: false,
         corrupt_replace: maintenance.alarms.corrupt == spec::CorruptPolicy::Replace,
         // An interval of `0s` disables the comparisons.
         compare_interval: Some(compare_interval).filter(|interval| !interval.is_zero()),

@@ -12,15 +12,13 @@ pub(crate) fn with_unhashed_value(spec: &ClusterSpec, state: &ClusterState) -> C
         unhashed_quota_compaction,
         ..spec.clone()
     };
-    // An adoption turns the switch off.
-    let effective = || migration::restrained(spec, &state.journal);
 
     let unhashed = if let Some(updates) = &state.journal.updates {
         let recorded = updates.working.quota_compaction.or(updates.started().quota_compaction);
-        recorded.map_or_else(|| effective().maintenance.nospace_auto, |switch| switch.unhashed)
+        recorded.map_or(spec.maintenance.nospace_auto, |switch| switch.unhashed)
     } else {
         // The record is new or lost, so only the members' hashes show the value.
-        let effective = effective();
+        let effective = migration::restrained(spec, &state.journal);
         let effective = super::revocation::with_list(&effective, state);
         let [if_true, if_false] = [true, false].map(|unhashed| template(&with(&effective, unhashed)));
         if_true == if_false || state.members.iter().all(|m| m.template.as_ref() != Some(&if_false))

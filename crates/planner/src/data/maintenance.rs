@@ -97,7 +97,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
 /// the alarm once no member is full.
 fn nospace(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let alarm = view.alarms().find(|a| a.kind == AlarmKind::NoSpace)?;
-    if !view.spec.maintenance.nospace_auto {
+    if !view.spec.maintenance.operator_frees_space() {
         let reason = Reason::AlarmReported {
             member: view.name_of(alarm.member),
             kind: alarm.kind,
@@ -195,7 +195,7 @@ fn nearly_full(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
     let rested = journal
         .compacted
         .is_none_or(|(_, at)| view.now.since(at) >= NEARLY_FULL_THROTTLE);
-    if !view.spec.maintenance.nospace_auto || !compacts || !rested {
+    if !view.spec.maintenance.operator_frees_space() || !compacts || !rested {
         return None;
     }
     // Free space needs no compaction. A member that frees space itself keeps the newest history, which this would not.
@@ -286,7 +286,7 @@ fn defragment(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
 
     let used = |report: &MemberReport| percent(report.db_bytes, quota(view.spec, report));
     let is_nearly_full = |report: &MemberReport| {
-        view.spec.maintenance.nospace_auto && !report.frees_space && used(report) >= NEARLY_FULL_PERCENT
+        view.spec.maintenance.operator_frees_space() && !report.frees_space && used(report) >= NEARLY_FULL_PERCENT
     };
     let mut cuts = view.reports().filter_map(|report| report.space.cut.as_ref());
     let is_cutting = cuts.any(|cut| cut.age < QUIET_AFTER_CUT);

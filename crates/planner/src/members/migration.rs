@@ -93,7 +93,7 @@ pub fn restrained<'a>(spec: &'a ClusterSpec, journal: &Journal) -> Cow<'a, Clust
     }
     if is_adopting {
         let maintenance = &mut spec.to_mut().maintenance;
-        maintenance.nospace_auto = false;
+        maintenance.is_adopting = true;
         maintenance.defrag.free_above_bytes = u64::MAX;
         maintenance.defrag.min_reclaim_bytes = u64::MAX;
     }

@@ -476,10 +476,19 @@ pub struct Maintenance {
     pub defrag: Defrag,
     /// Clear NOSPACE alarms by compaction and defragmentation; otherwise only report them.
     pub nospace_auto: bool,
+    /// The operator only reports NOSPACE during an adoption. Its new members keep the switch of the spec, or they would
+    /// all have to restart afterwards.
+    pub is_adopting: bool,
     /// Replace corrupt members while they are a minority; otherwise only report them.
     pub corrupt_replace: bool,
     /// The pause between two comparisons of the members, for each GiB of data. `None` disables all comparisons.
     pub compare_interval: Option<Duration>,
+}
+
+impl Maintenance {
+    pub(crate) fn operator_frees_space(&self) -> bool {
+        self.nospace_auto && !self.is_adopting
+    }
 }
 
 /// When to defragment.
@@ -713,6 +722,7 @@ impl ClusterSpec {
                     settle: Duration::from_secs(36),
                 },
                 nospace_auto: true,
+                is_adopting: false,
                 corrupt_replace: true,
                 compare_interval: Some(HOUR),
             },
