@@ -61,7 +61,7 @@ impl Pod {
         let mount = |name: &str| format!("--{name}={}", self.root.join(name).display());
         Command::new(QUORATE)
             .arg(command)
-            .args([mount("secrets"), mount("volume"), mount("spool")])
+            .args([mount("secrets"), mount("volume")])
             .args(arguments)
             .output()
             .unwrap()
@@ -72,11 +72,12 @@ impl Pod {
         let mut arguments = vec![
             format!("--object={}", serde_json::to_string(object).unwrap()),
             "--cluster=db".to_owned(),
+            format!("--spool={}", self.root.join("spool").display()),
             format!("--endpoints={endpoint}"),
             format!("--result={}", result.display()),
         ];
         arguments.extend_from_slice(flags);
-        let output = self.quorate("backup", &arguments);
+        let output = self.quorate("backup-job", &arguments);
         let text = std::fs::read_to_string(&result).unwrap_or_default();
         let outcome = Outcome::parse(&text).unwrap_or_else(|| panic!("{text:?}\n{}", stderr(&output)));
         (output, outcome)
@@ -86,10 +87,10 @@ impl Pod {
         let into = self.root.join("restored.db");
         let arguments = [
             format!("--source={source}"),
-            format!("--key={key}"),
-            format!("--into={}", into.display()),
+            format!("--artifact={key}"),
+            format!("--output-file={}", into.display()),
         ];
-        self.quorate("restore", &arguments)
+        self.quorate("download", &arguments)
     }
 }
 

@@ -117,19 +117,19 @@ fn commands_show_and_change_cluster() {
     assert!(!succeeded && output.contains("cannot be used with"), "{output}");
 
     // A backup, and the plan of a restore.
-    let (succeeded, _, output) = cluster.run_plugin(&["restore", "--plan"]);
+    let (succeeded, _, output) = cluster.run_plugin(&["restore", "--manifest"]);
     assert!(!succeeded && output.contains("no usable verified backup"), "{output}");
     let backup = cluster.plugin_json(&["backup"]);
     assert_eq!(backup["status"]["phase"], "Completed");
     assert_eq!(backup["status"]["verified"]["keys"], 151);
-    let plan = cluster.plugin_json(&["restore", "--plan", "--into", "again"]);
+    let plan = cluster.plugin_json(&["restore", "--manifest", "--into", "again"]);
     assert_eq!(plan["backup"], backup["name"]);
     assert_eq!(plan["manifest"]["metadata"]["name"], "again");
     assert_eq!(
         plan["manifest"]["spec"]["bootstrap"]["restore"]["backupRef"]["name"],
         backup["name"]
     );
-    let text = cluster.plugin(&["restore", "--plan"]);
+    let text = cluster.plugin(&["restore", "--manifest"]);
     assert!(
         text.contains("# warning: db is running") && text.contains("kind: EtcdCluster"),
         "{text}"
@@ -140,12 +140,12 @@ fn commands_show_and_change_cluster() {
     // Commands that change the cluster wait until the operator is done.
     let from = status["leader"].as_str().expect("a leader");
     let to = members.iter().find(|name| *name != from).expect("a follower");
-    let moved = cluster.plugin_json(&["move-leader", "--to", to]);
+    let moved = cluster.plugin_json(&["move-leader", "--member", to]);
     assert_eq!(
         (&moved["leader"], &moved["done"]),
         (&Value::from(to.as_str()), &Value::from(true))
     );
-    let (succeeded, _, output) = cluster.run_plugin(&["move-leader", "--to", "nobody"]);
+    let (succeeded, _, output) = cluster.run_plugin(&["move-leader", "--member", "nobody"]);
     assert!(!succeeded && output.contains("not a voter of db"), "{output}");
     let before = std::fs::read_to_string(cluster.cluster().join("events.log")).expect("events");
     cluster.plugin(&["defrag"]);

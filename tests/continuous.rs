@@ -108,10 +108,10 @@ impl LocalCluster {
     }
 
     fn kubectl(&self, line: &str) -> (bool, String) {
-        self.quorate(&[&["kubectl"], &line.split(' ').collect::<Vec<_>>()[..], &["--dir"]].concat())
+        self.quorate(&[&line.split(' ').collect::<Vec<_>>()[..], &["--dir"]].concat())
     }
 
-    /// Runs `quorate kubectl`, which must succeed and print the texts.
+    /// Runs a command, which must succeed and print the texts.
     fn expect(&self, line: &str, texts: &[&str]) -> String {
         let (succeeded, output) = self.kubectl(line);
         assert!(
@@ -161,12 +161,12 @@ impl LocalCluster {
         let source = serde_json::to_string(&serde_yaml::from_str::<Value>(DESTINATION).unwrap()).unwrap();
         let mut command = Command::new(QUORATE);
         command.args([
-            "restore",
+            "download",
             "--source",
             &source,
             "--secrets",
             "secrets",
-            "--into",
+            "--output-file",
             "restored.db",
             "--at",
             at,
@@ -272,7 +272,7 @@ async fn restores_have_the_live_hash(server: Option<PathBuf>) {
             .find(|member| member["leader"] != true)
             .unwrap();
         cluster.expect(
-            &format!("move-leader db --to {}", follower["name"].as_str().unwrap()),
+            &format!("move-leader db --member {}", follower["name"].as_str().unwrap()),
             &[],
         );
     }
@@ -676,7 +676,7 @@ async fn deleted_prefix_is_found_shown_and_restored() {
     cluster.restored_revision(&before.to_string());
     let mut command = Command::new(QUORATE);
     command
-        .args(["kubectl", "get", "/app/config", "--at", &first.to_string(), "--file"])
+        .args(["get", "/app/config", "--at", &first.to_string(), "--source"])
         .arg(cluster.path("restored.db"));
     assert_eq!(command.output().unwrap().stdout, b"one\n");
 }

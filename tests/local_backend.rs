@@ -190,6 +190,6 @@ async fn cluster_survives_failures_and_restarts() {
     cluster.start_operator();
     cluster.wait_until("the same cluster again", settled);
     assert_eq!(cluster.count().await, 40);
-    let (shown, table) = cluster.quorate(&["local", "status", "--dir"]);
+    let (shown, table) = cluster.quorate(&["status", "--dir"]);
     assert!(shown && table.contains("3 of 3 voters ready"), "{table}");
 }

@@ -29,17 +29,17 @@ impl LocalCluster {
         cluster
     }
 
-    /// Runs `quorate kubectl`, which must succeed.
+    /// Runs a command, which must succeed.
     fn kubectl(&self, arguments: &[&str]) -> String {
-        let (succeeded, output) = self.quorate(&[&["kubectl"], arguments, &["--dir"]].concat());
+        let (succeeded, output) = self.quorate(&[arguments, &["--dir"]].concat());
         assert!(succeeded, "{arguments:?}: {output}\n{}", self.log());
         output
     }
 
-    /// Runs `quorate kubectl` until it prints the text.
+    /// Runs a command until it prints the text.
     async fn wait_for(&self, arguments: &[&str], text: &str) -> String {
         let attempt = async || {
-            let (_, output) = self.quorate(&[&["kubectl"], arguments, &["--dir"]].concat());
+            let (_, output) = self.quorate(&[arguments, &["--dir"]].concat());
             Some(output).filter(|output| output.contains(text))
         };
         eventually(text, attempt).await
@@ -96,7 +96,7 @@ impl LocalCluster {
         };
         let hash = eventually(text, attempt).await;
         // The command fails if the recovery does.
-        self.quorate(&["kubectl", "recover", "db", "--approve", &hash, "--dir"]);
+        self.quorate(&["recover", "db", "--approve", &hash, "--dir"]);
     }
 }
 
@@ -195,11 +195,11 @@ async fn a_restore_in_place_keeps_the_endpoint_and_can_be_undone() {
     assert_eq!(artifact.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     let (revision, endpoint) = (cluster.put("new").await, cluster.endpoint());
 
-    let plan = cluster.kubectl(&["restore", "--plan", "db", "--into", "copy"]);
+    let plan = cluster.kubectl(&["restore", "--manifest", "db", "--into", "copy"]);
     for kept in ["insecure: true", "quotaBackendBytes: 1Gi", "0 3 29 2 *"] {
         assert!(plan.contains(kept), "{kept} is missing: {plan}");
     }
-    let (succeeded, output) = cluster.quorate(&["kubectl", "restore", "--plan", "db", "--into", "db", "--dir"]);
+    let (succeeded, output) = cluster.quorate(&["restore", "--manifest", "db", "--into", "db", "--dir"]);
     assert!(!succeeded && output.contains("--in-place"), "{output}");
 
     cluster.kubectl(&["restore", "db", "--backup", "first", "--in-place", "--yes"]);

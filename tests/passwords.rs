@@ -153,7 +153,7 @@ async fn manage(settings: &str, token: &str, server: Option<PathBuf>) {
     assert!(!created.canceled(), "{}", created.cancel_reason());
     root.put("/app/a", "watched", None).await.expect("writes");
 
-    let (succeeded, printed) = cluster.quorate(&["kubectl", "top", "--dir"]);
+    let (succeeded, printed) = cluster.quorate(&["top", "--dir"]);
     assert!(succeeded && printed.contains("/app/"), "{printed}");
     cluster.assert_keeps_secret(&[FIRST, SECOND, &app_password, &new_app_password]);
 }
@@ -193,7 +193,7 @@ async fn backs_up_restores_and_adopts_an_external_cluster() {
     let top = |user: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command
-            .args(["kubectl", "top", "--endpoints", &endpoint])
+            .args(["top", "--endpoints", &endpoint])
             .env_remove("ETCDCTL_PASSWORD");
         let output = command.env("ETCDCTL_USER", user).output().expect("runs");
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()

@@ -22,7 +22,7 @@ fn backup(dir: &Path, destination: &Value) -> Command {
     let object = EtcdBackup::new("one", serde_json::from_value(spec).unwrap());
     let mut command = quorate(dir);
     command.args([
-        "backup",
+        "backup-job",
         "--object",
         &json!(object).to_string(),
         "--cluster=db",

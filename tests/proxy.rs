@@ -80,7 +80,13 @@ impl Proxy {
 
     fn restore(&self, variable: &str, store: &Value) -> Command {
         let mut command = self.command(variable);
-        command.args(["restore", "--secrets=.", "--into=out", "--source", &store.to_string()]);
+        command.args([
+            "download",
+            "--secrets=.",
+            "--output-file=out",
+            "--source",
+            &store.to_string(),
+        ]);
         command
     }
 
@@ -139,7 +145,7 @@ async fn the_plugin_tunnels_except_to_loopback() {
     let (proxy, server) = (Proxy::start().await, Proxy::start().await);
     let status = |url: String| {
         proxy
-            .kubernetes(&url, "", &["kubectl", "status"])
+            .kubernetes(&url, "", &["status"])
             .env("HTTP_PROXY", proxy.address.to_string())
             .env_remove("no_proxy")
             .spawn()
@@ -160,7 +166,7 @@ async fn a_socks_proxy_in_the_kubeconfig_takes_precedence() {
     let proxy = Proxy::start().await;
     let url = format!("socks5://{}", proxy.address);
     let _plugin = proxy
-        .kubernetes(&format!("https://{HOST}"), &url, &["kubectl", "status"])
+        .kubernetes(&format!("https://{HOST}"), &url, &["status"])
         .spawn()
         .unwrap();
     let mut stream = proxy.accept().await;

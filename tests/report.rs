@@ -36,7 +36,7 @@ fn has_everything_but_secrets_and_values() {
     }
 
     let file = cluster.directory.path().join("report.tar.gz");
-    let arguments = ["kubectl", "report", "--file", file.to_str().expect("UTF-8"), "--dir"];
+    let arguments = ["report", "--output-file", file.to_str().expect("UTF-8"), "--dir"];
     let (written, output) = cluster.quorate(&arguments);
     assert!(written, "{output}");
     let (again, output) = cluster.quorate(&arguments);

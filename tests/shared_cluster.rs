@@ -126,7 +126,7 @@ async fn share_cluster(engine: &str, server: Option<PathBuf>) {
         })
         .await;
 
-    let (_, top) = cluster.quorate(&["kubectl", "top", "--by=client", "--dir"]);
+    let (_, top) = cluster.quorate(&["top", "--by=client", "--dir"]);
     assert_eq!(
         top.contains("etcd does not count requests by client"),
         cluster.server.is_some(),
@@ -191,7 +191,7 @@ async fn expect_top(cluster: &Arc<LocalCluster>, flood: impl AsyncFn(), expected
         for (by, expected) in expected {
             eventually(expected, async || {
                 let (cluster, by) = (cluster.clone(), format!("--by={by}"));
-                let top = move || cluster.quorate(&["kubectl", "top", &by, "--dir"]).1;
+                let top = move || cluster.quorate(&["top", &by, "--dir"]).1;
                 let output = tokio::task::spawn_blocking(top).await.expect("runs");
                 let first = output.lines().next().unwrap_or_default();
                 expected
@@ -309,7 +309,7 @@ async fn top_names_the_client_of_a_flood_and_limits_stop_it() {
         ],
     )
     .await;
-    let (_, doctor) = cluster.quorate(&["kubectl", "doctor", "--dir"]);
+    let (_, doctor) = cluster.quorate(&["doctor", "--dir"]);
     assert!(doctor.contains("watcher has a slow watcher"), "{doctor}");
     drop(watch);
 

@@ -10,9 +10,7 @@ const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
 fn undelete(endpoints: &str, arguments: &str) -> Command {
     let mut command = Command::new(QUORATE);
-    command
-        .env_clear()
-        .args(["kubectl", "undelete", "--endpoints", endpoints]);
+    command.env_clear().args(["undelete", "--endpoints", endpoints]);
     command.args(arguments.split(' '));
     command
 }
@@ -103,7 +101,7 @@ fn tenant_waits_at_a_rate_limit_and_continues_past_a_rejected_key() {
 
     // A client that may not read `/openshift.io/` can still search its own prefix.
     expect(
-        &mut run("--prefix /kubernetes.io --kube-namespace shop --plan"),
+        &mut run("--etcd-prefix /kubernetes.io --kube-namespace shop --dry-run"),
         false,
         &["OpenShift's own objects are left out", "no deletion in"],
     );
@@ -128,12 +126,12 @@ fn plan_separates_deletions_and_result_reports_keys_that_did_not_stay() {
     let run = |arguments: &str| undelete(&etcd.url(), &format!("--prefix / {arguments}"));
     let candidate = format!("--deletion {accident}");
     expect(
-        &mut run("--plan"),
+        &mut run("--dry-run"),
         true,
         &["1 keys to restore:\n  /revoked", &candidate, "/app/a"],
     );
     expect(
-        &mut run(&format!("--plan --at {}", accident - 1)),
+        &mut run(&format!("--dry-run --at {}", accident - 1)),
         true,
         &["/app/b\ndeleted later, and restored too", "/revoked"],
     );

@@ -212,7 +212,7 @@ async fn the_plugin_accepts_the_kubeconfigs_of_kubectl() {
     ];
     let mut plugin = home.command();
     plugin
-        .args(["kubectl", "status"])
+        .args(["status"])
         .env("KUBECONFIG", std::env::join_paths(files).unwrap());
     let mut plugin = plugin.stdout(Stdio::null()).spawn().unwrap();
     let request = async {

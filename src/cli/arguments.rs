@@ -1,4 +1,4 @@
-//! Parses a command line, including the forms of earlier releases.
+//! Parses a command line.
 //!
 //! Invariant: as a kubectl plugin, a command uses a local directory only if `--dir` names it.
 
@@ -31,17 +31,11 @@ pub(super) fn tree(binary: &'static str) -> clap::Command {
 pub fn parse(words: impl IntoIterator<Item: Into<OsString>>) -> Result<Cli, clap::Error> {
     let mut words = words.into_iter().map(Into::into);
     let binary: OsString = words.next().unwrap_or_default();
-    let mut is_plugin = Path::new(&binary)
+    let is_plugin = Path::new(&binary)
         .file_stem()
         .is_some_and(|name| name == "kubectl-quorate");
     let mut words: Vec<OsString> = words.collect();
     move_command_first(&mut words);
-    if words.first().is_some_and(|command| command == "kubectl") {
-        is_plugin = true;
-        words.remove(0);
-        move_command_first(&mut words);
-    }
-    rename_command(&mut words);
 
     let tree = tree(if is_plugin { "kubectl quorate" } else { "quorate" });
     let matches = tree.try_get_matches_from([binary].into_iter().chain(words))?;
@@ -67,25 +61,6 @@ fn move_command_first(words: &mut [OsString]) {
     }
 }
 
-/// `restore` and `backup` each had a second meaning, which a required option identifies. Backup pods still use that
-/// form, because they may run an earlier image.
-fn rename_command(words: &mut [OsString]) {
-    let Some((command, options)) = words.split_first_mut() else {
-        return;
-    };
-    let has_option = |name| {
-        options
-            .iter()
-            .any(|word| word.to_string_lossy().split('=').next() == Some(name))
-    };
-    let has_mode = ["--manifest", "--plan", "--in-place"].into_iter().any(has_option);
-    if command == "restore" && has_option("--source") && !has_mode {
-        *command = "download".into();
-    } else if command == "backup" && has_option("--cluster") {
-        *command = "backup-job".into();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,33 +73,18 @@ mod tests {
     }
 
     #[test]
-    fn earlier_forms_keep_their_meaning() {
+    fn shared_options_may_precede_the_command() {
         tree("quorate").debug_assert();
-        for (earlier, current) in [
+        for (before, after) in [
             (
-                "kubectl -n status -ojson --context=c explain db",
+                "-n status -ojson --context=c explain db",
                 "explain db -n status -o json --context c",
             ),
-            (
-                "--log-format json kubectl --dir d status",
-                "status --dir d --log-format json",
-            ),
-            (
-                "restore --source=s --key k --into f",
-                "download --source s --artifact k --output-file f",
-            ),
-            ("backup --object {} --cluster db", "backup-job --object {} --cluster db"),
-            ("kubectl restore --plan --into new", "restore --manifest --into new"),
-            ("kubectl restore --plan --source s", "restore --source s --manifest"),
-            ("kubectl undelete --plan --prefix /a", "undelete --dry-run --prefix /a"),
-            ("kubectl report --file r", "report --output-file r"),
-            ("kubectl report -f r", "report --output-file r"),
-            ("kubectl move-leader --to m", "move-leader --member m"),
-            ("kubectl get k --prefix /r", "get k --etcd-prefix /r"),
+            ("--log-format json --dir d status", "status --dir d --log-format json"),
         ] {
             assert_eq!(
-                meaning(&format!("quorate {earlier}")),
-                meaning(&format!("kubectl-quorate {current}"))
+                meaning(&format!("kubectl-quorate {before}")),
+                meaning(&format!("kubectl-quorate {after}"))
             );
         }
     }

@@ -2,16 +2,12 @@
 
 mod deletion;
 
-use super::backend::{self, KnownCluster};
-use super::commands::{self, Format, Selection};
 use super::{DATA_DIRECTORY, interrupted, status_page};
-use crate::api::status::EtcdClusterStatus;
 use crate::operator::runtime::local::{lock, stop_directory, up};
 use crate::system::process::Programs;
-use crate::system::stdout::{self, print_line};
+use crate::system::stdout::print_line;
 use anyhow::{Context, bail};
-use clap::{Args, Subcommand};
-use std::collections::BTreeMap;
+use clap::Subcommand;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -40,10 +36,6 @@ pub enum Local {
         #[arg(long, default_value = "backups")]
         bucket: String,
     },
-    /// Show the status of all clusters; the same as `quorate status --dir DIR`.
-    /// JSON and YAML have a key per cluster here
-    #[command(hide = true)]
-    Status(Show),
     /// Delete a cluster according to its deletionPolicy. (Removing it from the manifest file does not delete it.)
     Delete {
         /// Name of the cluster
@@ -61,16 +53,6 @@ pub enum Local {
         #[arg(long, default_value = DATA_DIRECTORY)]
         dir: PathBuf,
     },
-}
-
-#[derive(Debug, Args)]
-pub struct Show {
-    /// Data directory of `local up`
-    #[arg(long, default_value = DATA_DIRECTORY)]
-    pub dir: PathBuf,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    pub output: Format,
 }
 
 pub(super) async fn run(command: Local, exe: &Path) -> anyhow::Result<()> {
@@ -99,7 +81,6 @@ pub(super) async fn run(command: Local, exe: &Path) -> anyhow::Result<()> {
         }
         #[cfg(feature = "local")]
         Local::ObjectStore { dir, bucket } => serve_objects(&dir, &bucket).await,
-        Local::Status(show) => show_status(show).await,
         Local::Delete { cluster, dir, dry_run } if dry_run => deletion::describe(&cluster, dir).await,
         Local::Delete { cluster, dir, .. } => deletion::run(&cluster, &dir).await,
         Local::Down { dir } => down(&dir, exe).await,
@@ -119,32 +100,6 @@ async fn serve_objects(directory: &Path, bucket: &str) -> anyhow::Result<()> {
     let mut stop = interrupted("stopping", "exiting");
     // Fails only if the signal handler has ended.
     let _ = stop.wait_for(|stop| *stop).await;
-    Ok(())
-}
-
-/// The table of `quorate status`, and the JSON and YAML of earlier releases: an object with the status of each cluster.
-async fn show_status(show: Show) -> anyhow::Result<()> {
-    let statuses = backend::read_statuses(&show.dir)?.into_iter();
-    let all: BTreeMap<String, EtcdClusterStatus> = statuses
-        .map(|KnownCluster { name, status, .. }| (name, status))
-        .collect();
-    match show.output {
-        Format::Json => print_line(serde_json::to_string_pretty(&all)?),
-        Format::Yaml => stdout::print(serde_yaml::to_string(&all)?),
-        Format::Table | Format::Wide if all.is_empty() => {
-            bail!(
-                "no cluster in {}: start one with `quorate local up -f FILE --dir ...`",
-                show.dir.display()
-            );
-        }
-        Format::Table | Format::Wide => {
-            let selection = Selection {
-                dir: Some(show.dir),
-                ..Selection::default()
-            };
-            commands::status::run(&selection, &Default::default(), show.output).await?;
-        }
-    }
     Ok(())
 }
 

@@ -50,7 +50,7 @@ async fn undecodable_objects_are_reported_and_affect_no_other() {
         "status.failures",
     );
     let plugin = Command::new(QUORATE)
-        .args(["kubectl", "status"])
+        .args(["status"])
         .env("KUBECONFIG", server.kubeconfig())
         .output();
     let listed = output_text(&plugin.unwrap());

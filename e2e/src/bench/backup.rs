@@ -83,7 +83,7 @@ async fn round(programs: &Programs, endpoint: &str, hash: u32) -> anyhow::Result
     std::fs::remove_file(directory.join("saved.db"))?;
     std::fs::remove_dir_all(directory.join("theirs"))?;
     let ours = [
-        "quorate restore --source=store --into=fetched.db",
+        "quorate download --source=store --output-file=fetched.db",
         "quorate etcdutl snapshot restore fetched.db --data-dir=ours --move-verified",
     ];
     let ours = shell.measure(&ours).await?;

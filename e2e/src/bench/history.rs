@@ -134,10 +134,10 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
         bench.record(true).await?;
         let replay = bench
             .measure(&[
-                "restore",
+                "download",
                 "--source",
                 &source,
-                "--into",
+                "--output-file",
                 &into,
                 "--at",
                 &size.to_string(),
@@ -145,7 +145,6 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
             .await?;
         let undelete = bench
             .measure(&[
-                "kubectl",
                 "undelete",
                 "--prefix=",
                 "--settle=0s",
@@ -157,7 +156,7 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
             .await?;
         access.client().await?.put("probe", "", None).await?;
         let history = bench
-            .measure(&["kubectl", "history", "probe", "--stored", "--dir", &directory])
+            .measure(&["history", "probe", "--stored", "--dir", &directory])
             .await?;
         for (name, usage) in [("restore", replay), ("undelete", undelete), ("history", history)] {
             report.figure(

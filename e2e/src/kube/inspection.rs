@@ -43,7 +43,9 @@ pub async fn plan(cluster: &Cluster, plugin: &Plugin<'_>) -> anyhow::Result<()> 
 pub async fn report(cluster: &Cluster, plugin: &Plugin<'_>) -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("report.tar.gz").to_string_lossy().into_owned();
-    let written = plugin.run_json(&["report", &cluster.name, "--file", &file]).await?;
+    let written = plugin
+        .run_json(&["report", &cluster.name, "--output-file", &file])
+        .await?;
     if written["problems"] != Value::Array(Vec::new()) {
         bail!("the report is incomplete: {written}");
     }

@@ -245,7 +245,7 @@ async fn hand_over(
 ) -> anyhow::Result<Vec<Successor>> {
     let directory = local.root().display().to_string();
     let handover = async |arguments: &[&str]| -> anyhow::Result<String> {
-        let mut all = vec!["kubectl", "handover", "db", "--dir", &directory];
+        let mut all = vec!["handover", "db", "--dir", &directory];
         all.extend(arguments);
         local.quorate(&all).await?.success()
     };

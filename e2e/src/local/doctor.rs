@@ -28,7 +28,7 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
 /// The doctor's findings, and whether it succeeded.
 async fn doctor(programs: &Programs, arguments: &[String]) -> anyhow::Result<(Vec<Value>, bool)> {
     let mut command = Command::new(&programs.quorate);
-    command.args(["kubectl", "doctor", "-o", "json"]).args(arguments);
+    command.args(["doctor", "-o", "json"]).args(arguments);
     let output = run(command, Duration::from_secs(60)).await?;
     let report: Value =
         serde_json::from_str(&output.stdout).with_context(|| format!("the doctor printed {output:?}"))?;

@@ -72,8 +72,7 @@ async fn run(programs: &Programs, report: &mut Report) -> anyhow::Result<()> {
 
 async fn command(local: &LocalCluster, arguments: &[&str]) -> anyhow::Result<String> {
     let directory = local.root().display().to_string();
-    let mut all = vec!["kubectl"];
-    all.extend(arguments);
+    let mut all = arguments.to_vec();
     all.extend(["--dir", &directory]);
     local.quorate(&all).await?.success()
 }
@@ -156,7 +155,7 @@ async fn inspect(local: &LocalCluster) -> anyhow::Result<String> {
     let top = command(local, &["top", "db"]).await?;
     ensure!(top.contains("junk/"), "{top}");
     let directory = local.root().display().to_string();
-    let arguments = ["kubectl", "doctor", "db", "--dir", &directory];
+    let arguments = ["doctor", "db", "--dir", &directory];
     let doctor = local.quorate(&arguments).await?.stdout;
     // Quorate did not start the members, so the remedies are flags.
     ensure!(

@@ -182,7 +182,7 @@ impl Large<'_> {
         );
         client.compact(revision, Some(physical)).await?;
         let mut command = Command::new(&self.programs.quorate);
-        command.args(["kubectl", "defrag", "--dir"]).arg(self.local.root());
+        command.args(["defrag", "--dir"]).arg(self.local.root());
         run(command, TIMEOUT).await?.success()?;
         for mut client in self.clients().await? {
             let status = client.status().await?;

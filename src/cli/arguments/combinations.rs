@@ -23,19 +23,19 @@ const REVIEWED: &[(&str, &str)] = &[
     ),
     (
         "history",
-        "names limit since stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key allow-unencrypted image",
+        "names limit since stored source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key allow-unencrypted image",
     ),
     (
         "get",
-        "names at stored file source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key allow-unencrypted image",
+        "names at stored source cluster-id | kube-namespace etcd-prefix show-secrets secrets encryption-key allow-unencrypted image",
     ),
     (
         "diff",
-        "cluster prefix etcd-prefix kube-namespace from to stored file source cluster-id name-only | show-secrets secrets encryption-key allow-unencrypted image",
+        "cluster prefix etcd-prefix kube-namespace from to stored source cluster-id name-only | show-secrets secrets encryption-key allow-unencrypted image",
     ),
     (
         "undelete",
-        "cluster prefix etcd-prefix kube-namespace at deletion overwrite dry-run stored file source cluster-id | settle yes secrets encryption-key allow-unencrypted image",
+        "cluster prefix etcd-prefix kube-namespace at deletion overwrite dry-run stored source cluster-id | settle yes secrets encryption-key allow-unencrypted image",
     ),
     ("defrag", "cluster dry-run | no-wait timeout"),
     ("move-leader", "cluster member dry-run | no-wait timeout"),
@@ -50,7 +50,7 @@ const REVIEWED: &[(&str, &str)] = &[
     ("report", "cluster output-file"),
     (
         "download",
-        "source artifact cluster-id at output-file | secrets encryption-key allow-unencrypted volume spool",
+        "source artifact cluster-id at output-file | secrets encryption-key allow-unencrypted volume",
     ),
     ("backups", "location | secrets encryption-key allow-unencrypted"),
     ("demo", "keep verbose"),
@@ -114,7 +114,7 @@ async fn combinations_that_contradict_each_other_are_refused() {
         ("restore --in-place --at 1 --cluster-id 1".to_owned(), conflict),
         ("restore --manifest --backup b --source a".to_owned(), conflict),
         ("undelete --prefix / --at 1 --deletion 2".to_owned(), conflict),
-        ("get key --source a --file b".to_owned(), conflict),
+        ("diff --from 1 --prefix /a --kube-namespace b".to_owned(), conflict),
     ] {
         let error = error_of(&line).await;
         assert!(error.contains(expected), "{line}: {error}");

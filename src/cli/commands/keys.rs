@@ -45,7 +45,7 @@ pub struct KeyOptions {
     #[arg(long)]
     kube_namespace: Option<String>,
     /// The --etcd-prefix of the API server
-    #[arg(long = "etcd-prefix", alias = "prefix", default_value = DEFAULT_ROOT)]
+    #[arg(long = "etcd-prefix", default_value = DEFAULT_ROOT)]
     prefix: String,
     /// Show the values of Kubernetes Secrets
     #[arg(long)]
@@ -60,7 +60,7 @@ pub struct RangeOptions {
     /// Name of the cluster; optional if there is only one
     cluster: Option<String>,
     /// The keys with this prefix
-    #[arg(long, required_unless_present = "kube_namespace")]
+    #[arg(long, required_unless_present = "kube_namespace", conflicts_with = "kube_namespace")]
     prefix: Option<String>,
     /// The --etcd-prefix of the API server [default: /registry]
     #[arg(long, requires = "kube_namespace", conflicts_with = "prefix")]
@@ -142,14 +142,8 @@ impl KeyOptions {
 impl RangeOptions {
     async fn open(&self, selection: &Selection, unchecked: Unchecked) -> anyhow::Result<Sources> {
         let filter = match (&self.kube_namespace, &self.prefix) {
-            (Some(name), prefix) => Filter::Namespace {
-                // Earlier releases had only --prefix.
-                root: root(
-                    self.etcd_prefix
-                        .as_deref()
-                        .or(prefix.as_deref())
-                        .unwrap_or(DEFAULT_ROOT),
-                ),
+            (Some(name), _) => Filter::Namespace {
+                root: root(self.etcd_prefix.as_deref().unwrap_or(DEFAULT_ROOT)),
                 name: name.clone(),
             },
             (None, prefix) => Filter::Prefix(prefix.clone().unwrap_or_default()),

@@ -30,7 +30,7 @@ pub struct Options {
     /// Name of the cluster [default: all clusters of the namespace]
     pub cluster: Option<String>,
     /// Archive to write [default: quorate-report-TIME.tar.gz]
-    #[arg(long = "output-file", alias = "file", short = 'O', short_alias = 'f')]
+    #[arg(long = "output-file", short = 'O')]
     pub file: Option<PathBuf>,
 }
 

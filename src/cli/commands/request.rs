@@ -28,7 +28,7 @@ pub struct Request {
 #[derive(Debug, Clone, Args)]
 pub struct MoveLeader {
     /// Name of the new leader [default: the healthy voter with the least lag]
-    #[arg(long, alias = "to")]
+    #[arg(long)]
     pub member: Option<String>,
     #[command(flatten)]
     pub request: Request,

@@ -56,7 +56,7 @@ pub struct Options {
     /// Name of the cluster; optional if there is only one.
     pub cluster: Option<String>,
     /// Print the data loss, and the manifest of a new cluster. Nothing is restored
-    #[arg(long, alias = "plan", group = "mode")]
+    #[arg(long, group = "mode")]
     pub manifest: bool,
     /// Roll the cluster back, with or without quorum. Its name, Service and certificates stay
     #[arg(long, group = "mode", conflicts_with = "into")]

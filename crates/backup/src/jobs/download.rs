@@ -19,7 +19,7 @@ pub struct DownloadArgs {
     #[arg(long)]
     pub source: String,
     /// Key of the artifact [default: the one that --source names, or the latest state there]
-    #[arg(long = "artifact", alias = "key")]
+    #[arg(long = "artifact")]
     pub key: Option<String>,
     /// Cluster id in hexadecimal, if the location holds backups of several clusters
     #[arg(long)]
@@ -30,7 +30,7 @@ pub struct DownloadArgs {
     pub at: Option<Target>,
     /// Snapshot file to write. An existing file is replaced once the snapshot is complete. A pipe or a character device
     /// is written to
-    #[arg(long = "output-file", short = 'O', alias = "into", value_name = "FILE")]
+    #[arg(long = "output-file", short = 'O', value_name = "FILE")]
     pub into: PathBuf,
     /// Directory with the Secrets that the JSON names,
     /// as DIR/SECRET/ENTRY [default: /run/quorate/secrets if it exists, or else .]
@@ -41,9 +41,6 @@ pub struct DownloadArgs {
     /// Mount path of the volume of destination.pvc
     #[arg(long, default_value = VOLUME)]
     pub volume: PathBuf,
-    /// Has no effect. Earlier releases accepted it
-    #[arg(long, hide = true)]
-    pub spool: Option<PathBuf>,
 }
 
 /// Downloads a backup as a snapshot file, which is removed if it differs from the manifest.

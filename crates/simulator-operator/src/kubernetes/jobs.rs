@@ -33,10 +33,10 @@ pub(super) fn run(state: &mut State, key: &Key, pod: &Value) -> Option<Result<St
     }
 
     match arguments.as_slice() {
-        ["backup", ..] if arguments.contains(&"--remove") => Some(backup_jobs::remove(state, pod)),
-        ["backup", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
-        ["backup", ..] if arguments.contains(&"--probe") => Some(backup_jobs::probe(state)),
-        ["backup", ..] => Some(backup_jobs::take(state, key, pod)),
+        ["backup-job", ..] if arguments.contains(&"--remove") => Some(backup_jobs::remove(state, pod)),
+        ["backup-job", ..] if arguments.contains(&"--check") => Some(backup_jobs::check(state, pod)),
+        ["backup-job", ..] if arguments.contains(&"--probe") => Some(backup_jobs::probe(state)),
+        ["backup-job", ..] => Some(backup_jobs::take(state, key, pod)),
         ["read-history", ..] | [.., "--version"] => Some(Ok(String::new())),
         [_, "search", ..] => {
             let now = parse_rfc3339(&timestamp(state.store.now())).unwrap_or_default();

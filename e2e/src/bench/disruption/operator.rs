@@ -58,7 +58,7 @@ fn spec(engine: &str, replicas: usize) -> String {
 async fn execute(programs: &Programs, local: &LocalCluster, engine: &str, procedure: Procedure) -> anyhow::Result<()> {
     let plugin = async |arguments: &[&str]| {
         let mut command = Command::new(&programs.quorate);
-        command.arg("kubectl").args(arguments).arg("--dir").arg(local.root());
+        command.args(arguments).arg("--dir").arg(local.root());
         run(command, TIMEOUT).await?.success().map(drop)
     };
     match procedure {

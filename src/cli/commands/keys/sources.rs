@@ -31,9 +31,6 @@ pub struct SourceOptions {
     /// Read the backups even if the live history reaches back far enough. Only the archive has the timestamps of writes
     #[arg(long)]
     stored: bool,
-    /// The earlier form of --source for a path
-    #[arg(long, hide = true, conflicts_with = "source")]
-    file: Option<PathBuf>,
     /// Read this location from this machine: a path, a URL such as s3://BUCKET/PREFIX, or the JSON of an EtcdBackup's
     /// spec.destination. No cluster is needed
     #[arg(long, value_name = "LOCATION")]
@@ -102,7 +99,7 @@ fn scratch() -> anyhow::Result<File> {
 }
 
 impl Sources {
-    /// Connects to the members, and opens the location that `--source` or `--file` names, or else the cluster's stores.
+    /// Connects to the members, and opens the location that `--source` names, or else the cluster's stores.
     /// A location needs no cluster, so the members are then used only if an option selects them.
     pub async fn open(
         selection: &Selection,
@@ -117,20 +114,15 @@ impl Sources {
             bail!("both the cluster {name:?} and --endpoints select the members: remove one of them");
         }
 
-        let file = options.file.as_ref().map(|path| {
-            anyhow::ensure!(path.exists(), "--file {} does not exist", path.display());
-            Ok(serde_json::json!({ "directory": { "path": path.to_string_lossy() } }).to_string())
-        });
-        let given = file.transpose()?.or(options.source.clone());
-        let open = |text: String| {
+        let open = |text: &str| {
             source::open(
-                &source::parse(&text)?,
+                &source::parse(text)?,
                 &options.secrets,
                 Path::new(pod::VOLUME),
                 &options.keys,
             )
         };
-        let given = given.map(open).transpose()?;
+        let given = options.source.as_deref().map(open).transpose()?;
         if given.is_none() {
             options.keys.warn_if_given();
         }

@@ -45,7 +45,7 @@ pub struct Options {
     #[arg(long)]
     yes: bool,
     /// Show what would be done, and change nothing
-    #[arg(long, alias = "plan")]
+    #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     range: RangeOptions,

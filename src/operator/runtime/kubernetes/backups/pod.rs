@@ -188,7 +188,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
     }
 
     let mut arguments = vec![
-        "backup".to_owned(),
+        "backup-job".to_owned(),
         format!("--object={}", serde_json::to_string(&passed).unwrap_or_default()),
         format!("--cluster={}", origin.cluster),
     ];
