@@ -10,10 +10,3 @@ pub mod s3_server;
 pub use quorate_backup as backup;
 pub use quorate_io::{certificates, etcd_client, system};
 pub use {api, planner};
-
-// The paths of earlier releases.
-#[doc(hidden)]
-#[cfg(feature = "local")]
-pub use s3_server as object_store;
-#[doc(hidden)]
-pub use {operator::*, system::*};

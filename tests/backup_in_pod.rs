@@ -2,7 +2,7 @@
 
 use quorate::api::EtcdBackup;
 use quorate::api::etcd_backup::BackupPhase;
-use quorate::backup::pod::Outcome;
+use quorate::backup::jobs::pod::Outcome;
 use quorate::etcd_client::connect;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

@@ -6,11 +6,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use aws_credential_types::provider::SharedCredentialsProvider;
-use quorate::backup::identity::CloudIdentity;
-use quorate::backup::location::{StoreContext, StoreLocation};
-use quorate::backup::pod::MountedSecrets;
-use quorate::backup::s3::{Location, static_credentials};
-use quorate::backup::store::{Destination, Error, ErrorCause, Store};
+use quorate::backup::jobs::pod::MountedSecrets;
+use quorate::backup::storage::identity::CloudIdentity;
+use quorate::backup::storage::location::{StoreContext, StoreLocation};
+use quorate::backup::storage::s3::{Location, static_credentials};
+use quorate::backup::storage::store::{Destination, Error, ErrorCause, Store};
 use quorate::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use test_support::ReservedPort;
 

@@ -3,9 +3,9 @@
 
 use crate::cloud_server::CloudServer;
 use quorate::api::parts::{Azure, Gcs};
-use quorate::backup::cloud::location::CloudContext;
-use quorate::backup::location::Secrets;
-use quorate::backup::store::{Destination, Error, Store};
+use quorate::backup::storage::cloud::location::CloudContext;
+use quorate::backup::storage::location::Secrets;
+use quorate::backup::storage::store::{Destination, Error, Store};
 use std::collections::BTreeMap;
 
 struct Entries(&'static [(&'static str, &'static str)]);
@@ -44,7 +44,7 @@ const WITH_SECRET: &str = ", credentialsSecretRef: {name: keys}";
 /// Fakes need no token, so this key signs none.
 const GOOGLE_KEY: &str = r#"{"type": "service_account", "private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
 
-fn open(container: quorate::backup::cloud::Container) -> Store {
+fn open(container: quorate::backup::storage::cloud::Container) -> Store {
     Store::open(&Destination::Cloud(container)).unwrap()
 }
 

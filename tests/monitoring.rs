@@ -4,7 +4,7 @@
 use prometheus_client::encoding::text::encode;
 use quorate::api::{EtcdBackup, EtcdCluster};
 use quorate::operator::controller::metrics::{Metrics, Objects};
-use quorate::operator::runtime::kubernetes::cache::Cache;
+use quorate::operator::runtime::kubernetes::api_client::cache::Cache;
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;

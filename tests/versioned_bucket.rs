@@ -2,8 +2,8 @@
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
-use quorate::backup::s3::{Location, static_credentials};
-use quorate::backup::store::{Destination, Error, Store};
+use quorate::backup::storage::s3::{Location, static_credentials};
+use quorate::backup::storage::store::{Destination, Error, Store};
 use s3s::auth::SimpleAuth;
 use s3s::dto::{
     DeleteMarkerEntry, DeleteObjectInput, DeleteObjectOutput, HeadObjectInput, HeadObjectOutput,
@@ -164,7 +164,7 @@ async fn open(bucket: &VersionedBucket) -> Store {
         allow_http: true,
         ca_pem: None,
         credentials: static_credentials("access", "secret", None),
-        credentials_origin: quorate::backup::s3::CREDENTIALS_FIELD,
+        credentials_origin: quorate::backup::storage::s3::CREDENTIALS_FIELD,
         sse: Some("aws:kms".into()),
         kms_key_id: Some("alias/backups".into()),
         refuse_node_addresses: false,

@@ -170,7 +170,7 @@ impl Context {
             environment: Arc::clone(environment),
             events: Recorder::new(clients.urgent.clone(), identity, Arc::clone(environment)),
             watched: Watched::default(),
-            fleet: kubernetes::fleet::Fleet::new(clusters.clone()),
+            fleet: kubernetes::coordination::fleet::Fleet::new(clusters.clone()),
             update_soak: Duration::from_secs(options.update_soak_seconds.into()),
             // Other installations (releases) of the operator recognize this one by its Lease.
             release: options
@@ -184,7 +184,7 @@ impl Context {
             turns,
             runtime,
             clusters,
-            backups: Cache::indexed(backups::cluster_name),
+            backups: Cache::indexed(kubernetes::backups::cluster_name),
             backup_workers: backups::Shared::new(options.max_concurrent_backups),
             metrics,
             resync: Duration::from_secs(options.resync_seconds),

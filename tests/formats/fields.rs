@@ -19,7 +19,7 @@ type Fields = BTreeMap<String, String>;
 fn stored_fields() -> Fields {
     let types = [
         fields::<JournalRecord>("journal"),
-        fields::<kubernetes::publish::record::VolumeRecord>("volume"),
+        fields::<kubernetes::record::VolumeRecord>("volume"),
         fields::<quorate::backup::Manifest>("manifest"),
         fields::<quorate::certificates::CertificateAuthority>("ca"),
         fields::<quorate::certificates::Issued>("issued"),

@@ -10,7 +10,7 @@ use quorate::api::{EtcdBackup, EtcdCluster, keys};
 use quorate::certificates::{CertificateAuthority, RotationStage};
 use quorate::operator::reconciler::data_dir::Recovered;
 use quorate::operator::reconciler::volume::OriginRecord;
-use quorate::operator::runtime::kubernetes::publish::record::{Record, state_of};
+use quorate::operator::runtime::kubernetes::record::{Record, state_of};
 use quorate::operator::runtime::local;
 use quorate::operator::runtime::local::records::{ClusterRecord, Layout, ProcessRecord, VolumeRecord};
 use quorate::planner::journal::RecoverySource;

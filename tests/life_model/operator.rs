@@ -6,7 +6,7 @@ use super::model::Position;
 use super::restore::{self, Restored};
 use super::world::{Bug, World};
 use quorate::api::convert;
-use quorate::backup::restore::provenance;
+use quorate::backup::recovery::restore::provenance;
 use quorate::operator::reconciler::data_dir::RevisionFloor;
 use quorate::planner::backup::Provenance;
 use quorate::planner::resolver::Inventory;

@@ -7,7 +7,7 @@ use quorate::api::etcd_backup::{Artifact, BackupPhase, EtcdBackupStatus, Verific
 use quorate::api::parts::Store;
 use quorate::api::schedule::rfc3339;
 use quorate::api::{EtcdBackup, convert};
-use quorate::backup::manifest::{Encryption, SCHEME, SUFFIX};
+use quorate::backup::artifact::manifest::{Encryption, SCHEME, SUFFIX};
 use quorate::backup::{Compression, Manifest};
 use quorate::planner::backup::{Parent, Run};
 use quorate::planner::{ClusterId, Timestamp};

@@ -5,7 +5,7 @@ use super::store::{Access, Body, Cloud};
 use archive::replay::{Cursor, RevisionAt};
 use archive::{Change, segment};
 use quorate::backup::catalog::{self, Contents, Lookups, Place, Unread};
-use quorate::backup::survey::{message, missing_markers};
+use quorate::backup::recovery::survey::{message, missing_markers};
 use quorate::planner::Timestamp;
 use quorate::planner::resolver::{Inventory, Question, RestorePlan, Subject};
 

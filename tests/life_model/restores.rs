@@ -10,7 +10,7 @@ use super::world::{Cluster, PAUSE, World, choose};
 use proto::mvccpb::event::EventType;
 use quorate::api::continuous::RestoreTarget;
 use quorate::api::etcd_cluster::FromBackup;
-use quorate::backup::manifest::SUFFIX;
+use quorate::backup::artifact::manifest::SUFFIX;
 use quorate::planner::backup::Phase;
 use quorate::planner::continuous::Target;
 

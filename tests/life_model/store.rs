@@ -3,8 +3,8 @@
 use super::model::{Data, Position};
 use quorate::api::parts::Store;
 use quorate::backup::Manifest;
+use quorate::backup::artifact::manifest::SUFFIX;
 use quorate::backup::catalog::{Contents, Thinning, Unreadable};
-use quorate::backup::manifest::SUFFIX;
 use quorate::planner::Timestamp;
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@ use quorate::api::parts::{NameRef, Store};
 use quorate::api::schedule::rfc3339;
 use quorate::api::{EtcdBackup, EtcdCluster, convert};
 use quorate::backup::catalog::{self, Contents, Marker, RecordedCluster};
-use quorate::backup::stores::ClusterStores;
+use quorate::backup::recovery::stores::ClusterStores;
 use quorate::planner::backup::{self, Provenance, Request};
 use quorate::planner::continuous::{Target, Window, extra_snapshot};
 use quorate::planner::resolver::{Identity, Inventory, Question, Subject};

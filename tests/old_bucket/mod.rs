@@ -5,10 +5,11 @@ mod status;
 
 use archive::{Segment, TimelineId};
 use bytes::Bytes;
+use quorate::backup::Manifest;
+use quorate::backup::artifact::manifest::SUFFIX;
 use quorate::backup::catalog::{self, Contents, Lookups, Marker, Place};
-use quorate::backup::location::StoreLocation;
-use quorate::backup::manifest::SUFFIX;
-use quorate::backup::{Manifest, survey};
+use quorate::backup::recovery::survey;
+use quorate::backup::storage::location::StoreLocation;
 use quorate::planner::backup::Parent;
 use quorate::planner::continuous::Target;
 use quorate::planner::resolver::{Inventory, Question, Request};

@@ -109,7 +109,7 @@ async fn unknown_lock_is_no_outage() {
 
     // The first test has left its object, which cannot be overwritten.
     let policy = serde_json::from_slice(&std::fs::read(cluster.cluster().join(POLICY)).unwrap()).unwrap();
-    let outcome = quorate::backup::run::probe(&policy, Ok(server.location()), cluster.directory.path()).await;
+    let outcome = quorate::backup::jobs::run::probe(&policy, Ok(server.location()), cluster.directory.path()).await;
     assert_eq!(outcome.error(), None);
 
     // Of two segments with the same content, the recorder deletes the one that sorts last.

@@ -2,7 +2,7 @@
 
 use super::proxy::{Proxy, Upstream};
 use crate::cloud_server::CloudServer;
-use quorate::backup::location::{Entries, Secrets, StoreContext, StoreLocation};
+use quorate::backup::storage::location::{Entries, Secrets, StoreContext, StoreLocation};
 use quorate::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -2,8 +2,8 @@
 
 use super::backends::{BUCKET, Backend, open};
 use quorate::api::EtcdBackup;
-use quorate::backup::run;
-use quorate::backup::store::Error;
+use quorate::backup::jobs::run;
+use quorate::backup::storage::store::Error;
 use quorate::s3_server::{ACCESS_KEY, SECRET_KEY};
 use serde_json::{Value, json};
 use test_support::{LocalCluster, eventually};

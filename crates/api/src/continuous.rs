@@ -5,9 +5,6 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The condition of a policy that says whether its archive is current.
-#[deprecated(note = "use status::ConditionType::Archiving")]
-pub const ARCHIVING: &str = "Archiving";
 pub const INTERVAL_MESSAGE: &str = "continuous.interval must be from 1s to 5m: use e.g. 5s";
 pub const TARGET_MESSAGE: &str = "set exactly one of target.time and target.revision";
 

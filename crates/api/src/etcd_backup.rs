@@ -173,17 +173,10 @@ pub struct EtcdBackupSpec {
 
 /// The entry of `status.artifact.store` with the time of the last check.
 pub const CHECKED_AT: &str = "checkedAt";
-/// The condition with the result of the last check.
-#[deprecated(note = "use status::ConditionType::Restorable")]
-pub const RESTORABLE: &str = "Restorable";
 /// The entry of `status.artifact.store` that describes the backups of an earlier cluster in the same place.
 pub const PREDECESSOR: &str = "predecessor";
 /// The entry of `status.artifact.store` that lists the members whose hash differed from the snapshot's.
 pub const DISPUTED_BY: &str = "disputedBy";
-
-/// The condition reason while a pod is rejected, does not start, or is on a node that is not ready.
-#[deprecated(note = "use status::ConditionReason::PodBlocked")]
-pub const POD_BLOCKED: &str = "PodBlocked";
 
 impl EtcdBackup {
     /// What keeps the pod of this object from running.

@@ -22,13 +22,6 @@ pub mod recovery;
 pub mod snapshot;
 pub mod storage;
 
-// The paths of earlier releases.
-pub use artifact::{manifest, seal};
-pub use jobs::{mounts, pod, run};
-pub use recovery::{fetch, listing, restore, stores, survey};
-pub use snapshot::{take, tool, trial_restore as trial};
-pub use storage::{address, cloud, identity, location, s3, store};
-
 use api::status::ConditionReason;
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};

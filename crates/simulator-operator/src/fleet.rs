@@ -13,7 +13,7 @@ use crate::operators::OperatorDeployment;
 use crate::run::run_with;
 use crate::script::{self, script_error};
 use crate::world::{self, State, World};
-use quorate::operator::runtime::kubernetes::surveys::SURVEY;
+use quorate::operator::runtime::kubernetes::jobs::surveys::SURVEY;
 use quorate::system::clock;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use crate::operators::OperatorDeployment;
 use crate::script::Script;
 use crate::world::World;
 use crate::{kubernetes, logs, script, tls};
-use quorate::operator::runtime::kubernetes::surveys::SURVEY;
+use quorate::operator::runtime::kubernetes::jobs::surveys::SURVEY;
 use quorate::planner::survey::Intervals;
 use quorate::system::clock::{self, Manual};
 use serde_json::Value;

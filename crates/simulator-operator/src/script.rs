@@ -86,7 +86,7 @@ use crate::operators::OperatorDeployment;
 use crate::previews;
 use crate::world::{State, World};
 use quorate::certificates::pem_blocks;
-use quorate::operator::controller::backups::pod;
+use quorate::operator::runtime::kubernetes::backups::pod;
 use quorate::system::clock;
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -9,10 +9,6 @@
 
 mod queue;
 
-// The paths of earlier releases.
-pub use kubernetes::backups::pod::BACKUP_LABEL;
-pub use kubernetes::backups::{cluster_name, cluster_of, login, pod, policy_of};
-
 use super::Context;
 use super::workers::{Queued, Requeue, WakeReason, Work};
 use crate::api::etcd_backup::BackupPhase;
@@ -23,7 +19,7 @@ use crate::operator::reconciler::backups::{self, BackupRuntime, Obstacle, Purpos
 use crate::operator::reconciler::runtime::Error;
 use crate::operator::runtime::kubernetes;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
-use crate::operator::runtime::kubernetes::backups::{Activity, KEY_INTERVAL, KubernetesBackups};
+use crate::operator::runtime::kubernetes::backups::{Activity, KEY_INTERVAL, KubernetesBackups, cluster_of};
 use crate::planner::Timestamp;
 use crate::system::backoff::Backoff;
 use crate::system::clock;

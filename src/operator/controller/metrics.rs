@@ -4,7 +4,6 @@
 //! - Metrics of clusters and backups are computed from their status at scrape time, so none outlives its object.
 //! - The number of label values is bounded: kinds, verbs, reasons, and names of existing objects.
 
-use super::backups::policy_of;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::etcd_backup::Verify;
 use crate::api::schedule::parse_rfc3339;
@@ -12,6 +11,7 @@ use crate::api::status::ConditionType;
 use crate::api::status::{Condition, ConditionStatus};
 use crate::api::{EtcdBackup, EtcdCluster, convert};
 use crate::operator::runtime::kubernetes::api_client::cache::Cache;
+use crate::operator::runtime::kubernetes::backups::policy_of;
 use crate::planner::Timestamp;
 use crate::planner::backup::Phase;
 use kube::ResourceExt;

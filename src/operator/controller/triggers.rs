@@ -5,6 +5,8 @@ use super::workers::Workers;
 use super::{Context, backups, clusters};
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::watched::{OWNED, Owner, trim, trim_node, trim_pod};
+use crate::operator::runtime::kubernetes::backups::pod::BACKUP_LABEL;
+use crate::operator::runtime::kubernetes::backups::{cluster_name, policy_of};
 use crate::operator::runtime::kubernetes::names::CLUSTER;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolume, Pod, Secret, Service};
@@ -40,9 +42,9 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     let (cluster_workers, backup_workers) = workers();
     watches.cache(&context.backups, move |change| {
         if let Some(backup) = change.now.or(change.before) {
-            wake(&cluster_workers, change.key, backups::cluster_name(backup));
+            wake(&cluster_workers, change.key, cluster_name(backup));
             // The status of a policy depends on its backups.
-            wake(&backup_workers, change.key, backups::policy_of(backup).as_ref());
+            wake(&backup_workers, change.key, policy_of(backup).as_ref());
         }
         backup_workers.wake(change.key);
     });
@@ -51,7 +53,7 @@ pub fn watch(watches: &mut Watches, context: &Context, cluster_workers: &Workers
     watches.selected(&owned(), &watched.pods, trim_pod, move |change| {
         if let Some(pod) = change.now.or(change.before) {
             wake(&cluster_workers, change.key, pod.labels().get(CLUSTER));
-            wake(&backup_workers, change.key, pod.labels().get(backups::BACKUP_LABEL));
+            wake(&backup_workers, change.key, pod.labels().get(BACKUP_LABEL));
         }
     });
 

@@ -24,20 +24,12 @@ pub mod jobs;
 pub mod manifests;
 mod members;
 pub mod names;
-pub(crate) mod objects;
+pub mod objects;
 mod observation;
 mod preflight;
 pub mod publish;
 pub mod record;
 mod settings;
-
-// The paths of earlier releases.
-pub use api_client::{cache, watched};
-pub use coordination::fleet;
-pub use jobs::{surveys, volume_command as data_command};
-pub use manifests::{network_policy, render};
-pub use objects::containers;
-pub use publish::events;
 
 use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
@@ -431,7 +423,7 @@ impl Runtime for KubernetesRuntime {
     }
 
     async fn run_surveys(&mut self, jobs: &[SurveyJob]) -> Vec<String> {
-        surveys::run(&mut self.observer, &self.writer, jobs).await
+        jobs::surveys::run(&mut self.observer, &self.writer, jobs).await
     }
 
     async fn release(&mut self, delete_data: bool) -> Result<(), Error> {

@@ -20,9 +20,6 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::{cloud, directory, s3, transport};
 
-/// Its name in earlier releases.
-pub use self::ErrorCause as Cause;
-
 /// Size of a part of an upload. All services allow at least 10,000 parts, so an object can have 156 GiB.
 pub(crate) const PART: usize = 16 << 20;
 

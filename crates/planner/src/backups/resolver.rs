@@ -51,9 +51,6 @@ use crate::{LineageLabel, Timestamp};
 use core::cmp::Reverse;
 use graph::{Graph, Node, Share};
 
-/// Its name in earlier releases.
-pub use self::RefusalCause as Cause;
-
 /// The start of a plan's warning if the user has named an earlier state than the store has.
 pub(crate) const NEWER_DATA: &str = "the store has newer data:";
 

@@ -19,9 +19,6 @@ use crate::{ClusterId, MemberId, Next, Timestamp, backoff};
 use alloc::collections::BTreeMap;
 use core::time::Duration;
 
-/// Its name in earlier releases.
-pub use self::StepFailure as Failure;
-
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Journal {
     pub bootstrap: Option<BootstrapDecision>,

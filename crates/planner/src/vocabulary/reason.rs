@@ -12,9 +12,6 @@ use crate::cause::{damage, short};
 use crate::prelude::*;
 use crate::{ClusterId, MemberId};
 
-/// Its name in earlier releases.
-pub use self::ReplacementCause as Cause;
-
 /// How to continue with the data of volumes that this cluster does not use.
 pub(crate) struct UseVolumes<'a>(pub &'a LeftVolumes);
 

@@ -10,7 +10,7 @@ use crate::etcd::data::DataDir;
 use crate::etcd::{Etcd, Volume};
 use crate::world::State;
 use quorate::api::schedule::parse_rfc3339;
-use quorate::backup::restore::provenance;
+use quorate::backup::recovery::restore::provenance;
 use quorate::planner::backup::Provenance;
 use quorate::planner::resolver::Defect;
 use quorate::planner::step::RestoreData;

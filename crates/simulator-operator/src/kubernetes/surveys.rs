@@ -5,7 +5,7 @@ use super::backup_jobs::{Defect, STORE_DOWN};
 use crate::etcd::Etcd;
 use crate::etcd::data::DataDir;
 use quorate::backup::catalog::{self, Contents, Lookups, Place};
-use quorate::backup::survey::{message, missing_markers};
+use quorate::backup::recovery::survey::{message, missing_markers};
 use quorate::planner::Timestamp;
 use quorate::planner::resolver::{self, Question, RestorePlan, Subject};
 use serde_json::Value;

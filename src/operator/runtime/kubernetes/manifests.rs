@@ -9,7 +9,3 @@ pub(super) mod placement;
 pub(super) mod pod_security;
 pub(super) mod pod_settings;
 pub mod render;
-
-// The paths of earlier releases.
-pub use super::names;
-pub use super::objects::containers;

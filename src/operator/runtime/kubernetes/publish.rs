@@ -4,6 +4,3 @@ pub mod events;
 pub(super) mod finalizer;
 pub(super) mod record_store;
 pub(super) mod status;
-
-// The paths of earlier releases.
-pub use super::record::{self, unreadable};
