@@ -12,8 +12,7 @@ Generated from the CRDs; `kubectl explain etcdcluster.spec` prints the same desc
 existing object are listed here. The API server checks all other rules when you apply a manifest, also with `--dry-run=server`, and its message has the
 remedy. See also the [conditions](conditions.md).
 
-Some enum values have a second spelling, such as `Auto` for `Automatic` and `survivor` for `Survivor`. Both mean the same, and the API server may
-show the second one as a default.
+Some enum values have a second spelling, such as `Auto` for `Automatic` and `survivor` for `Survivor`. Both mean the same.
 ";
 const TABLE: &str = "| Field | Type | Default | Description |\n|---|---|---|---|";
 const UPSTREAM: &str = "https://kubernetes.io/docs/reference/generated/kubernetes-api/v1.34/";
@@ -133,13 +132,7 @@ fn write_fields(text: &mut String, prefix: &str, schema: &JSONSchemaProps) {
         let mark = if is_required { "**" } else { "" };
         // The defaults of an object are listed with its fields.
         let default = field.default.as_ref().filter(|default| !default.0.is_object());
-        let default = default.map_or_else(String::new, |default| match default.0.as_str() {
-            Some(stored) => match spelling::documented(&format!("spec.{path}"), stored) {
-                documented if documented == stored => format!("`{stored:?}`"),
-                documented => format!("`{documented:?}`, stored as `{stored:?}`"),
-            },
-            None => format!("`{}`", default.0),
-        });
+        let default = default.map_or_else(String::new, |default| format!("`{}`", default.0));
         let upstream = UPSTREAM_TYPES.iter().find(|(end, ..)| path.ends_with(end));
         let object = upstream.map_or("object".to_owned(), |(_, name, group)| {
             format!("[{name}]({UPSTREAM}#{}-v1-{group})", name.to_lowercase())
@@ -159,7 +152,7 @@ fn type_of(field: &JSONSchemaProps, path: &str) -> String {
     if let Some(values) = &field.enum_ {
         let values = values.iter().filter_map(|value| value.0.as_str());
         let path = format!("spec.{path}");
-        let values = values.filter(|value| spelling::documented(&path, value) == *value);
+        let values = values.filter(|value| spelling::others(&path).all(|other| other != *value));
         return values.map(|value| format!("`{value}`")).collect::<Vec<_>>().join(", ");
     }
     match items(field) {

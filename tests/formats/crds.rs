@@ -1,13 +1,22 @@
-//! The CRDs keep every released field, type and enum value, and require no new field.
+//! The CRDs keep every released field that has had an effect, with its type and enum values, and require no new field.
 
 use super::release::{Release, read};
 use serde_json::Value;
+
+/// The API server drops these from a stored object when it reads it.
+const WITHOUT_EFFECT: [&str; 2] = [
+    "EtcdBackup.spec.concurrencyPolicy",
+    "EtcdCluster.spec.tls.peer.clientSecretRef",
+];
 
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
 fn assert_compatible(path: &str, released: &Value, current: &Value) {
+    if WITHOUT_EFFECT.contains(&path) {
+        return;
+    }
     assert!(current.is_object(), "{path} was renamed or removed");
     for key in [
         "type",
@@ -56,4 +65,16 @@ fn released_fields_remain() {
             }
         }
     }
+}
+
+#[test]
+fn stored_policy_with_a_removed_field_loads() {
+    let stored = "{schedule: '@daily', concurrencyPolicy: Forbid, method: full, compression: zstd, destination: {}}";
+    let spec: quorate::api::etcd_backup::EtcdBackupSpec = serde_yaml::from_str(stored).unwrap();
+    let written = serde_json::to_value(spec).unwrap();
+    assert_eq!(
+        (&written["schedule"], &written["compression"]),
+        (&"@daily".into(), &"Zstd".into())
+    );
+    assert_eq!((written.get("method"), written.get("concurrencyPolicy")), (None, None));
 }

@@ -60,7 +60,24 @@ pub fn decode<T: Serialize + DeserializeOwned>(stored: &Value) -> T {
 
 pub fn assert_kept(stored: &Value, decoded: &impl Serialize) {
     let written = serde_json::to_value(decoded).unwrap();
+    let stored = &as_written_now(stored.clone());
     assert!(contains(&written, stored), "stored:  {stored}\nwritten: {written}");
+}
+
+/// An object with the documented spellings of its defaults, and without `method`, which has no effect.
+fn as_written_now(mut stored: Value) -> Value {
+    for (path, old, new) in [
+        ("/spec/compression", "zstd", Some("Zstd")),
+        ("/spec/maintenance/alarms/nospace", "Auto", Some("Automatic")),
+        ("/spec/method", "full", None),
+        ("/spec/recovery/from", "survivor", Some("Survivor")),
+        ("/spec/repair/mode", "Auto", Some("Automatic")),
+    ] {
+        if let Some(value) = stored.pointer_mut(path).filter(|value| value.as_str() == Some(old)) {
+            *value = new.into();
+        }
+    }
+    stored
 }
 
 /// Whether both are equal, except for additional fields in `whole`.

@@ -88,18 +88,13 @@ spec:
                 - name
                 type: object
               compression:
-                default: zstd
+                default: Zstd
                 description: '`Zstd` or `None`. Upstream tools can only read uncompressed backups. Default: Zstd.'
                 enum:
                 - Zstd
                 - None
                 - zstd
                 - none
-                type: string
-              concurrencyPolicy:
-                description: 'Deprecated: omit it. `Forbid` is the only value: no backup is started while another one of this policy is in progress.'
-                enum:
-                - Forbid
                 type: string
               continuous:
                 description: 'Also archives every write between the snapshots, for a restore to any time within `retention.maxAge` (default: 168h).'
@@ -429,8 +424,7 @@ spec:
                 description: Take the first backup immediately.
                 type: boolean
               method:
-                default: full
-                description: 'Deprecated: omit it. `Full` is the only value: a snapshot of the whole key space. Default: Full.'
+                description: 'Has no effect: omit it. Every backup is a snapshot of the whole key space.'
                 enum:
                 - Full
                 - full
@@ -1467,8 +1461,8 @@ spec:
               rule: has(self.schedule) == has(oldSelf.schedule)
             - message: 'a backup without a schedule cannot be changed: create another EtcdBackup'
               rule: has(self.schedule) || self == oldSelf
-            - message: 'timeZone, suspend, startingDeadlineSeconds, concurrencyPolicy, immediate, retention and backupOwnerReference are valid only with schedule: remove them, or add schedule'
-              rule: has(self.schedule) || !(has(self.timeZone) || has(self.suspend) || has(self.startingDeadlineSeconds) || has(self.immediate) || has(self.retention) || has(self.backupOwnerReference) || has(self.concurrencyPolicy))
+            - message: 'timeZone, suspend, startingDeadlineSeconds, immediate, retention and backupOwnerReference are valid only with schedule: remove them, or add schedule'
+              rule: has(self.schedule) || !(has(self.timeZone) || has(self.suspend) || has(self.startingDeadlineSeconds) || has(self.immediate) || has(self.retention) || has(self.backupOwnerReference))
             - message: 'with schedule, set destination.s3.prefix instead of key: every backup is a separate object'
               rule: '!has(self.schedule) || !has(self.destination.s3) || !has(self.destination.s3.key)'
             - message: 'with schedule, set destination.gcs.prefix instead of key: every backup is a separate object'
@@ -1674,7 +1668,7 @@ spec:
                     format: int64
                     type: integer
                   size:
-                    description: The same with a unit, for people. Backups of earlier releases lack it.
+                    description: The same with a unit, for people.
                     type: string
                   sizeBytes:
                     description: Stored size in bytes.

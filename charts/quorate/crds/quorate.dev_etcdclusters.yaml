@@ -866,7 +866,7 @@ spec:
                 default:
                   alarms:
                     corrupt: Replace
-                    nospace: Auto
+                    nospace: Automatic
                   defrag:
                     moveLeader: true
                     rule:
@@ -880,7 +880,7 @@ spec:
                   alarms:
                     default:
                       corrupt: Replace
-                      nospace: Auto
+                      nospace: Automatic
                     description: How alarms are handled.
                     properties:
                       corrupt:
@@ -891,7 +891,7 @@ spec:
                         - Detect
                         type: string
                       nospace:
-                        default: Auto
+                        default: Automatic
                         description: 'NOSPACE: `Automatic` compacts, defragments and disarms the alarm; `Detect` only reports it. Default: Automatic.'
                         enum:
                         - Automatic
@@ -2181,7 +2181,7 @@ spec:
                 type: integer
               recovery:
                 default:
-                  from: survivor
+                  from: Survivor
                   fromBackup: Acknowledge
                   mode: Automatic
                 description: What the operator may do when quorum is lost.
@@ -2205,7 +2205,7 @@ spec:
                     - name
                     type: object
                   from:
-                    default: survivor
+                    default: Survivor
                     description: 'What to recover from: `Survivor`; `Backup`, which discards the data of surviving members; or `Salvage`, which prefers what can be read from a damaged member to a backup, even if it is incomplete. Default: Survivor.'
                     enum:
                     - Survivor
@@ -2257,7 +2257,7 @@ spec:
                 default:
                   after: 5m
                   corrupt: 0s
-                  mode: Auto
+                  mode: Automatic
                   onCordon: Replace
                 description: When members are replaced.
                 properties:
@@ -2280,7 +2280,7 @@ spec:
                     - message: 'a duration must consist of numbers with ms, s, m or h: use a value such as 500ms, 36s, 5m or 1h30m'
                       rule: self.matches('^([0-9]+([.][0-9]+)?(ms|s|m|h))+$')
                   mode:
-                    default: Auto
+                    default: Automatic
                     description: '`Automatic` replaces members; `Manual` only reports that they need replacement. Default: Automatic.'
                     enum:
                     - Automatic
@@ -2412,7 +2412,6 @@ spec:
               storage:
                 default:
                   expansion: InPlace
-                  medium: Volume
                   reclaimPolicy: Retain
                   retainFor: 24h
                   size: 16Gi
@@ -2426,8 +2425,7 @@ spec:
                     - Replace
                     type: string
                   medium:
-                    default: Volume
-                    description: 'Deprecated: omit it. `Volume` is the only valid value. `Memory` is always rejected, because a member that restarts would lose its data and its identity. Default: Volume.'
+                    description: 'Has no effect: omit it. `Memory` is rejected, because a member that restarts would lose its data and its identity.'
                     enum:
                     - Volume
                     - Memory
@@ -2519,7 +2517,7 @@ spec:
                         description: 'Require client certificates. Only for `tls.client`; members always require them from each other. Default: true.'
                         type: boolean
                       clientSecretRef:
-                        description: Valid only in `tls.client` with `secretRef`. Deprecated in `tls.peer`, where it is always rejected. A Secret of the same form with the client certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own certificates, and the operator uses the members' certificate.
+                        description: Valid only with `secretRef`. A Secret of the same form with the client certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own certificates, and the operator uses the members' certificate.
                         properties:
                           name:
                             description: Name of the object.
@@ -2595,8 +2593,6 @@ spec:
                     x-kubernetes-validations:
                     - message: set at most one of selfSigned, certManager and secretRef
                       rule: '[has(self.selfSigned), has(self.certManager), has(self.secretRef)].filter(x, x).size() <= 1'
-                    - message: 'clientSecretRef is valid only with secretRef: remove it, or name the members'' own certificate as well'
-                      rule: '!has(self.clientSecretRef) || has(self.secretRef)'
                   insecure:
                     default: false
                     description: 'Disables TLS. For experiments only. Default: false.'
@@ -2651,17 +2647,6 @@ spec:
                         default: true
                         description: 'Require client certificates. Only for `tls.client`; members always require them from each other. Default: true.'
                         type: boolean
-                      clientSecretRef:
-                        description: Valid only in `tls.client` with `secretRef`. Deprecated in `tls.peer`, where it is always rejected. A Secret of the same form with the client certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own certificates, and the operator uses the members' certificate.
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
                       rotation:
                         default:
                           caRenewBefore: 8760h
@@ -2728,14 +2713,12 @@ spec:
                     x-kubernetes-validations:
                     - message: set at most one of selfSigned, certManager and secretRef
                       rule: '[has(self.selfSigned), has(self.certManager), has(self.secretRef)].filter(x, x).size() <= 1'
-                    - message: 'clientSecretRef is valid only with secretRef: remove it, or name the members'' own certificate as well'
-                      rule: '!has(self.clientSecretRef) || has(self.secretRef)'
                 type: object
                 x-kubernetes-validations:
                 - message: 'tls.insecure: true means plaintext: remove tls.client and tls.peer, or set insecure to false'
                   rule: '!self.insecure || (!has(self.client) && !has(self.peer))'
-                - message: 'tls.peer.clientSecretRef is valid only in tls.client: remove it, because only members connect to the peer port'
-                  rule: '!has(self.peer) || !has(self.peer.clientSecretRef)'
+                - message: 'clientSecretRef is valid only with secretRef: remove it, or name the members'' own certificate as well'
+                  rule: '!has(self.client) || !has(self.client.clientSecretRef) || has(self.client.secretRef)'
                 - message: 'tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a new EtcdCluster and restore a backup into it'
                   rule: self.insecure == oldSelf.insecure
               updateStrategy:

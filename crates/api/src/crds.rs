@@ -51,11 +51,6 @@ fn normalize(schema: &mut JSONSchemaProps, path: &str) {
 
     if let Some(values) = &mut schema.enum_ {
         values.retain(|value| !value.0.is_null());
-        for value in values.iter_mut() {
-            if let Value::String(text) = &mut value.0 {
-                *text = spelling::documented(path, text).to_owned();
-            }
-        }
         values.extend(spelling::others(path).map(|other| JSON(other.into())));
     }
 
@@ -69,8 +64,13 @@ fn normalize(schema: &mut JSONSchemaProps, path: &str) {
         if let Some(default) = schema.default.as_ref().and_then(|default| written(&default.0))
             && !text.contains("Default")
         {
-            text.push_str(&format!(" Default: {}.", spelling::documented(path, &default)));
+            text.push_str(&format!(" Default: {default}."));
         }
+    }
+
+    // Both sides have one type, but only members connect to the peer port.
+    if let ("spec.tls.peer", Some(fields)) = (path, &mut schema.properties) {
+        fields.remove("clientSecretRef");
     }
 
     for (name, field) in schema.properties.iter_mut().flatten() {
@@ -130,10 +130,7 @@ mod tests {
         fn check(path: &str, schema: &JSONSchemaProps, missing: &mut Vec<String>) {
             let text = schema.description.as_deref().unwrap_or_default();
             let default = schema.default.as_ref().and_then(|default| written(&default.0));
-            if default.is_some_and(|default| {
-                !text.contains("Default")
-                    || !text.contains(spelling::documented(path.trim_start_matches('.'), &default))
-            }) {
+            if default.is_some_and(|default| !text.contains("Default") || !text.contains(&default)) {
                 missing.push(path.to_owned());
             }
             for (name, field) in schema.properties.iter().flatten() {

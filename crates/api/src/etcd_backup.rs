@@ -63,8 +63,8 @@ use super::status::Condition;
         .message("a backup without a schedule cannot be changed: create another EtcdBackup"),
     validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.suspend) \
         || has(self.startingDeadlineSeconds) || has(self.immediate) || has(self.retention) \
-        || has(self.backupOwnerReference) || has(self.concurrencyPolicy))")
-        .message("timeZone, suspend, startingDeadlineSeconds, concurrencyPolicy, immediate, retention and \
+        || has(self.backupOwnerReference))")
+        .message("timeZone, suspend, startingDeadlineSeconds, immediate, retention and \
             backupOwnerReference are valid only with schedule: remove them, or add schedule"),
     validation = Rule::new("!has(self.schedule) || !has(self.destination.s3) || !has(self.destination.s3.key)")
         .message("with schedule, set destination.s3.prefix instead of key: every backup is a separate object"),
@@ -119,17 +119,15 @@ pub struct EtcdBackupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub starting_deadline_seconds: Option<i64>,
-    /// Deprecated: omit it. `Forbid` is the only value: no backup is started while another one of this policy is in progress.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concurrency_policy: Option<ConcurrencyPolicy>,
     /// Take the first backup immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub immediate: Option<bool>,
     /// Also archives every write between the snapshots, for a restore to any time within `retention.maxAge` (default: 168h).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub continuous: Option<Continuous>,
-    /// Deprecated: omit it. `Full` is the only value: a snapshot of the whole key space.
-    #[serde(default)]
+    /// Has no effect: omit it. Every backup is a snapshot of the whole key space.
+    // Exported manifests have this field.
+    #[serde(default, skip_serializing_if = "Method::is_full")]
     pub method: Method,
     /// Where backups are stored.
     pub destination: Store,
@@ -234,20 +232,18 @@ fn timeout() -> Duration {
     "15m".into()
 }
 
-/// What happens if a backup is due while another one is in progress.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum ConcurrencyPolicy {
-    #[default]
-    Forbid,
-}
-
 /// How a backup is taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
 pub enum Method {
     #[default]
-    #[serde(alias = "Full")]
+    #[serde(alias = "full")]
     Full,
+}
+
+impl Method {
+    fn is_full(&self) -> bool {
+        *self == Method::Full
+    }
 }
 
 /// How many backups of a policy are kept. The last verified backup is always kept.
@@ -303,12 +299,11 @@ impl Default for Retention {
 
 /// Compression of the stored backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
 pub enum Compression {
     #[default]
-    #[serde(alias = "Zstd")]
+    #[serde(alias = "zstd")]
     Zstd,
-    #[serde(alias = "None")]
+    #[serde(alias = "none")]
     None,
 }
 
@@ -332,12 +327,11 @@ pub enum Source {
 
 /// Whether the backups of a policy are deleted with it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
 pub enum BackupOwnerReference {
     #[default]
-    #[serde(alias = "None")]
+    #[serde(alias = "none")]
     None,
-    #[serde(rename = "self", alias = "Self")]
+    #[serde(rename = "Self", alias = "self")]
     Policy,
 }
 

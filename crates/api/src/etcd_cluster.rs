@@ -257,13 +257,13 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Deprecated: omit it. `Volume` is the only valid value. `Memory` is always rejected, because a member that restarts would lose
-    /// its data and its identity.
-    #[serde(default)]
+    /// Has no effect: omit it. `Memory` is rejected, because a member that restarts would lose its data and its identity.
+    // Exported manifests have this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[x_kube(validation = Rule::new("self == 'Volume'")
         .message("storage.medium: Memory is not supported: a member that restarts would lose its data and its \
             identity; set it to Volume or omit it"))]
-    pub medium: Medium,
+    pub medium: Option<Medium>,
     /// What happens to the volume of a member that was replaced or scaled in.
     #[serde(default)]
     pub reclaim_policy: ReclaimPolicy,
@@ -283,9 +283,8 @@ pub enum Expansion {
 }
 
 /// Storage medium.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Medium {
-    #[default]
     Volume,
     Memory,
 }
@@ -304,9 +303,9 @@ pub enum ReclaimPolicy {
 #[x_kube(
     validation = Rule::new("!self.insecure || (!has(self.client) && !has(self.peer))")
         .message("tls.insecure: true means plaintext: remove tls.client and tls.peer, or set insecure to false"),
-    validation = Rule::new("!has(self.peer) || !has(self.peer.clientSecretRef)")
-        .message("tls.peer.clientSecretRef is valid only in tls.client: remove it, because only members connect to \
-            the peer port"),
+    validation = Rule::new("!has(self.client) || !has(self.client.clientSecretRef) || has(self.client.secretRef)")
+        .message("clientSecretRef is valid only with secretRef: remove it, or name the members' own \
+            certificate as well"),
     validation = Rule::new("self.insecure == oldSelf.insecure")
         .message("tls.insecure cannot be changed, because members with and without TLS cannot communicate: create a \
             new EtcdCluster and restore a backup into it"),
@@ -331,9 +330,6 @@ pub struct Tls {
     validation = Rule::new("[has(self.selfSigned), has(self.certManager), has(self.secretRef)].filter(x, \
         x).size() <= 1")
         .message("set at most one of selfSigned, certManager and secretRef"),
-    validation = Rule::new("!has(self.clientSecretRef) || has(self.secretRef)")
-        .message("clientSecretRef is valid only with secretRef: remove it, or name the members' own \
-            certificate as well"),
 )]
 pub struct TlsSide {
     /// A CA managed and rotated by the operator.
@@ -346,9 +342,8 @@ pub struct TlsSide {
     /// required DNS name: `*.<cluster>-<characters>-peers.<namespace>.svc.<domain>`, which depends on this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_ref: Option<NameRef>,
-    /// Valid only in `tls.client` with `secretRef`. Deprecated in `tls.peer`, where it is always rejected. A Secret of the same form with
-    /// the client certificate for the operator and for users, who find it in the Secret `<cluster>-client`. If unset, users need their own
-    /// certificates, and the operator uses the members' certificate.
+    /// Valid only with `secretRef`. A Secret of the same form with the client certificate for the operator and for users, who find
+    /// it in the Secret `<cluster>-client`. If unset, users need their own certificates, and the operator uses the members' certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_secret_ref: Option<NameRef>,
     /// Require client certificates. Only for `tls.client`; members always require them from each other.
@@ -763,8 +758,8 @@ pub enum OnCordon {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RepairMode {
     #[default]
-    #[serde(alias = "Automatic")]
-    Auto,
+    #[serde(alias = "Auto")]
+    Automatic,
     Manual,
 }
 
@@ -814,14 +809,13 @@ pub enum RecoveryMode {
 
 /// What a cluster is recovered from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
 pub enum RecoverySource {
     #[default]
-    #[serde(alias = "Survivor")]
+    #[serde(alias = "survivor")]
     Survivor,
-    #[serde(alias = "Backup")]
+    #[serde(alias = "backup")]
     Backup,
-    #[serde(alias = "Salvage")]
+    #[serde(alias = "salvage")]
     Salvage,
 }
 
@@ -924,8 +918,8 @@ pub struct Alarms {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum NoSpacePolicy {
     #[default]
-    #[serde(alias = "Automatic")]
-    Auto,
+    #[serde(alias = "Auto")]
+    Automatic,
     Detect,
 }
 

@@ -367,7 +367,7 @@ fn walk(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, Stri
     {
         // Some values have two spellings. The error lists only the documented one.
         let mut names: Vec<&str> = allowed.iter().filter_map(Value::as_str).collect();
-        names.retain(|name| spelling::documented(path, name) == *name);
+        names.retain(|name| spelling::others(path).all(|other| other != *name));
         let close = value.as_str().map(|v| hint(v, &names)).unwrap_or_default();
         return wrong(format!("{value} is not one of {}{close}", names.join(", ")));
     }

@@ -3,8 +3,7 @@
 //! The documented values are capitalized, as in Kubernetes' own APIs. The exceptions are `engine`, which names a
 //! server, and the values in `options`, which are those of etcd's flags.
 //!
-//! Invariant: defaults and serialization keep the spelling of the first release, so an older operator can read what a
-//! newer one wrote.
+//! Invariant: only the documented spelling is written. Stored objects have the other one, so the schema accepts it.
 
 /// The path of a field, and pairs of a documented spelling and the other one.
 const SPELLINGS: &[(&str, &[(&str, &str)])] = &[
@@ -38,20 +37,10 @@ const SPELLINGS: &[(&str, &[(&str, &str)])] = &[
     ("spec.repair.mode", &[("Automatic", "Auto")]),
 ];
 
-fn pairs(path: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let of_field = SPELLINGS.iter().filter(move |(field, _)| *field == path);
-    of_field.flat_map(|(_, pairs)| pairs.iter().copied())
-}
-
-/// The documented spelling of a value of the field at `path`.
-pub fn documented<'a>(path: &str, value: &'a str) -> &'a str {
-    let pair = pairs(path).find(|(_, other)| *other == value);
-    pair.map_or(value, |(documented, _)| documented)
-}
-
 /// The spellings of the field at `path` that are accepted but not documented.
 pub fn others(path: &str) -> impl Iterator<Item = &'static str> {
-    pairs(path).map(|(_, other)| other)
+    let of_field = SPELLINGS.iter().filter(move |(field, _)| *field == path);
+    of_field.flat_map(|(_, pairs)| pairs.iter().map(|(_, other)| *other))
 }
 
 #[cfg(test)]
@@ -82,21 +71,15 @@ mod tests {
     }
 
     #[test]
-    fn both_spellings_have_the_same_meaning() {
+    fn both_spellings_are_written_as_documented() {
         for (path, pairs) in SPELLINGS {
             for (documented, other) in *pairs {
-                assert_eq!(read(path, documented), read(path, other), "{path}");
+                let spec = read(path, other);
+                assert_eq!(read(path, documented), spec, "{path}");
+                let written = path.split('.').skip(1).fold(&spec, |value, name| &value[name]);
+                let expected = (*path != "spec.method").then_some(*documented);
+                assert_eq!(written.as_str(), expected, "{path}");
             }
         }
-    }
-
-    #[test]
-    fn released_spellings_are_written() {
-        assert_eq!(read("spec.repair.mode", "Automatic")["repair"]["mode"], "Auto");
-        assert_eq!(read("spec.recovery.from", "Backup")["recovery"]["from"], "backup");
-        assert_eq!(
-            read("spec.backupOwnerReference", "Self")["backupOwnerReference"],
-            "self"
-        );
     }
 }

@@ -326,7 +326,7 @@ pub(super) fn is_version(text: &str) -> bool {
 
 fn storage(check: &mut Checker, storage: &spec::Storage) -> plan::Storage {
     check.require(
-        storage.medium == spec::Medium::Volume,
+        storage.medium != Some(spec::Medium::Memory),
         "spec.storage.medium",
         "storage.medium: Memory is not supported: a member that restarts would lose its data and its identity; set it \
          to Volume or omit it",
@@ -462,7 +462,7 @@ fn repair(check: &mut Checker, repair: &spec::Repair) -> plan::Repair {
         "must be at least 30s: shorter outages usually resolve on their own",
     );
     plan::Repair {
-        automatic: repair.mode == spec::RepairMode::Auto,
+        automatic: repair.mode == spec::RepairMode::Automatic,
         after,
         corrupt: check.duration("spec.repair.corrupt", &repair.corrupt),
         leaves_cordoned_nodes: repair.on_cordon == spec::OnCordon::Replace,
@@ -550,7 +550,7 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
             move_leader: defrag.move_leader,
             settle: check.duration(&format!("{path}.settle"), &defrag.settle),
         },
-        nospace_auto: maintenance.alarms.nospace == spec::NoSpacePolicy::Auto,
+        nospace_auto: maintenance.alarms.nospace == spec::NoSpacePolicy::Automatic,
         is_adopting: false,
         corrupt_replace: maintenance.alarms.corrupt == spec::CorruptPolicy::Replace,
         // An interval of `0s` disables the comparisons.

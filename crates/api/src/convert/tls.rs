@@ -25,11 +25,6 @@ pub(super) fn tls(check: &mut Checker, tls: &spec::Tls) -> plan::Tls {
     };
     let client = tls.client.clone().unwrap_or_else(default);
     let peer = tls.peer.clone().unwrap_or_else(default);
-    check.require(
-        peer.client_secret_ref.is_none(),
-        "spec.tls.peer.clientSecretRef",
-        "is valid only in tls.client: only members connect to the peer port",
-    );
 
     plan::Tls {
         client_cert_auth: client.client_cert_auth,

@@ -199,7 +199,6 @@ fn restrict_policy(mut spec: EtcdBackupSpec, omitted: &mut BTreeSet<String>) -> 
         schedule: spec.schedule,
         time_zone: spec.time_zone,
         starting_deadline_seconds: spec.starting_deadline_seconds,
-        concurrency_policy: spec.concurrency_policy,
         immediate: spec.immediate,
         continuous: spec.continuous,
         method: spec.method,

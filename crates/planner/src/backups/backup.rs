@@ -339,7 +339,7 @@ pub enum ScheduleState {
     Waiting(Option<Timestamp>),
     /// `suspend: true`.
     Suspended,
-    /// The previous backup is still in progress (`concurrencyPolicy: Forbid`).
+    /// The previous backup is still in progress.
     Overlapping(String),
     /// The newest tick is older than `startingDeadlineSeconds`.
     Missed(Timestamp),

@@ -206,9 +206,7 @@ impl<'a> Facts<'a> {
     fn schedule_remark(&self) -> Option<String> {
         let due = &self.due;
         match &due.state {
-            ScheduleState::Overlapping(run) => Some(format!(
-                "the next backup is waiting for {run} (concurrencyPolicy: Forbid)"
-            )),
+            ScheduleState::Overlapping(run) => Some(format!("the next backup is waiting for {run}")),
             ScheduleState::Missed(tick) => Some(format!(
                 "the backup of {} was skipped: startingDeadlineSeconds has passed",
                 rfc3339(*tick)
