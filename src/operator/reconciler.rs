@@ -307,7 +307,6 @@ async fn start_background_tasks<R: MemberRuntime>(
                 memory.comparer.start(runtime.observer(), members);
                 Ok(())
             }
-            BackgroundTask::RemoveCopy(member) => steps::remove_leftover_copy(runtime, member).await,
             BackgroundTask::PurgeVolume { name, volume } => runtime.purge_volume(name, volume).await,
         };
         if let Err(error) = started {
@@ -522,7 +521,6 @@ fn describe_due(due: &BackgroundTask) -> String {
     match due {
         BackgroundTask::Backup(request) => format!("create backup {}", request.name),
         BackgroundTask::Compare { .. } => "compare the members".to_owned(),
-        BackgroundTask::RemoveCopy(member) => format!("delete the leftover copy of the data of {member}"),
         BackgroundTask::PurgeVolume { name, .. } => format!("delete the retired volume of {name}"),
     }
 }

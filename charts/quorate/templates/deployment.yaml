@@ -47,15 +47,10 @@ spec:
           value: {{ .Values.clusterDomain | default "" | quote }}
         - name: QUORATE_RESYNC_SECONDS
           value: {{ .Values.resyncSeconds | quote }}
-        {{- /* With --reuse-values, an upgrade from an earlier chart has no such value. */}}
-        {{- if hasKey .Values "maxConcurrentBackups" }}
         - name: QUORATE_MAX_CONCURRENT_BACKUPS
           value: {{ .Values.maxConcurrentBackups | int | quote }}
-        {{- end }}
-        {{- if hasKey .Values "updateSoakSeconds" }}
         - name: QUORATE_UPDATE_SOAK_SECONDS
           value: {{ .Values.updateSoakSeconds | int | quote }}
-        {{- end }}
         - name: QUORATE_LEADER_ELECT
           value: {{ .Values.leaderElection | quote }}
         - name: QUORATE_LEASE_NAME

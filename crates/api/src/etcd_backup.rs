@@ -441,7 +441,7 @@ pub struct Artifact {
     pub uri: String,
     /// Stored size in bytes.
     pub size_bytes: i64,
-    /// The same with a unit, for people. Backups of earlier releases lack it.
+    /// The same with a unit, for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
     /// SHA-256 of the stored bytes, with the prefix `sha256:`.

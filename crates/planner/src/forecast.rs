@@ -371,7 +371,7 @@ impl Expected<'_> {
     fn comparison(&self, tasks: &[BackgroundTask]) -> Option<Comparison> {
         let members = tasks.iter().find_map(|task| match task {
             BackgroundTask::Compare { members } => Some(members),
-            BackgroundTask::Backup(_) | BackgroundTask::RemoveCopy(_) | BackgroundTask::PurgeVolume { .. } => None,
+            BackgroundTask::Backup(_) | BackgroundTask::PurgeVolume { .. } => None,
         })?;
         let known = &self.state.journal.verification;
         let intact = members.iter().map(|(_, id)| *id).filter(|id| !known.is_damaged(*id));

@@ -499,10 +499,6 @@ impl World {
                     self.retired.retain(|(r, _)| r.name != *name || r.volume != *volume);
                 }
                 BackgroundTask::Backup(action) => self.apply_backup(action),
-                BackgroundTask::RemoveCopy(member) => {
-                    let owners = self.members.iter_mut().filter(|m| m.name == member.name);
-                    owners.for_each(|m| m.volume.has_leftover_copy = false);
-                }
                 BackgroundTask::Compare { .. } => {}
             }
         }

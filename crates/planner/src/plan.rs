@@ -229,7 +229,6 @@ fn background(
         .map(BackgroundTask::Backup);
     backups
         .chain(retention::volumes_to_purge(view))
-        .chain(retention::copies_to_remove(view))
         .chain(verification::task(view, next))
         .collect()
 }

@@ -20,7 +20,6 @@ mod users;
 
 pub use shared::Auth;
 pub use table::{AuthTable, TOKEN_TTL, check_name_length};
-pub use users::canonical_hash;
 
 /// The user and the role required to enable authentication.
 pub const ROOT: &str = "root";

@@ -25,7 +25,7 @@ pub use budget::{Budget, Prefetch, STEP_WORK};
 pub use check::{check_delete_range, check_put, check_range, check_range_stream, check_txn, is_read_only};
 pub use cost::{deletion_cost, read_cost};
 pub use deferred::Deferred;
-pub use disputed::{has_empty_range, keeps_part_of_deleted_key};
+pub use disputed::keeps_part_of_deleted_key;
 pub(crate) use execution::Execution;
 
 use crate::apply;

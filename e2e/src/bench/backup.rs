@@ -66,7 +66,7 @@ async fn round(programs: &Programs, endpoint: &str, hash: u32) -> anyhow::Result
     });
     let save = format!("etcdctl --endpoints={endpoint} snapshot save saved.db");
     let take = format!(
-        "quorate backup --object={object} --cluster=db --endpoints={endpoint} --result=result --volume=store --spool=spool"
+        "quorate backup-job --object={object} --cluster=db --endpoints={endpoint} --result=result --volume=store --spool=spool"
     );
     let compress = ["zstd -q --rm saved.db", "zstd -qt saved.db.zst"];
     let backups = [

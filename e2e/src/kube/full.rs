@@ -47,7 +47,6 @@ pub async fn every_procedure(k8s: &Kubernetes) -> anyhow::Result<String> {
         Procedure::EngineChange,
         Procedure::Backup,
         Procedure::QuorumRecovery,
-        Procedure::CopyRemoval,
         Procedure::Rollback,
         Procedure::Salvage,
         Procedure::Rebuild,

@@ -2,7 +2,7 @@
 
 use super::watches::{Change, Kind, Watches};
 use super::workers::Workers;
-use super::{Context, backups, clusters};
+use super::{Context, clusters};
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
 use crate::operator::runtime::kubernetes::api_client::watched::{OWNED, Owner, trim, trim_node, trim_pod};
 use crate::operator::runtime::kubernetes::backups::pod::BACKUP_LABEL;

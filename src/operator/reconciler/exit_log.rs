@@ -15,7 +15,7 @@ const CORRUPT: &[&str] = &[
     // Go's protobuf, at a record of the log.
     "illegal wireType",
     "wrong wireType",
-    // Earlier releases of this server: a damaged record of the log, missing parts of the log, a damaged database.
+    // This server with `--log-format=console`, whose lines have no field `damage`.
     "replace this member, or restore it from a backup",
     "no log file starts at or before index",
     "a log file is missing before",

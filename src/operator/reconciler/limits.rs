@@ -75,10 +75,7 @@ impl LimitSync {
             match result {
                 Ok(usage) if has_limits => reports.extend(usage),
                 Err(error) if has_limits => state.problems.push(if is_unsupported(&error) {
-                    format!(
-                        "{name} does not enforce the limits of clients: it runs etcd, or an earlier release of the \
-                         server"
-                    )
+                    format!("{name} does not enforce the limits of clients: it runs etcd")
                 } else {
                     format!("{name} may not have the current limits of clients: {error}")
                 }),

@@ -176,6 +176,6 @@ fn describe(task: &BackgroundTask) -> Option<String> {
             Some(format!("take backup {name} of policy {policy}"))
         }
         BackgroundTask::Compare { .. } => None,
-        BackgroundTask::PurgeVolume { .. } | BackgroundTask::RemoveCopy(_) => Some(super::describe_due(task)),
+        BackgroundTask::PurgeVolume { .. } => Some(super::describe_due(task)),
     }
 }

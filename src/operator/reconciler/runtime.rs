@@ -230,9 +230,6 @@ pub trait MemberRuntime: Runtime {
     /// Finds out what can be salvaged from a member's damaged data, without changing it.
     fn inspect_damage(&mut self, member: &str) -> impl Future<Output = Result<SalvageRecord, Error>> + Send;
 
-    /// Deletes the copies of a member's data that earlier releases made for a recovery. The member may be running.
-    fn remove_copies(&mut self, member: &str) -> impl Future<Output = Result<(), Error>> + Send;
-
     /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery. The result is `None` if an
     /// earlier release has done the work.
     fn recover_data(

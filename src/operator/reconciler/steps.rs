@@ -388,17 +388,6 @@ async fn remove_member<R: MemberRuntime>(
     }
 }
 
-/// Deletes the copy that a recovery of an earlier release has left. Call it until the volume's state records that.
-pub async fn remove_leftover_copy<R: MemberRuntime>(runtime: &mut R, member: &MemberRef) -> Result<(), Error> {
-    let MemberVolume { mut state, .. } = volume(runtime, member)?;
-    match runtime.remove_copies(&member.name).await {
-        Err(Error::InProgress(_)) => return Ok(()),
-        result => result?,
-    }
-    state.has_no_copy = true;
-    runtime.save_volume(&member.name, state).await
-}
-
 /// Makes the survivor the only member of a new cluster that holds everything in its log.
 async fn recover_quorum<R: MemberRuntime>(
     runtime: &mut R,
@@ -430,10 +419,6 @@ async fn recover_quorum<R: MemberRuntime>(
             ..Provenance::default()
         });
     }
-
-    // Earlier releases copied the data before a recovery, and such a copy must be removed later. None exists if the
-    // current data was not copied, and there was no previous recovery or its copy is known to be gone.
-    state.has_no_copy = state.copied.is_none() && (state.has_no_copy || state.recovered.is_none());
 
     // The member has a new identity, which its next response reports.
     (state.member_id, state.cluster_id) = (None, None);

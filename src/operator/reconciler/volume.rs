@@ -34,10 +34,10 @@ pub struct VolumeState {
     /// A process that resumed from its data found none.
     #[serde(default, skip_serializing_if = "is_false")]
     pub lost: bool,
-    /// When an earlier release has copied the current data for a recovery.
+    /// Stored by earlier releases, and ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copied: Option<Timestamp>,
-    /// No copy is left of the recovery in `recovered`. Earlier releases kept one beside the data.
+    /// Stored by earlier releases, and ignored.
     #[serde(default, skip_serializing_if = "is_false")]
     pub has_no_copy: bool,
     /// The end of the current write-ahead log.
@@ -131,7 +131,6 @@ impl VolumeState {
             started: self.started,
             recovered: self.recovered.clone(),
             recovering: self.recovering.clone(),
-            has_leftover_copy: self.recovered.is_some() && !self.has_no_copy,
             provenance: self.provenance.clone(),
             topology: Topology::Anywhere,
             size_bytes: 0,

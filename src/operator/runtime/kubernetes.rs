@@ -543,10 +543,6 @@ impl MemberRuntime for KubernetesRuntime {
         self.volume_jobs().salvage(member).await
     }
 
-    async fn remove_copies(&mut self, member: &str) -> Result<(), Error> {
-        self.volume_jobs().run_copy_removal(member).await
-    }
-
     async fn recover_data(
         &mut self,
         member: &str,

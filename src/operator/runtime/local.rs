@@ -417,10 +417,6 @@ impl MemberRuntime for LocalRuntime {
             .await?)
     }
 
-    async fn remove_copies(&mut self, member: &str) -> Result<(), Error> {
-        Ok(self.copies(member).remove()?)
-    }
-
     async fn recover_data(
         &mut self,
         member: &str,

@@ -135,12 +135,4 @@ impl RecoveryStatus {
     pub fn action(&self) -> &str {
         self.plan.split("; evidence: ").next().unwrap_or_default()
     }
-
-    pub fn restores_backup(&self, name: &str) -> bool {
-        match &self.backup {
-            Some(backup) => backup == name,
-            // Operators of earlier releases name the backup only in the description.
-            None => self.plan.contains(&format!("restore backup {name} ")),
-        }
-    }
 }

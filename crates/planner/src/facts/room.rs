@@ -50,7 +50,7 @@ pub(crate) fn needed_percent(spec: &ClusterSpec, report: &MemberReport) -> u32 {
 }
 
 /// The size of a member's volume. Where the platform reports none, it is that of the spec.
-pub(crate) fn volume_bytes(view: &ClusterView<'_>, member: &Member) -> u64 {
+fn volume_bytes(view: &ClusterView<'_>, member: &Member) -> u64 {
     match member.volume.size_bytes {
         0 => view.spec.storage.size_bytes,
         size => size,

@@ -1,4 +1,4 @@
-//! Decides when the volumes of removed members, and leftover copies, are deleted.
+//! Decides when the volumes of removed members are deleted.
 //!
 //! Invariants:
 //! - A volume with data is deleted only while the cluster is healthy, because any of them may be needed otherwise.
@@ -6,11 +6,10 @@
 //!   retention.
 
 use super::bootstrap;
-use crate::facts::room;
 use crate::prelude::*;
 use crate::vocabulary::journal::Shortage;
 use crate::vocabulary::spec::Reclaim;
-use crate::vocabulary::state::{Data, Member, RetiredVolume};
+use crate::vocabulary::state::{Data, RetiredVolume};
 use crate::{BackgroundTask, ClusterView};
 
 /// At least this many retired volumes are kept during their retention, unless they fill a quota. Larger clusters keep
@@ -19,30 +18,6 @@ const KEPT_MIN: usize = 3;
 
 fn is_stable(view: &ClusterView<'_>) -> bool {
     view.quorate && view.state.journal.recovery.is_none() && view.verification.difference.is_none() && !view.spec.paused
-}
-
-/// The copies from the recoveries of earlier releases. One is kept as long as a retired volume, unless its room is
-/// needed.
-pub(crate) fn copies_to_remove(view: &ClusterView<'_>) -> Vec<BackgroundTask> {
-    // The copy may be what fills a disk, so such a member does not delay its removal.
-    let has_data = |member: &&Member| member.healthy() || member.disk_full;
-    if !is_stable(view) || view.voter_members().filter(has_data).count() < view.spec.replicas as usize {
-        return Vec::new();
-    }
-
-    let is_due = |member: &&Member| {
-        // The copy, the database, and a snapshot from the leader beside them.
-        let needed = member
-            .report
-            .as_ref()
-            .map_or(0, |report| 3 * room::needed_for(report.db_bytes));
-        let needs_room = member.disk_full || needed > room::volume_bytes(view, member);
-        let has_expired = member.health_for(view.now) >= view.spec.storage.retain_for;
-        member.volume.has_leftover_copy && (needs_room || has_expired)
-    };
-    let due = view.voter_members().filter(is_due);
-    due.map(|member| BackgroundTask::RemoveCopy(view.member_ref(member)))
-        .collect()
 }
 
 pub(crate) fn volumes_to_purge(view: &ClusterView<'_>) -> Vec<BackgroundTask> {

@@ -46,7 +46,6 @@
 //!   block
 //! - `status` prints phase, members and the conditions that differ from a healthy cluster; `condition TYPE..` prints
 //!   only these
-//! - `leave-copy NAME..` adds the copy of an earlier release's recovery to volumes; `copies` prints which have one
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -117,11 +116,6 @@ impl Script {
                 for c in status.conditions.iter().filter(|c| rest.contains(&c.kind.name())) {
                     let _ = writeln!(out, "{}={} {}: {}", c.kind, c.status, c.reason, c.message);
                 }
-            }
-            "leave-copy" => self.each(rest, |w, i| w.members[i].volume.has_leftover_copy = true)?,
-            "copies" => {
-                let members = self.world.members.iter().filter(|m| m.volume.has_leftover_copy);
-                let _ = writeln!(out, "copies: {:?}", Vec::from_iter(members.map(|m| &m.name)));
             }
             "expel" => self.each(rest, super::World::expel)?,
             "service" => {

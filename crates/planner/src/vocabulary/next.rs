@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::reason::Reason;
-use super::step::{MemberRef, Step};
+use super::step::Step;
 use crate::MemberId;
 use crate::backups::backup;
 use crate::prelude::*;
@@ -60,8 +60,6 @@ pub enum BackgroundTask {
     Backup(backup::Request),
     /// Compare the data of these members, given by name and id. The result returns in `ClusterState::comparison`.
     Compare { members: Vec<(String, MemberId)> },
-    /// Delete the copy that a recovery of an earlier release has left on the volume of a member.
-    RemoveCopy(MemberRef),
     /// Delete a retired volume whose retention has expired.
     PurgeVolume {
         /// Name of the removed member.

@@ -247,8 +247,6 @@ pub struct Volume {
     /// Hash of the recovery that started to change the data. Recorded before the change, cleared when a member responds
     /// on this data.
     pub recovering: Option<String>,
-    /// An earlier release has recovered it, and has left a copy of the previous data.
-    pub has_leftover_copy: bool,
     /// Set if its data was restored.
     pub provenance: Option<crate::backups::backup::Provenance>,
 }
@@ -622,7 +620,6 @@ impl Member {
                 is_terminating: false,
                 recovered: None,
                 recovering: None,
-                has_leftover_copy: false,
                 provenance: None,
             },
             process: Process::Absent,

@@ -20,7 +20,7 @@ use proto::etcdserverpb::{
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, InternalAuthenticateRequest,
     InternalRaftRequest,
 };
-use replica::state_machine::auth::{canonical_hash, check_name_length};
+use replica::state_machine::auth::check_name_length;
 use replica::state_machine::{AuthInfo, Error as Refusal};
 use tonic::{Request, Response, Status};
 
@@ -110,13 +110,11 @@ impl Auth for Api {
         self.unary(Method::UserChangePassword, &metadata, |caller| async move {
             self.check_admin(&caller)?;
             let password = std::mem::take(&mut request.password);
-            request.hashed_password = if password.is_empty() {
-                canonical_hash(request.hashed_password)
-            } else {
+            if !password.is_empty() {
                 let (user, _) = self.member.auth.table.user(&request.name);
                 let stored = user.map(|user| user.password.to_vec()).unwrap_or_default();
-                self.member.auth.passwords.rehash(password, stored).await?
-            };
+                request.hashed_password = self.member.auth.passwords.rehash(password, stored).await?;
+            }
             propose!(self, &caller, AuthUserChangePassword, auth_user_change_password: request)
         })
         .await

@@ -157,7 +157,6 @@ impl DirectCalls {
         // A transaction that needs no permit is a read.
         if request.needs_permit()
             && request.is_ready(&self.api.member)
-            && !request.is_disputed(&self.api.member)
             && self.api.member.handle.accepts(&encoded)
             && let Some(permit) = self.api.queue.try_acquire(message.len())
             && let Ok(charge) = self.api.admit_now(&client, request.operation())

@@ -6,10 +6,9 @@ mod range_stream;
 use proto::etcdserverpb::kv_server::Kv;
 use proto::etcdserverpb::response_op::Response as OpResponse;
 use proto::etcdserverpb::{
-    AlarmType, CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, InternalRaftRequest,
-    PutRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, InternalRaftRequest, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use replica::state_machine::quota::txn_cost;
 use replica::state_machine::{Error as Refusal, txn};
 use tonic::{Request, Response, Status};
 
@@ -162,26 +161,6 @@ impl Api {
         settle(charge, result.await)
     }
 
-    /// Denies a transaction here that the members would otherwise deny when they apply it. If the permissions change in
-    /// between, all members reject its auth revision.
-    async fn check_disputed(&self, caller: &Caller, request: &TxnRequest) -> Result<(), Error> {
-        // A signed token may be newer than the permissions that this member has applied.
-        self.member.handle.read_barrier().await?;
-        let Err(denied) = self.member.auth.table.check_txn(&caller.info()?, request) else {
-            return Ok(());
-        };
-        // In the log, alarms are checked before permissions.
-        let alarms = self.member.alarms();
-        let is_active = |kind| alarms.iter().any(|alarm| alarm.alarm() == kind);
-        Err(Error::Refused(if is_active(AlarmType::Corrupt) {
-            Refusal::Corrupt
-        } else if is_active(AlarmType::Nospace) && txn_cost(request) > 0 {
-            Refusal::NoSpace
-        } else {
-            denied
-        }))
-    }
-
     /// Proposes a write, and executes its reads if they were deferred.
     async fn write(
         &self,
@@ -297,9 +276,6 @@ impl Execute for TxnRequest {
             return Ok(reply);
         }
 
-        if self.is_disputed(&api.member) {
-            api.check_disputed(caller, &self).await?;
-        }
         let request = InternalRaftRequest {
             txn: Some(self),
             ..InternalRaftRequest::default()

@@ -40,7 +40,7 @@ pub const DRAIN_PATH: &str = "/quorate/drain";
 pub struct RenewalBatch {
     #[prost(int64, repeated, tag = "1")]
     pub ids: Vec<i64>,
-    /// One for each lease. Earlier releases neither send nor read them.
+    /// One for each lease.
     #[prost(message, repeated, tag = "2")]
     pub renewers: Vec<Renewer>,
 }

@@ -123,7 +123,6 @@ fn work_on_volume(etcd: &mut Etcd, id: &str, command: &str, pod: &Value) -> Resu
             let (term, index) = data.last_position();
             Ok(json!({"term": term, "index": index, "commit": index, "revision": data.revision()}).to_string())
         }
-        "remove-copies" => Ok(String::new()),
         "recover" => {
             mark.clone_into(&mut volume.recovery);
             let recovered = single_member_data(pod, &data, 0);

@@ -147,12 +147,3 @@ fn decode_hash(base64: &str) -> Result<Bytes, Error> {
     let text: String = base64.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
     BASE64.decode(text).map(Bytes::from).map_err(|_| Error::NoPasswordUser)
 }
-
-/// A client's password hash in the encoding on which all members agree. Earlier versions of this server reject unused
-/// bits that are set. An invalid hash is returned unchanged, and fails on every member.
-pub fn canonical_hash(base64: String) -> String {
-    match decode_hash(&base64) {
-        Ok(hash) => BASE64.encode(hash),
-        Err(_) => base64,
-    }
-}

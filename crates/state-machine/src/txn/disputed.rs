@@ -1,24 +1,8 @@
-//! Transactions that members of different kinds or versions would not apply alike, and that must be stopped before
+//! Transactions that members of different kinds would not apply alike, and that must be stopped before
 //! they are proposed.
 
+use proto::etcdserverpb::TxnRequest;
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{RequestOp, TxnRequest};
-use proto::range::is_empty;
-
-/// Whether a transaction has a range whose end is not after its start. Earlier versions of this server permit some of
-/// those that etcd denies, so a denied one must not reach the log.
-pub fn has_empty_range(txn: &TxnRequest) -> bool {
-    let is_empty_op = |op: &RequestOp| match &op.request {
-        Some(Request::RequestRange(range)) => is_empty(&range.key, &range.range_end),
-        Some(Request::RequestDeleteRange(delete)) => is_empty(&delete.key, &delete.range_end),
-        Some(Request::RequestTxn(nested)) => has_empty_range(nested),
-        Some(Request::RequestPut(_)) | None => false,
-    };
-    txn.compare
-        .iter()
-        .any(|compare| is_empty(&compare.key, &compare.range_end))
-        || txn.success.iter().chain(&txn.failure).any(is_empty_op)
-}
 
 /// Whether a transaction may delete all keys from some key on, and then put one of them with `ignore_value` or
 /// `ignore_lease`. etcd's check for duplicate keys misses such a deletion, and every member of etcd crashes on the put.
@@ -56,7 +40,7 @@ fn deleted_from<'a>(txn: &'a TxnRequest, before: Option<&'a [u8]>) -> Result<Opt
 
 #[cfg(test)]
 mod tests {
-    use proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+    use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp};
 
     use super::*;
 
@@ -97,14 +81,6 @@ mod tests {
         ] {
             let txn = txn(success, failure);
             assert_eq!(keeps_part_of_deleted_key(&txn), expected, "{txn:?}");
-        }
-    }
-
-    #[test]
-    fn finds_nested_empty_ranges() {
-        for (end, expected) in [("", false), ("\0", false), ("c", false), ("b", true), ("a", true)] {
-            let nested = Request::RequestTxn(txn(vec![], vec![delete("b", end)]));
-            assert_eq!(has_empty_range(&txn(vec![nested], vec![])), expected, "{end:?}");
         }
     }
 }

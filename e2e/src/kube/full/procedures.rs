@@ -7,9 +7,9 @@ use crate::kube::continuous::wait_for_archive;
 use crate::kube::plugin::Plugin;
 use crate::kube::rebuild::stream;
 use crate::kube::s3::{BUCKET, create_secrets};
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use serde_json::{Value, json};
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 pub(super) const ENGINE_ETCD: [(&str, &str); 3] = [
@@ -28,7 +28,6 @@ pub(super) enum Procedure {
     EngineChange,
     Backup,
     QuorumRecovery,
-    CopyRemoval,
     Rollback,
     Salvage,
     Rebuild,
@@ -58,7 +57,6 @@ impl Full {
                 self.wait_for_source(&format!("the surviving member {}", pods[2].name))
                     .await
             }
-            Procedure::CopyRemoval => self.leave_copy(&pods[0].name).await,
             Procedure::Rollback => self.roll_back().await,
             Procedure::Salvage => self.salvage(&pods).await,
             Procedure::Rebuild => self.rebuild().await,
@@ -176,28 +174,6 @@ impl Full {
         let revision = self.record.rewrite(&self.cluster, 20).await?;
         wait_for_archive(&self.cluster, revision).await?;
         Ok(revision)
-    }
-
-    /// Gives a volume the copy and the state that the recovery of an earlier release has left.
-    async fn leave_copy(&self, member: &str) -> anyhow::Result<()> {
-        let (k8s, copies) = (
-            &self.cluster.k8s,
-            self.cluster.volume_path(member).await?.join("copies"),
-        );
-        let copy = copies.join("1764522000000");
-        std::fs::create_dir_all(&copy)?;
-        std::fs::set_permissions(&copies, std::fs::Permissions::from_mode(0o777))?;
-
-        let claim = k8s.get(&["-n", NAMESPACE, "pvc", member]).await?;
-        let state = claim["metadata"]["annotations"]["quorate.dev/volume"].as_str();
-        let mut state: Value = serde_json::from_str(state.context("the claim has no state")?)?;
-        (state["recovered"], state["hasNoCopy"]) = (json!("earlier"), json!(false));
-        let annotation = format!("quorate.dev/volume={state}");
-        k8s.kubectl(&["-n", NAMESPACE, "annotate", "--overwrite", "pvc", member, &annotation])
-            .await?;
-
-        let is_deleted = || async { (!copy.exists()).then_some(()).context("it exists") };
-        k8s.wait_until(TIMEOUT, "the copy is deleted", is_deleted).await
     }
 
     async fn roll_back(&mut self) -> anyhow::Result<()> {

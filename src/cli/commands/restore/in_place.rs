@@ -171,7 +171,7 @@ async fn wait_until_restored(
 ) -> anyhow::Result<KnownCluster> {
     let name = &known.name;
     let has_new_id = |now: &KnownCluster| now.status.cluster_id != known.status.cluster_id;
-    // A recovery gives the cluster a new id too. Operators of earlier releases do not report the request.
+    // A recovery gives the cluster a new id too.
     let is_restored = |now: &KnownCluster| has_new_id(now) && now.status.restore_request == offer.request;
     let has_failed =
         |now: &KnownCluster| !is_restored(now) && (has_new_id(now) || refusal(now, Some(&offer.hash)).is_some());
@@ -248,20 +248,9 @@ async fn confirm(
     plan: &Plan,
     request: &str,
 ) -> anyhow::Result<RecoveryStatus> {
-    let earlier = known.status.recovery.as_ref().map(|recovery| recovery.hash.clone());
     let offer = |now: &KnownCluster| {
-        let offer = now.status.recovery.clone()?;
-        let is_ours = match &offer.request {
-            Some(answered) => answered == request,
-            // Operators of earlier releases do not report the request, so a new offer of our backup counts as the
-            // response. Without quorum, however, the offer is the operator's own recovery plan.
-            None => {
-                now.status.phase() != Some(ClusterPhase::QuorumLost)
-                    && Some(&offer.hash) != earlier.as_ref()
-                    && offer.restores_backup(plan.source())
-            }
-        };
-        is_ours.then_some(offer)
+        let offer = now.status.recovery.clone();
+        offer.filter(|offer| offer.request.as_deref() == Some(request))
     };
     // A refusal that was in the status before this request is not the response to it.
     let is_refused = |now: &KnownCluster| refusal(now, None).is_some() && refusal(now, None) != refusal(known, None);

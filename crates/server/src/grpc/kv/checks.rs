@@ -36,11 +36,6 @@ pub(in crate::grpc) trait KvRequest: Message {
     /// Checks what does not depend on the caller or on the keys in the store.
     fn validate(&self, member: &Member) -> Result<(), Error>;
 
-    /// Whether the permissions must be checked before the request is proposed, because members may disagree on them.
-    fn is_disputed(&self, _: &Member) -> bool {
-        false
-    }
-
     /// Whether admission control applies. Serializable reads depend on no other member, and long reads have a limit of
     /// their own.
     fn needs_permit(&self) -> bool;
@@ -109,10 +104,6 @@ impl KvRequest for TxnRequest {
         let ops_max = usize::try_from(member.config.max_txn_ops).unwrap_or(usize::MAX);
         txn::check_txn(self, ops_max)?;
         check_memory(member, self.operation())
-    }
-
-    fn is_disputed(&self, member: &Member) -> bool {
-        txn::has_empty_range(self) && member.auth.table.is_enabled()
     }
 
     fn needs_permit(&self) -> bool {

@@ -87,7 +87,7 @@ pub(super) async fn post(
             state.set_active();
             Ok(())
         }
-        // A 403 does not prove that this member was removed: etcd and earlier releases also return it for a message to
+        // A 403 does not prove that this member was removed: etcd also returns it for a message to
         // another member. A removed member gets a 410 when it dials a stream.
         status => Err(io::Error::other(format!("the peer returned {status}"))),
     }

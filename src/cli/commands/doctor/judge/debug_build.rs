@@ -4,7 +4,7 @@ use super::super::facts::{Facts, MemberFacts};
 use super::super::{Finding, Section, Verdict};
 use super::{finding, joined};
 
-/// There is no passing finding, because upstream etcd and earlier releases do not report how they were built.
+/// There is no passing finding, because upstream etcd does not report how it was built.
 pub(super) fn warning(facts: &Facts) -> Option<Finding> {
     let members = facts.members.iter().filter(|member| is_debug_build(member));
     let names: Vec<&str> = members.map(|member| member.name.as_str()).collect();

@@ -53,7 +53,7 @@ impl KubernetesBackups<'_> {
 
         let api = Api::<NetworkPolicy>::namespaced(self.context.client.clone(), self.namespace);
         match api.get_opt(&recorder.name_any()).await? {
-            // Users of earlier releases had to write this NetworkPolicy, and may have given it the same name.
+            // A user may have written a NetworkPolicy with the same name.
             Some(live) if !apply::is_ours(&live, &policy.uid().unwrap_or_default()) => Ok(()),
             Some(live) if !is_desired => apply::delete(&api, &live, None).await,
             // The watch selects by label. A NetworkPolicy that is not cached may have lost that label, so it is up to

@@ -15,7 +15,7 @@ use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
 use crate::operator::runtime::kubernetes::manifests::cluster_jobs::{self, location_argument};
-use crate::operator::runtime::kubernetes::names::{MEMBER, Names};
+use crate::operator::runtime::kubernetes::names::MEMBER;
 use crate::operator::runtime::kubernetes::objects::{pods, quota, suspension};
 use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::backup::Provenance;
@@ -67,29 +67,12 @@ impl VolumeJobs<'_> {
         })
     }
 
-    /// The job runs beside the member, so it must not hold up the reconciliation.
-    pub(crate) async fn run_copy_removal(&self, member: &str) -> Result<(), Error> {
-        let Some(node) = self.node_of(member).await? else {
-            return Err(Error::InProgress(format!("pod {member} has no node")));
-        };
-        let mut job = self.observer.render.volume_job(member, "remove-copies", Vec::new());
-        job.resources = None;
-        cluster_jobs::run_on_node(&mut job, &node);
-        self.run_job(&job, Duration::ZERO).await.map(drop)
-    }
-
     pub(crate) async fn recover(
         &self,
         member: &str,
         above_revision: i64,
         hash: &str,
     ) -> Result<Option<Recovered>, Error> {
-        // The copy job of an earlier release would fill the volume while the recovery runs.
-        if let Some(pod) = self.observer.find::<Pod>(&Names::work_pod(member, "copy")).await? {
-            jobs::delete(&self.writer.api(), &pod, self.observer.now()).await?;
-            return Err(Error::InProgress(format!("pod {} is being deleted", pod.name_any())));
-        }
-
         let arguments = vec![
             format!("--name={member}"),
             format!("--peer-url={}", self.observer.render.peer_url(member)),
@@ -98,10 +81,7 @@ impl VolumeJobs<'_> {
             format!("--mark={hash}"),
         ];
         let job = self.survivor_job(member, "recover", arguments).await?;
-        // Pods of earlier releases report the hash.
-        Ok(serde_json::from_str(&self.run_job(&job, EXCLUSIVE_TIME).await?)
-            .ok()
-            .flatten())
+        serde_json::from_str(&self.run_job(&job, EXCLUSIVE_TIME).await?).map_err(Error::runtime)
     }
 
     /// Creates a new member's data from a backup or from a damaged member.

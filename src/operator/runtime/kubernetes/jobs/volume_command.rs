@@ -47,8 +47,6 @@ pub enum DataCommand {
     Inspect,
     /// Print what can be salvaged from damaged data.
     Salvage,
-    /// Delete the copies that earlier releases made for a recovery.
-    RemoveCopies,
     /// Make this member the only one of a new cluster that holds everything in its log.
     Recover {
         /// The member's name.
@@ -144,10 +142,6 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                 .await?,
         ),
         DataCommand::Inspect => json(&dir.inspect().await?),
-        DataCommand::RemoveCopies => {
-            copies.remove()?;
-            Ok("removed".to_owned())
-        }
         DataCommand::Recover {
             name,
             peer_url,

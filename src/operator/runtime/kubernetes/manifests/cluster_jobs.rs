@@ -199,7 +199,7 @@ pub(crate) fn mount_damaged(job: &mut JobPod, member: &str, node: Option<&str>) 
 }
 
 /// A volume that a pod uses can be mounted only on the node of that pod.
-pub(crate) fn run_on_node(job: &mut JobPod, node: &str) {
+fn run_on_node(job: &mut JobPod, node: &str) {
     let term = json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": [node] }] });
     let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
     job.template.spec.get_or_insert_default().affinity =

@@ -163,7 +163,9 @@ impl JobPod {
             self.resources,
             self.pull_secrets,
             self.mounts,
-            settings.operator_image
+            settings.operator_image,
+            // A tag may move to an image that lacks the command of an existing pod.
+            self.arguments.first()
         ]);
         annotations.insert(JOB_SETTINGS.into(), short_hash(&hashed.to_string()));
         metadata

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(crate) struct Surveys {
-    /// As of the last observation. They include the searches of earlier releases, which are deleted.
+    /// As of the last observation.
     pub pods: Vec<Pod>,
     /// Why the pods of these surveys could not be created.
     pub rejected: BTreeMap<String, String>,

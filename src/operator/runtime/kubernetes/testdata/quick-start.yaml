@@ -342,7 +342,7 @@ kind: Pod
 metadata:
   annotations:
     kubectl.kubernetes.io/default-container: work
-    quorate.dev/settings: 77f31288098ea495
+    quorate.dev/settings: e47c1a5d21727067
   labels:
     app.kubernetes.io/instance: db
     app.kubernetes.io/managed-by: quorate

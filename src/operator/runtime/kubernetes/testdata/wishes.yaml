@@ -266,7 +266,7 @@ metadata:
   annotations:
     kubectl.kubernetes.io/default-container: work
     note: hello
-    quorate.dev/settings: 988a4fecc6525733
+    quorate.dev/settings: a8f3963514be6bf9
   labels:
     app.kubernetes.io/instance: wishes
     app.kubernetes.io/managed-by: quorate
