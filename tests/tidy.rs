@@ -39,7 +39,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("archive", &["bolt", "disk", "planner", "proto"]),
     ("history", &["archive"]),
     ("load", &["proto"]),
-    ("io", &["planner", "history", "load", "proto", "tls"]),
+    ("io", &["planner", "history", "load", "proto", "tls", "user-text"]),
     (
         "backup",
         &[
@@ -448,7 +448,6 @@ const SERVER_LAYERS: &[&[&str]] = &[
         "metadata",
         "method",
         "pacing",
-        "percent",
     ],
     &["config", "memory", "metrics"],
     &["admission", "logging", "tls"],

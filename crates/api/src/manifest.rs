@@ -166,19 +166,20 @@ impl Document {
 
 /// The documents of a YAML stream with their first line.
 fn split(text: &str) -> Vec<(usize, &str)> {
+    const LINE_ENDS: [char; 2] = ['\n', '\r'];
+    let part = |start: usize, end: usize| (1 + text[..start].matches('\n').count(), &text[start..end]);
     let mut parts = Vec::new();
-    let (mut start, mut first_line, mut offset) = (0, 1, 0);
-    for (number, line) in text.split_inclusive('\n').enumerate() {
+    let (mut start, mut offset) = (0, 0);
+    for line in text.split_inclusive(LINE_ENDS) {
         if line.trim_end() == "---" || line.starts_with("--- ") {
-            parts.push((first_line, &text[start..offset]));
+            parts.push(part(start, offset));
             start = offset + line.len();
-            first_line = number + 2;
         }
         offset += line.len();
     }
-    parts.push((first_line, &text[start..]));
+    parts.push(part(start, text.len()));
     parts.retain(|(_, part)| {
-        part.lines()
+        part.split(LINE_ENDS)
             .any(|l| !l.trim().is_empty() && !l.trim_start().starts_with('#'))
     });
     parts
@@ -502,28 +503,12 @@ fn object(value: &Value, schema: &Value, path: &str, found: &mut Vec<(String, St
 
 /// `; did you mean X?` if one of the known names is similar.
 fn hint(given: &str, known: &[&str]) -> String {
-    let near = |name: &&&str| distance(&given.to_lowercase(), &name.to_lowercase());
+    let near = |name: &&&str| strsim::levenshtein(&given.to_lowercase(), &name.to_lowercase());
     known
         .iter()
         .min_by_key(near)
         .filter(|best| near(best) <= 1 + given.len() / 4)
         .map_or(String::new(), |best| format!("; did you mean {best}?"))
-}
-
-/// The Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let change = diagonal + usize::from(x != *y);
-            diagonal = row[j + 1];
-            row[j + 1] = change.min(diagonal + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// The line of a field, counted from 0, or that of its closest parent if it is missing or in flow style.
@@ -570,6 +555,15 @@ mod tests {
         let text = format!("apiVersion: {API_VERSION}\nkind: EtcdCluster\nmetadata: {{name: db}}\nspec: {spec}\n");
         let errors = read(&text).err().unwrap_or_default();
         errors.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn documents_may_have_any_line_end() {
+        let secret = |name| format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: {name}}}\n");
+        let text = format!("# Two documents\n{}---\n{}", secret("a"), secret("b"));
+        for end in ["\n", "\r\n", "\r"] {
+            assert_eq!(read(&text.replace('\n', end)).unwrap().len(), 2, "{end:?}");
+        }
     }
 
     #[test]

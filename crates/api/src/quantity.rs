@@ -103,30 +103,16 @@ impl Duration {
         if !self.0.is_empty() && self.0.chars().all(|c| c.is_ascii_digit()) {
             return Err(ParseError::WithoutUnit(self.0.clone()));
         }
-        let bad = || ParseError::Duration(self.0.clone());
-        let mut rest = self.0.as_str();
-        let mut total: u64 = 0;
-        while !rest.is_empty() {
-            let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(bad)?;
-            let (number, after) = rest.split_at(end);
-            let length = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-            let (unit, after) = after.split_at(length);
-            let unit = match unit {
-                "ms" => 1,
-                "s" => 1000,
-                "m" => 60_000,
-                "h" => 3_600_000,
-                _ => return Err(bad()),
-            };
-            total = scale(number, unit)
-                .and_then(|ms| total.checked_add(ms))
-                .ok_or_else(bad)?;
-            rest = after;
+        // The CRDs allow less than Go: no sign, no unit below `ms`, and a point only between digits.
+        let is_digit = |c: char| c.is_ascii_digit();
+        let is_allowed = self.0.char_indices().all(|(at, c)| match c {
+            '.' => self.0[..at].ends_with(is_digit) && self.0[at + 1..].starts_with(is_digit),
+            _ => is_digit(c) || "msh".contains(c),
+        });
+        match user_text::parse_nanoseconds(&self.0).map(|nanos| (nanos / 1e6).ceil() as u64) {
+            Ok(millis) if is_allowed && millis <= 1 << 53 => Ok(std::time::Duration::from_millis(millis)),
+            _ => Err(ParseError::Duration(self.0.clone())),
         }
-        if self.0.is_empty() || total > 1 << 53 {
-            return Err(bad());
-        }
-        Ok(std::time::Duration::from_millis(total))
     }
 }
 
@@ -306,10 +292,11 @@ mod tests {
         assert_eq!(millis("100ms"), Some(100));
         assert_eq!(millis("1h30m"), Some(5_400_000));
         assert_eq!(millis("1.5s"), Some(1500));
+        assert_eq!(millis("9999999h"), Some(35_999_996_400_000));
         assert_eq!(millis("0s"), Some(0));
         let unitless = Duration::from("300").get().unwrap_err();
         assert!(unitless.to_string().contains("use 300s"), "{unitless}");
-        for bad in ["", "5", "5 m", "m", "5d", "-5s", "1h30", "5mm"] {
+        for bad in ["", "5", "5 m", "m", "5d", "-5s", "1h30", "5mm", "5us", ".5s", "1.s"] {
             assert_eq!(millis(bad), None, "{bad}");
         }
     }

@@ -374,7 +374,10 @@ impl ResolvedCommand {
             .iter()
             .filter(|command| !command.hidden && command.name() != "help")
             .map(|command| command.name())
-            .filter(|name| distance(word, name) <= 2 || name.starts_with(&word.to_lowercase()))
+            .filter(|name| {
+                strsim::levenshtein(&word.to_lowercase(), &name.to_lowercase()) <= 2
+                    || name.starts_with(&word.to_lowercase())
+            })
             .collect();
         let mut text = format!("unknown command {} for {}", quoted(word), quoted(&self.path()));
         if !near.is_empty() {
@@ -389,22 +392,6 @@ impl ResolvedCommand {
 
 fn quoted(text: &str) -> String {
     gotext::quote(text.as_bytes())
-}
-
-/// The Levenshtein distance, ignoring case.
-fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.to_lowercase().chars().collect(), b.to_lowercase().chars().collect());
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.iter().enumerate() {
-        let mut before = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let change = before + usize::from(x != y);
-            before = row[j + 1];
-            row[j + 1] = change.min(before + 1).min(row[j] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// Parses a command line without the program's name.

@@ -174,7 +174,9 @@ fn query_values(query: &str, name: &str) -> Vec<String> {
 }
 
 fn decode(text: &str) -> String {
-    String::from_utf8_lossy(&crate::percent::decode(&text.replace('+', " "))).into_owned()
+    percent_encoding::percent_decode_str(&text.replace('+', " "))
+        .decode_utf8_lossy()
+        .into_owned()
 }
 
 #[cfg(test)]

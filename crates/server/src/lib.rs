@@ -22,7 +22,6 @@ pub mod method;
 pub mod metrics;
 pub mod pacing;
 pub mod peer;
-mod percent;
 pub mod run;
 pub mod start;
 pub mod tls;

@@ -31,50 +31,64 @@ impl Nanos {
         (self.0 > 0).then(|| Duration::from_nanos(self.0.unsigned_abs()))
     }
 
-    /// Parses a duration. Errors have Go's wording.
-    pub fn parse(text: &str) -> Result<Nanos, String> {
-        let invalid = || format!("time: invalid duration {text:?}");
-        let (negative, mut rest) = match text.as_bytes().first() {
-            Some(b'-') => (true, &text[1..]),
-            Some(b'+') => (false, &text[1..]),
-            _ => (false, text),
-        };
-        if rest == "0" {
-            return Ok(Nanos(0));
+    pub fn parse(text: &str) -> Result<Nanos, DurationError> {
+        match parse_nanoseconds(text)? {
+            nanos if nanos.abs() < i64::MAX as f64 => Ok(Nanos(nanos as i64)),
+            _ => Err(DurationError::Invalid(text.to_owned())),
         }
-        if rest.is_empty() {
-            return Err(invalid());
-        }
-
-        let mut total = 0f64;
-        while !rest.is_empty() {
-            let digits = rest
-                .find(|c: char| !c.is_ascii_digit() && c != '.')
-                .unwrap_or(rest.len());
-            let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
-            rest = &rest[digits..];
-
-            let letters = rest
-                .find(|c: char| c.is_ascii_digit() || c == '.')
-                .unwrap_or(rest.len());
-            if letters == 0 {
-                return Err(format!("time: missing unit in duration {text:?}"));
-            }
-            let unit = &rest[..letters];
-            let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
-                return Err(format!("time: unknown unit {unit:?} in duration {text:?}"));
-            };
-
-            total += number * scale;
-            rest = &rest[letters..];
-        }
-
-        if total >= i64::MAX as f64 {
-            return Err(invalid());
-        }
-        let nanos = total.round() as i64;
-        Ok(Nanos(if negative { -nanos } else { nanos }))
     }
+}
+
+/// Has Go's wording.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DurationError {
+    #[error("time: invalid duration {0:?}")]
+    Invalid(String),
+    #[error("time: missing unit in duration {0:?}")]
+    MissingUnit(String),
+    #[error("time: unknown unit {0:?} in duration {1:?}")]
+    UnknownUnit(String, String),
+}
+
+/// Parses a duration into whole nanoseconds, without Go's limit of 292 years.
+pub fn parse_nanoseconds(text: &str) -> Result<f64, DurationError> {
+    let invalid = || DurationError::Invalid(text.to_owned());
+    let (negative, mut rest) = match text.as_bytes().first() {
+        Some(b'-') => (true, &text[1..]),
+        Some(b'+') => (false, &text[1..]),
+        _ => (false, text),
+    };
+    if rest == "0" {
+        return Ok(0.0);
+    }
+    if rest.is_empty() {
+        return Err(invalid());
+    }
+
+    let mut total = 0f64;
+    while !rest.is_empty() {
+        let digits = rest
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .unwrap_or(rest.len());
+        let number: f64 = rest[..digits].parse().map_err(|_| invalid())?;
+        rest = &rest[digits..];
+
+        let letters = rest
+            .find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(rest.len());
+        if letters == 0 {
+            return Err(DurationError::MissingUnit(text.to_owned()));
+        }
+        let unit = &rest[..letters];
+        let Some((_, scale)) = UNITS.iter().find(|(name, _)| *name == unit) else {
+            return Err(DurationError::UnknownUnit(unit.to_owned(), text.to_owned()));
+        };
+
+        total += number * scale;
+        rest = &rest[letters..];
+    }
+
+    Ok(if negative { -total } else { total }.round())
 }
 
 impl std::fmt::Display for Nanos {
@@ -142,7 +156,7 @@ mod tests {
             ("s", "time: invalid duration \"s\""),
             ("9999999h", "time: invalid duration \"9999999h\""),
         ] {
-            assert_eq!(Nanos::parse(text).unwrap_err(), error, "{text}");
+            assert_eq!(Nanos::parse(text).unwrap_err().to_string(), error, "{text}");
         }
     }
 }

@@ -1,19 +1,16 @@
-//! Reads the text that users write: manifests, the configuration of a member, and durations. Pure.
+//! Reads the text that users write: manifests, the configuration of a member, durations and `NO_PROXY`. Pure.
 
 mod duration;
+pub mod no_proxy;
 
-pub use duration::Nanos;
+pub use duration::{DurationError, Nanos, parse_nanoseconds};
 
-/// Decodes a text, with `\n` at the end of each line. Editors on other systems write byte-order marks, UTF-16 or CR.
+/// Decodes UTF-8, or the UTF-16 that a byte-order mark announces.
 pub fn decode(bytes: &[u8]) -> Result<String, &'static str> {
-    // The byte-order mark selects the encoding.
-    let (text, _, malformed) = encoding_rs::UTF_8.decode(bytes);
-    if malformed || text.contains('\0') {
-        return Err("it is not Unicode text: save it as UTF-8");
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text.into_owned()),
+        (_, _, true) => Err("it is not Unicode text: save it as UTF-8"),
     }
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    // Files that were joined have more marks.
-    Ok(text.replace("\n\u{feff}", "\n"))
 }
 
 /// Finds an invisible mistake or pasted Markdown, and returns its line and a description. `line` is where the YAML
@@ -54,13 +51,7 @@ mod tests {
         for bytes in [text.into(), format!("\u{feff}{text}").into_bytes(), little, big] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
         }
-        assert_eq!(decode(b"a: 1\r\nb: 2\rc: 3").as_deref(), Ok("a: 1\nb: 2\nc: 3"));
-        assert_eq!(
-            decode("\u{feff}a: 1\n\u{feff}b: 2".as_bytes()).as_deref(),
-            Ok("a: 1\nb: 2")
-        );
         assert!(decode(b"a: \xfc").is_err());
-        assert!(decode(b"a\0:\0").is_err());
     }
 
     #[test]

@@ -1,14 +1,12 @@
-//! Chooses the proxy for a URL from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, as Go's package `httpproxy` does. The
-//! matchers of kube and hyper-util differ from it in ports, leading dots and loopback addresses.
+//! Chooses the proxy for a URL from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, as Go's package `httpproxy` does.
 //!
 //! Invariants:
 //! 1. Only the clients of Kubernetes and of stores use a proxy. Connections to members never do.
 //! 2. Job pods do not inherit the credentials in a proxy URL, because the users of every namespace could read them.
 
 use http::Uri;
-use ipnet::IpNet;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use user_text::no_proxy;
 
 const HTTP: &str = "HTTP_PROXY";
 const HTTPS: &str = "HTTPS_PROXY";
@@ -45,9 +43,8 @@ impl Proxies {
             "https" => (self.https.as_ref()?, 443),
             _ => return None,
         };
-        let (host, port) = (host(target).to_lowercase(), target.port_u16().unwrap_or(default_port));
-        let exceptions = self.exceptions.as_deref().unwrap_or_default().to_lowercase();
-        let is_direct = is_loopback(&host) || exceptions.split(',').any(|entry| matches(entry.trim(), &host, port));
+        let port = target.port_u16().unwrap_or(default_port);
+        let is_direct = no_proxy::is_direct(self.exceptions.as_deref().unwrap_or_default(), host(target), port);
         (!is_direct).then_some(proxy)
     }
 
@@ -91,14 +88,6 @@ pub fn host(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
-pub fn is_loopback(host: &str) -> bool {
-    host == "localhost" || address(host).is_some_and(|address| address.is_loopback())
-}
-
-fn address(host: &str) -> Option<IpAddr> {
-    Some(host.parse::<IpAddr>().ok()?.to_canonical())
-}
-
 fn parse(text: &str) -> Option<Uri> {
     let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
     // Go ends the credentials at the last @, and hyper-util at the first.
@@ -106,31 +95,6 @@ fn parse(text: &str) -> Option<Uri> {
     let url: Uri = format!("{scheme}://{rest}").parse().ok()?;
     // An unescaped / in a password would turn the start of the credentials into the host.
     (url.authority()?.as_str().contains('@') == rest.contains('@')).then_some(url)
-}
-
-/// Whether an entry of `NO_PROXY` covers a host. Both are in lower case.
-fn matches(entry: &str, host: &str, port: u16) -> bool {
-    if entry == "*" {
-        return true;
-    }
-    if let Ok(network) = entry.parse::<IpNet>() {
-        return address(host).is_some_and(|address| network.contains(&address));
-    }
-    let (name, entry_port) = match entry.rsplit_once(':') {
-        Some((name, port)) if name.ends_with(']') || !name.contains(':') => (name.trim_matches(['[', ']']), port),
-        _ => (entry, ""),
-    };
-    if name.is_empty() || !(entry_port.is_empty() || entry_port == port.to_string()) {
-        return false;
-    }
-    if address(host).is_some() || address(name).is_some() {
-        return address(host) == address(name);
-    }
-    let is_below = |domain: &str| host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
-    match name.strip_prefix("*.").or(name.strip_prefix('.')) {
-        Some(domain) => is_below(domain),
-        None => host == name || is_below(name),
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use percent_encoding::percent_decode_str;
 use replica::AutoDefrag;
 
 use super::{Config, Nanos, OnDamage, ThreadLayout, url};
@@ -318,8 +319,8 @@ pub(super) static FLAGS: &[Flag] = flags! {
         "Also log reads and watches of keys with these prefixes. Write other bytes, such as commas, as %2C. etcd does \
          not have this flag."
         => |c, v| {
-            c.audit_log_read_prefixes =
-                v.split(',').filter(|prefix| !prefix.is_empty()).map(crate::percent::decode).collect();
+            let prefixes = v.split(',').filter(|prefix| !prefix.is_empty());
+            c.audit_log_read_prefixes = prefixes.map(|prefix| percent_decode_str(prefix).collect()).collect();
             Ok(())
         };
     "audit-log-maxbackup" Number "Number of rotated audit log files to keep (0: all). etcd does not have this flag."

@@ -20,7 +20,10 @@ pub(super) type Stream = Either<TcpStream, UnixStream>;
 
 /// The proxies of `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`. Like Go, never uses them for this machine.
 #[derive(Debug, Clone)]
-pub(super) struct Proxies(Arc<Matcher>);
+pub(super) struct Proxies {
+    by_scheme: Arc<Matcher>,
+    no_proxy: String,
+}
 
 impl Proxies {
     pub fn from_environment() -> Proxies {
@@ -33,16 +36,20 @@ impl Proxies {
     }
 
     pub fn new(variable: impl Fn(&str) -> String) -> Proxies {
-        let excluded = format!("{},localhost,127.0.0.0/8,::1", variable("NO_PROXY"));
         let matcher = Matcher::builder()
             .http(variable("HTTP_PROXY"))
-            .https(variable("HTTPS_PROXY"))
-            .no(excluded);
-        Proxies(Arc::new(matcher.build_lossy()))
+            .https(variable("HTTPS_PROXY"));
+        Proxies {
+            by_scheme: Arc::new(matcher.build_lossy()),
+            no_proxy: variable("NO_PROXY"),
+        }
     }
 
     fn find(&self, url: &Url) -> Option<Intercept> {
-        self.0.intercept(&url.to_string().parse().ok()?)
+        let is_direct = user_text::no_proxy::is_direct(&self.no_proxy, url.host(), url.port().parse().ok()?);
+        self.by_scheme
+            .intercept(&url.to_string().parse().ok()?)
+            .filter(|_| !is_direct)
     }
 
     /// The credentials for the proxy of a plaintext URL, if it has a proxy. Requests to a proxy contain the whole URL.
@@ -166,13 +173,14 @@ mod tests {
         let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = proxy.local_addr().unwrap().to_string();
         let proxies = Proxies::new(|name| match name {
-            "NO_PROXY" => "direct.example".into(),
+            "NO_PROXY" => "direct.example,peer.example:1".into(),
             _ => format!("http://{address}"),
         });
         let url = |text: &str| Url::parse(text).unwrap();
         assert!(proxies.forwarding(&url("http://peer.example:2380")).is_some());
         for direct in [
             "http://direct.example:2380",
+            "http://peer.example:1",
             "http://127.0.0.2:2380",
             "http://localhost:1",
             "http://[::1]:1",

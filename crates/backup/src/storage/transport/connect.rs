@@ -74,7 +74,7 @@ impl Connector {
         if !matches!(proxy.scheme_str(), Some("http" | "https")) {
             return Err("its scheme is not supported for stores: use http:// or https://".into());
         }
-        let checks_addresses = self.refuse_node_addresses && !proxy::is_loopback(proxy::host(proxy));
+        let checks_addresses = self.refuse_node_addresses && !user_text::no_proxy::is_loopback(proxy::host(proxy));
         if !is_secure(target) {
             return self.open(proxy, checks_addresses).await;
         }

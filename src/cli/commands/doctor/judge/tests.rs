@@ -24,7 +24,7 @@ fn samples(fsync_slow: u32, commit_slow: u32, trip_slow: u32, changes: u32) -> S
         ("etcd_network_peer_round_trip_time_seconds", "0.0016", trip_slow),
     ] {
         text.push_str(&format!(
-            "{name}_bucket{{le=\"{bound}\"}} {}\n{name}_bucket{{le=\"0.256\"}} 1000\n\
+            "# TYPE {name} histogram\n{name}_bucket{{le=\"{bound}\"}} {}\n{name}_bucket{{le=\"0.256\"}} 1000\n\
              {name}_bucket{{le=\"+Inf\"}} 1000\n",
             1000 - slow
         ));
