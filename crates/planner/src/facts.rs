@@ -1,9 +1,9 @@
 //! What several deciders derive from one observation. Nothing here decides on a step.
 
+pub mod capacity;
 pub(crate) mod choice;
 pub(crate) mod comparison;
 pub(crate) mod inquiry;
 pub(crate) mod outdated;
-pub mod room;
 pub(crate) mod versions;
 pub(crate) mod view;

@@ -47,7 +47,7 @@ mod model;
 
 // The public modules.
 pub use backups::{backup, continuous, resolver};
-pub use facts::room;
+pub use facts::capacity;
 pub use forecast::estimate;
 pub use members::migration;
 pub use report::status::{self, Status};

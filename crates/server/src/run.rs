@@ -17,10 +17,10 @@ mod drain;
 mod log_messages;
 mod observer;
 mod outputs;
-mod room;
 mod shared;
 mod threads;
 mod waiters;
+mod waiting_writes;
 
 use std::io;
 use std::sync::Arc;
@@ -35,8 +35,8 @@ use replica::{DatabaseJob, Fatal, Input, LogWriter, PersistJob, Replica};
 use tokio::sync::oneshot;
 
 use self::drain::Drain;
-use self::room::WaitingWrites;
 use self::waiters::Waiters;
+use self::waiting_writes::WaitingWrites;
 use crate::config::ThreadLayout;
 use crate::handle::{
     Command, CommandSender, CommandSignal, Handle, Leadership, Limits, PeerSender, Shared, SharedStatus,

@@ -9,8 +9,8 @@
 use alloc::borrow::Cow;
 use core::time::Duration;
 
+use crate::facts::capacity::quota_obstacle;
 use crate::facts::outdated::{is_outdated, reason_to_keep_quota};
-use crate::facts::room::quota_obstacle;
 use crate::vocabulary::resources;
 use crate::{ClusterSpec, ClusterView, Next, Program, Reason};
 

@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 
-use crate::facts::room::is_small;
+use crate::facts::capacity::is_small;
 use crate::vocabulary::state::{Data, Member};
 use crate::{ClusterView, Next, Reason, Step};
 

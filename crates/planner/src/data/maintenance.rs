@@ -13,8 +13,8 @@ use core::time::Duration;
 
 use super::verification;
 use crate::changes::quota;
+use crate::facts::capacity::{SHORT_PERCENT, charged_bytes, charged_percent, quota};
 use crate::facts::comparison;
-use crate::facts::room::{SHORT_PERCENT, charged_bytes, charged_percent, quota};
 use crate::members::membership;
 use crate::prelude::*;
 use crate::vocabulary::journal::{DatabaseContent, Defragmentation, Journal};

@@ -1,6 +1,6 @@
 //! Which members lack the target settings, and which of them a rollout restarts.
 
-use super::room;
+use super::capacity;
 use super::view::ClusterView;
 use crate::Reason;
 use crate::vocabulary::resources;
@@ -15,7 +15,7 @@ pub(crate) fn is_outdated(view: &ClusterView<'_>, member: &Member) -> bool {
 /// Why a member is not restarted with the target quota. One that goes back keeps a higher quota anyway.
 pub(crate) fn reason_to_keep_quota(view: &ClusterView<'_>, member: &Member) -> Option<Reason> {
     let is_protected = member.healthy() && view.update.failure_of(member).is_none();
-    room::quota_obstacle(view, member, view.spec.options.quota_bytes).filter(|_| is_protected)
+    capacity::quota_obstacle(view, member, view.spec.options.quota_bytes).filter(|_| is_protected)
 }
 
 /// Whether a member may keep settings that have failed elsewhere. Those that only keep a pod from starting do not harm

@@ -18,7 +18,7 @@
 //! - A learner without progress is removed, with a longer timeout each time.
 
 mod causes;
-mod room;
+mod shortage;
 
 use core::time::Duration;
 use mutant::Bug;
@@ -36,7 +36,7 @@ use crate::vocabulary::step::{CreateMode, StartMode, Step};
 use crate::{ClusterView, Journal, Next, backoff, safety};
 use causes::unreachable_for;
 pub(crate) use causes::{cause, voter_with_outdated_volume};
-pub(crate) use room::waiting_learner;
+pub(crate) use shortage::waiting_learner;
 
 /// Maximum requeue interval while waiting for members.
 const REQUEUE: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     }
     None.or_else(|| depose_damaged_leader(view))
         .or_else(|| disarm_wrong_alarm(view))
-        .or_else(|| room::decide(view, journal, &voter_set))
+        .or_else(|| shortage::decide(view, journal, &voter_set))
         .or_else(|| remove_hung_etcd_voter(view, &voter_set))
         .or_else(|| start_listed(view, &voter_set))
         .or_else(|| learner(view, journal, &voter_set))
@@ -204,7 +204,7 @@ impl<'a> VoterSet<'a> {
 fn start_listed(view: &ClusterView<'_>, voter_set: &VoterSet<'_>) -> Option<Next> {
     // A learner whose pod is rejected would otherwise be retried after its purpose has ended.
     let is_useful = |m: &Member| {
-        voter_set.needs_member() && view.spec.storage.accepts(&m.volume.classes) && !room::yields_to_voter(view, m)
+        voter_set.needs_member() && view.spec.storage.accepts(&m.volume.classes) && !shortage::yields_to_voter(view, m)
     };
     let listed = view.list.iter();
     let mut useful = listed.filter_map(|l| view.member_for(l).filter(|m| !l.learner || is_useful(m)));

@@ -12,8 +12,8 @@ use crate::data::recovery::stall;
 use crate::data::restorable::{Assessment, Latest};
 use crate::data::verification::Summary;
 use crate::data::{commits, restorable, verification};
+use crate::facts::capacity::{self, QUOTA_NEARLY_USED_PERCENT};
 use crate::facts::outdated::outdated_members;
-use crate::facts::room::{self, QUOTA_NEARLY_USED_PERCENT};
 use crate::members::bootstrap;
 use crate::members::placement::Spread;
 use crate::members::{deletion, evictions, hibernation, membership, migration, placement, replacement};
@@ -441,9 +441,11 @@ fn volume_gone(view: &ClusterView<'_>) -> Draft {
 
 fn storage_ready(view: &ClusterView<'_>, quota_percent: u32) -> Draft {
     let reports = || view.state.reports();
-    let needed_percent = reports().map(|report| room::needed_percent(view.spec, report)).max();
+    let needed_percent = reports()
+        .map(|report| capacity::needed_percent(view.spec, report))
+        .max();
     let remedies = space::remedies(reports().map(|report| &report.space));
-    let shortfall = room::shortfall(view);
+    let shortfall = capacity::shortfall(view);
 
     let reason = match remedies.first() {
         Some(remedy) => remedy.code(),

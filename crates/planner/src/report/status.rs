@@ -11,7 +11,7 @@ use core::fmt;
 
 use super::conditions::conditions;
 use crate::changes::update;
-use crate::facts::room::quota;
+use crate::facts::capacity::quota;
 use crate::members::migration::{self, MigrationStatus};
 use crate::prelude::*;
 use crate::vocabulary::limits::percent;

@@ -7,7 +7,7 @@ use core::time::Duration;
 use super::candidate::{is_stuck_without_running, is_unplaced};
 use super::{BROKEN_AFTER, new_members, probation};
 use crate::ClusterView;
-use crate::facts::room;
+use crate::facts::capacity;
 use crate::fleet::Turn;
 use crate::vocabulary::credentials::RevocationList;
 use crate::vocabulary::limits::percent;
@@ -100,11 +100,11 @@ fn is_in_trouble(view: &ClusterView<'_>) -> bool {
             Process::Running { .. } | Process::Unknown { .. } => member.access_denied.is_some(),
         };
         let report = member.report.as_ref();
-        let used = report.map(|report| percent(report.db_bytes, room::quota(view.spec, report)));
+        let used = report.map(|report| percent(report.db_bytes, capacity::quota(view.spec, report)));
         let crash = member.last_crash.as_ref().filter(|crash| probation::is_evidence(crash));
 
         cannot_run
-            || used >= Some(room::QUOTA_NEARLY_USED_PERCENT)
+            || used >= Some(capacity::QUOTA_NEARLY_USED_PERCENT)
             || crash.is_some_and(|crash| view.now.since(crash.at) < CRASH_TIME)
     };
     view.alarms().next().is_some() || is_down(view) || view.own_members().any(has_problem)

@@ -6,8 +6,8 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 use crate::ClusterView;
+use crate::facts::capacity;
 use crate::facts::outdated::outdated_members;
-use crate::facts::room;
 use crate::prelude::*;
 use crate::vocabulary::reason::ReplacementCause;
 use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, NodeState, Process, Scheduling, Topology};
@@ -102,7 +102,7 @@ pub(crate) fn voter_with_outdated_volume<'a>(
 ) -> Option<(&'a ListedMember, ReplacementCause)> {
     let storage = &view.spec.storage;
     let cause = |member: &Member| {
-        let is_too_small = !storage.expands_in_place && room::is_small(view, member);
+        let is_too_small = !storage.expands_in_place && capacity::is_small(view, member);
         let other_class = (!storage.accepts(&member.volume.classes)).then_some(ReplacementCause::OtherStorageClass);
         other_class.or(is_too_small.then_some(ReplacementCause::VolumeTooSmall))
     };

@@ -3,7 +3,7 @@
 //!
 //! Invariant: while a cluster is being adopted, its history is never compacted to clear an alarm.
 
-use crate::facts::room::{SHORT_PERCENT, charged_percent};
+use crate::facts::capacity::{SHORT_PERCENT, charged_percent};
 use crate::vocabulary::state::{Alarm, AlarmKind};
 use crate::{ClusterView, Next, Reason, Step};
 

@@ -4,7 +4,7 @@
 //! Invariant: a check passes only on what was observed. One that could not be made is reported as unchecked.
 
 use crate::ClusterView;
-use crate::facts::room::SHORT_PERCENT;
+use crate::facts::capacity::SHORT_PERCENT;
 use crate::facts::versions;
 use crate::members::denied;
 use crate::prelude::*;

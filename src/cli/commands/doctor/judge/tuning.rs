@@ -7,7 +7,7 @@ use super::super::facts::Facts;
 use super::super::{Finding, Section, Verdict};
 use super::{NO_FLAGS, finding, joined, pass_if, published_flags, remedy, smallest_quota, statuses, unseen, worst};
 use crate::cli::commands::table::bytes;
-use crate::planner::room;
+use crate::planner::capacity;
 use std::collections::BTreeSet;
 
 const GIB: u64 = 1 << 30;
@@ -101,7 +101,7 @@ pub(super) fn quota(facts: &Facts) -> Finding {
     };
 
     let volume = facts.managed.as_ref().and_then(|managed| managed.volume_bytes);
-    let needed = room::needed_for(quota);
+    let needed = capacity::needed_for(quota);
     if let Some(volume) = volume.filter(|volume| *volume < needed) {
         let seen = format!(
             "{}, but a volume of {} is too small for the recovery of a full database",

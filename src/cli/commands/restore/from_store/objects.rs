@@ -264,13 +264,16 @@ fn destination(store: &Store, manifest: &Manifest) -> anyhow::Result<Store> {
 mod tests {
     use super::*;
     use crate::backup::recovery::restore::Fetched;
-    use crate::planner::room;
+    use crate::planner::capacity;
 
     #[test]
     fn quota_and_volume_fit_any_data() {
         for bytes in [0, 4 << 30, (4 << 30) + 1, 100 << 30] {
             let quota = quota_gib(bytes) << 30;
-            assert!(quota >= 2 * bytes && 2 * quota >= room::needed_for(quota), "{bytes}");
+            assert!(
+                quota >= 2 * bytes && 2 * quota >= capacity::needed_for(quota),
+                "{bytes}"
+            );
         }
         assert_eq!((quota_gib(1), quota_gib((4 << 30) + 1)), (8, 9));
     }
