@@ -86,7 +86,7 @@ dist: ## build the files of a release into target/release-files (needs helm and 
 
 # A package has no [patch] section. Without it, etcd-client needs protoc (docs/decisions/0001).
 package: ## package the programs and their crates into target/package, and build them from there
-	cargo package --workspace --exclude 'simulator*' --exclude storage-load --exclude e2e --exclude test-support --exclude tonic-prost-build \
+	cargo package --workspace --exclude 'simulator*' --exclude power-cut-writer --exclude e2e --exclude test-support --exclude tonic-prost-build \
 	  --config 'patch.crates-io.tonic-prost-build.path="crates/tonic-prost-build"'
 
 tools: ## build etcd, etcdctl and etcdutl (needs Go)

@@ -7,6 +7,6 @@ pub mod operator;
 #[cfg(feature = "local")]
 pub mod s3_server;
 
+pub use quorate_adapters::{certificates, etcd_client, system};
 pub use quorate_backup as backup;
-pub use quorate_io::{certificates, etcd_client, system};
 pub use {api, planner};

@@ -29,7 +29,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "proto",
             "tls",
             "user-text",
-            "load",
+            "load-tables",
             "mutant",
             "ctl",
         ],
@@ -38,12 +38,15 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("api", &["planner", "user-text"]),
     ("archive", &["bolt", "disk", "planner", "proto"]),
     ("history", &["archive"]),
-    ("load", &["proto"]),
-    ("io", &["planner", "history", "load", "proto", "tls", "user-text"]),
+    ("load-tables", &["proto"]),
+    (
+        "adapters",
+        &["planner", "history", "load-tables", "proto", "tls", "user-text"],
+    ),
     (
         "backup",
         &[
-            "io",
+            "adapters",
             "api",
             "planner",
             "archive",
@@ -63,12 +66,12 @@ const ARROWS: &[(&str, &[&str])] = &[
             "server",
             "ctl",
             "backup",
-            "io",
+            "adapters",
             "api",
             "planner",
             "archive",
             "history",
-            "load",
+            "load-tables",
             "proto",
             "tls",
             "user-text",
@@ -77,7 +80,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("simulator", &["replica", "ctl", "disk", "proto", "mutant"]),
     ("simulator-operator", &["quorate", "archive", "proto", "mutant"]),
-    ("storage-load", &["replica", "disk", "proto", "simulator"]),
+    ("power-cut-writer", &["replica", "disk", "proto", "simulator"]),
     ("test-support", &[]),
     ("e2e", &["test-support"]),
 ];
@@ -692,7 +695,7 @@ fn operator_uses_own_clock() {
     for part in [
         "src/operator/controller",
         "src/operator/runtime/kubernetes",
-        "crates/io/src/etcd_client",
+        "crates/adapters/src/etcd_client",
     ] {
         found.push(root().join(format!("{part}.rs")));
         collect_sources(&root().join(part), &mut found);

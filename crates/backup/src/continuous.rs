@@ -30,7 +30,7 @@ use crate::storage::store;
 use archive::replay::RevisionAt;
 use archive::{Segment, TimelineId};
 use planner::Timestamp;
-use quorate_io::system::environment::{Environment, SystemEnvironment};
+use quorate_adapters::system::environment::{Environment, SystemEnvironment};
 use std::io::Write;
 use std::path::Path;
 use tokio::io::AsyncReadExt;

@@ -11,7 +11,7 @@
 //! - A backup is never overwritten, and is deleted only by the object that describes it.
 //! - A restore never uses an artifact that differs from its manifest, or from what was planned.
 
-// It panics when the reader has closed the pipe: use `quorate_io::system::stdout`.
+// It panics when the reader has closed the pipe: use `quorate_adapters::system::stdout`.
 #![deny(clippy::print_stdout)]
 
 pub mod artifact;
@@ -35,7 +35,7 @@ pub use storage::store::{Destination, Store};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("taking the snapshot: {0}")]
-    Member(#[from] quorate_io::etcd_client::Error),
+    Member(#[from] quorate_adapters::etcd_client::Error),
     /// The stream was interrupted or its checksum differs.
     #[error("the snapshot of {endpoint} was not stored, because it is {what}")]
     Stream { endpoint: String, what: String },

@@ -137,7 +137,7 @@ async fn statistics_name_a_hot_key_a_large_list_and_a_slow_watcher() {
     assert_eq!(names(&report.reads), ["/a/hot/", "/a/pods/"]);
     assert_eq!(names(&report.writes), ["/a/hot/", "/a/pods/"]);
     assert_eq!(
-        load::winner(&report.writes[0], report.writes[0].key.as_ref()),
+        load_tables::winner(&report.writes[0], report.writes[0].key.as_ref()),
         Some(&b"/a/hot/key"[..])
     );
     assert_eq!(report.reads[1].counts.unwrap().large_lists, 2);

@@ -3,7 +3,7 @@
 //! A cut is FS_IOC_SHUTDOWN without a flush of the journal: unsynced data is lost, as with the memory of a machine. Losses
 //! of a disk's own cache are not covered. After each cut the file system is mounted again, and the data is compared with all
 //! acknowledged writes.
-//! - *storage*: log, database and snapshots of one member without a server (`storage-load`), thousands of cuts, some of them
+//! - *storage*: log, database and snapshots of one member without a server (`power-cut-writer`), thousands of cuts, some of them
 //!   during the start;
 //! - *control*: the same without syncs, which must lose data, or the cuts are not effective;
 //! - *servers*: the shipped server with clients, as one member and as three on the same disk.
@@ -48,7 +48,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     if let Some(passed) = rerun_in_namespace().await? {
         return Ok(passed);
     }
-    let load = programs.quorate.with_file_name("storage-load");
+    let load = programs.quorate.with_file_name("power-cut-writer");
     anyhow::ensure!(load.is_file(), "{} is missing: run make release", load.display());
     let images = options.images.clone().unwrap_or_else(|| {
         let memory = PathBuf::from("/dev/shm");

@@ -5,7 +5,7 @@ use super::seal;
 use super::worker::{Input, PIECE, Worker};
 use crate::{Compression, Error};
 use bytes::Bytes;
-use quorate_io::etcd_client::Member;
+use quorate_adapters::etcd_client::Member;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

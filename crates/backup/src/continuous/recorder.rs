@@ -29,8 +29,8 @@ use history::filter::Range;
 use parking_lot::{Mutex, MutexGuard};
 use planner::ClusterId;
 use proto::etcdserverpb::WatchResponse;
-use quorate_io::etcd_client::key_space::KeySpace;
-use quorate_io::system::backoff::Backoff;
+use quorate_adapters::etcd_client::key_space::KeySpace;
+use quorate_adapters::system::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::pin::pin;
@@ -79,7 +79,7 @@ enum Interruption {
     #[error(transparent)]
     Break(#[from] Break),
     #[error(transparent)]
-    Member(#[from] quorate_io::etcd_client::Error),
+    Member(#[from] quorate_adapters::etcd_client::Error),
     #[error(transparent)]
     Store(#[from] Error),
     #[error(transparent)]

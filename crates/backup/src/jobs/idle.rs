@@ -2,7 +2,7 @@
 //!
 //! Queries are separate processes. Each one appends a byte to a file, and locks that file while it runs.
 
-use quorate_io::system::clock;
+use quorate_adapters::system::clock;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;

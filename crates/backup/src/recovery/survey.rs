@@ -23,7 +23,7 @@ use planner::Timestamp;
 use planner::continuous::Target;
 use planner::resolver::graph::Graph;
 use planner::resolver::{BackupRef, Identity, Inventory, Question, Request, Subject};
-use quorate_io::system::environment::{Environment, SystemEnvironment};
+use quorate_adapters::system::environment::{Environment, SystemEnvironment};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

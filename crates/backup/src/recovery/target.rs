@@ -6,7 +6,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use planner::Timestamp;
 use planner::continuous::Target;
-use quorate_io::system::environment::{Environment, SystemEnvironment};
+use quorate_adapters::system::environment::{Environment, SystemEnvironment};
 
 const FORMS: &str = "use a revision (1234), a time with its zone (2026-03-01T14:30:00Z), a time ago (10m), or latest";
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::Etcdutl;
-use quorate_io::system::process::Programs;
+use quorate_adapters::system::process::Programs;
 
 /// A database consists of whole sectors, and a snapshot has a hash after them.
 const SECTOR: u64 = 512;

@@ -34,7 +34,7 @@ use crate::storage::store;
 use crate::storage::store::{CLEANUP_TIMEOUT, ErrorCause};
 use crate::{Compression, Error, Etcdutl, Manifest, Verification};
 use archive::database::Summary;
-use quorate_io::etcd_client::{HashKv, Member};
+use quorate_adapters::etcd_client::{HashKv, Member};
 
 #[derive(Debug, Clone)]
 pub struct BackupJob {
@@ -57,7 +57,7 @@ pub struct BackupJob {
     pub compression: Compression,
     /// `None`: no verification.
     pub verify: Option<Verification>,
-    /// Time limit for the whole backup, see [`quorate_io::system::clock::scaled_to_size`].
+    /// Time limit for the whole backup, see [`quorate_adapters::system::clock::scaled_to_size`].
     pub timeout: Duration,
     pub spool: PathBuf,
     pub etcdutl: Etcdutl,
@@ -73,7 +73,7 @@ impl BackupJob {
         on_verify: &(dyn Fn() + Sync),
     ) -> Result<Manifest, Error> {
         let db_bytes = member.status().await.map_or(0, |status| status.db_size);
-        let timeout = quorate_io::system::clock::scaled_to_size(self.timeout, db_bytes);
+        let timeout = quorate_adapters::system::clock::scaled_to_size(self.timeout, db_bytes);
         let (store, end) = (&self.location.store, Instant::now() + timeout);
         let late = || Error::Timeout(timeout);
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use tokio::process::Command;
 
 use crate::Error;
-use quorate_io::system::process::Program;
+use quorate_adapters::system::process::Program;
 
 /// A program with leading arguments, such as `quorate etcdutl`.
 #[derive(Debug, Clone, PartialEq, Eq)]

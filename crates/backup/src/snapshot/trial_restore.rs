@@ -7,9 +7,9 @@
 
 use crate::Error;
 use planner::access::ROOT;
-use quorate_io::certificates::{self, CertificateAuthority, Policy, Usage};
-use quorate_io::etcd_client::{Access, Connections};
-use quorate_io::system::files;
+use quorate_adapters::certificates::{self, CertificateAuthority, Policy, Usage};
+use quorate_adapters::etcd_client::{Access, Connections};
+use quorate_adapters::system::files;
 use std::ffi::OsString;
 use std::net::TcpListener;
 use std::path::Path;
@@ -72,7 +72,7 @@ impl Server {
             .map_err(|error| failed("it cannot be started", error))?;
 
         let db_bytes = std::fs::metadata(data.join("member/snap/db")).map_or(0, |file| file.len());
-        let timeout = quorate_io::system::clock::scaled_to_size(START, db_bytes);
+        let timeout = quorate_adapters::system::clock::scaled_to_size(START, db_bytes);
         let found = ask(&mut child, &client, access, revision, &log, timeout).await;
         // The member's files are removed with the spool directory.
         child.kill().await.ok();
@@ -132,7 +132,7 @@ async fn ask(
         let responded = async {
             let member = connections.member(url).await?;
             member.linearizable().await?;
-            Ok::<_, quorate_io::etcd_client::Error>(member)
+            Ok::<_, quorate_adapters::etcd_client::Error>(member)
         };
         match responded.await {
             Ok(member) => {

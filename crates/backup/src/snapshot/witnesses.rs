@@ -2,8 +2,8 @@
 //! Its source cannot tell, because it may be damaged itself.
 
 use futures_util::future::join_all;
-use quorate_io::etcd_client::comparison::once_applied;
-use quorate_io::etcd_client::{HashKv, Member};
+use quorate_adapters::etcd_client::comparison::once_applied;
+use quorate_adapters::etcd_client::{HashKv, Member};
 use std::cmp::Ordering;
 
 /// A voting member, and its id.

@@ -23,8 +23,8 @@ use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use super::s3;
 use super::store::root_cause;
 use super::transport::Transport;
-use quorate_io::system::pod_network;
-use quorate_io::system::proxy::Proxies;
+use quorate_adapters::system::pod_network;
+use quorate_adapters::system::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -31,8 +31,8 @@ use super::store::{
 };
 use super::transport::Transport;
 use super::transport::sdk::NoRetryAfterStall;
-use quorate_io::system::address;
-use quorate_io::system::proxy::Proxies;
+use quorate_adapters::system::address;
+use quorate_adapters::system::proxy::Proxies;
 
 mod download;
 mod errors;

@@ -21,7 +21,7 @@ use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use quorate_io::system::proxy::Proxies;
+use quorate_adapters::system::proxy::Proxies;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::BoxError;

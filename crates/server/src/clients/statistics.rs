@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use load::Table;
+use load_tables::Table;
 use parking_lot::{Mutex, MutexGuard};
 use proto::quoratepb::{Counts, StatisticsResponse};
 
@@ -74,7 +74,7 @@ impl Tables {
             } else {
                 &mut self.reads
             };
-            table.count(load::prefix_of(key, load::DEPTH), counts, key, client);
+            table.count(load_tables::prefix_of(key, load_tables::DEPTH), counts, key, client);
         }
     }
 }
@@ -162,7 +162,7 @@ impl WatchLag {
         if !std::mem::replace(&mut self.is_behind, true) {
             let behind = Behind {
                 client: client.clone(),
-                key: Bytes::copy_from_slice(&key[..key.len().min(load::NAME_BYTES_MAX)]),
+                key: Bytes::copy_from_slice(&key[..key.len().min(load_tables::NAME_BYTES_MAX)]),
                 since: now,
             };
             self.statistics.behind.lock().insert(self.stream, behind);

@@ -48,7 +48,9 @@ impl Api {
         SpaceReport {
             live_bytes: (in_use_bytes as f64 * live_share.min(1.0)) as u64,
             cut: self.member.handle.recent_cut(),
-            refused: Vec::from_iter(refused.map(|prefix| prefix.slice(..prefix.len().min(load::NAME_BYTES_MAX)))),
+            refused: Vec::from_iter(
+                refused.map(|prefix| prefix.slice(..prefix.len().min(load_tables::NAME_BYTES_MAX))),
+            ),
         }
     }
 }

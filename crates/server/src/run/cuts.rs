@@ -55,7 +55,7 @@ impl RevisionTimes {
 fn source(history_bytes: impl Fn(KeyRange<'_>) -> u64) -> Option<Vec<u8>> {
     let half = history_bytes(KeyRange::From(b"")) / 2;
     let mut key = Vec::new();
-    while key.len() < load::NAME_BYTES_MAX {
+    while key.len() < load_tables::NAME_BYTES_MAX {
         // Append the highest byte that leaves more than half of the history at or after the key.
         let last = key.len();
         key.push(0);
@@ -72,7 +72,9 @@ fn source(history_bytes: impl Fn(KeyRange<'_>) -> u64) -> Option<Vec<u8>> {
 
     let has_most = |prefix: &&[u8]| history_bytes(KeyRange::new(prefix, &prefix_end(prefix))) > half;
     // One more segment names a custom resource of Kubernetes, or a namespace.
-    let mut prefixes = (1..=load::DEPTH + 1).rev().map(|depth| load::prefix_of(&key, depth));
+    let mut prefixes = (1..=load_tables::DEPTH + 1)
+        .rev()
+        .map(|depth| load_tables::prefix_of(&key, depth));
     prefixes.find(has_most).map(<[u8]>::to_vec)
 }
 

@@ -1,4 +1,4 @@
-//! Power cuts of `storage-load`: log, database and snapshots of one member, without a server.
+//! Power cuts of `power-cut-writer`: log, database and snapshots of one member, without a server.
 //!
 //! Each directory goes through many cuts, because a cut may depend on what earlier ones left behind. The next directory is
 //! on another kind of file system.
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 pub struct Totals {
     pub cuts: u64,
     pub directories: u64,
-    /// Cuts before `storage-load` had started.
+    /// Cuts before `power-cut-writer` had started.
     pub during_start: u64,
     /// Cuts after a write was acknowledged.
     pub with_acknowledged: u64,
@@ -31,15 +31,15 @@ pub struct Totals {
     pub losses: Vec<String>,
 }
 
-/// Exit code of `storage-load`: an acknowledged write is lost.
+/// Exit code of `power-cut-writer`: an acknowledged write is lost.
 const EXIT_DATA_LOST: i32 = 3;
-/// Exit code of `storage-load`: the disk failed.
+/// Exit code of `power-cut-writer`: the disk failed.
 const EXIT_DISK_FAILED: i32 = 4;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct Campaign {
-    /// Path of `storage-load`.
+    /// Path of `power-cut-writer`.
     pub load: PathBuf,
     pub seed: u64,
     /// Number of threads.
@@ -98,7 +98,7 @@ struct Directory<'a> {
     syncs: bool,
 }
 
-/// The output of one run of `storage-load`.
+/// The output of one run of `power-cut-writer`.
 #[derive(Debug, Default)]
 struct LoadOutput {
     /// Revision found at the start.
@@ -119,7 +119,7 @@ impl LoadOutput {
                 self.term = words.next().and_then(|term| term.parse().ok()).unwrap_or(0);
             }
             (Some("acknowledged"), Some(Ok(revision))) => self.acknowledged = Some(revision),
-            _ => bail!("storage-load printed {line:?}"),
+            _ => bail!("power-cut-writer printed {line:?}"),
         }
         Ok(())
     }
@@ -164,7 +164,11 @@ impl Directory<'_> {
                 }
                 Some(EXIT_DISK_FAILED) if !last => {}
                 Some(0) if last => {}
-                code => bail!("storage-load exited with {code:?} on {}: {}", kind.name, output.stderr),
+                code => bail!(
+                    "power-cut-writer exited with {code:?} on {}: {}",
+                    kind.name,
+                    output.stderr
+                ),
             }
             if !last {
                 total_cuts.fetch_add(1, Ordering::Relaxed);
@@ -182,7 +186,7 @@ impl Directory<'_> {
         Ok(())
     }
 
-    /// Runs `storage-load` and cuts the power at a random time, or only lets it check the data.
+    /// Runs `power-cut-writer` and cuts the power at a random time, or only lets it check the data.
     fn run_load(&self, volume: &Volume, acknowledged: i64, term: u64, check_only: bool) -> anyhow::Result<LoadOutput> {
         let mut command = Command::new(&self.campaign.load);
         command
@@ -237,7 +241,7 @@ impl Directory<'_> {
                 None if start.elapsed() > EXIT_TIMEOUT => {
                     child.kill()?;
                     child.wait()?;
-                    bail!("storage-load did not exit within {EXIT_TIMEOUT:?} of the cut");
+                    bail!("power-cut-writer did not exit within {EXIT_TIMEOUT:?} of the cut");
                 }
                 None => std::thread::sleep(Duration::from_millis(1)),
             }

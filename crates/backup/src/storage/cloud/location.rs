@@ -21,7 +21,7 @@ use crate::storage::s3;
 use crate::storage::store::{Error, STALL_TIMEOUT};
 use crate::storage::transport::Transport;
 use api::parts;
-use quorate_io::system::proxy::Proxies;
+use quorate_adapters::system::proxy::Proxies;
 
 const AZURE_FIELD: &str = "destination.azure.credentialsSecretRef";
 const GOOGLE_METADATA_SERVER: &str = "metadata.google.internal";

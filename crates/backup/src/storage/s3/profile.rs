@@ -9,7 +9,7 @@ use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::provider::SharedCredentialsProvider;
 use aws_runtime::env_config::property::PropertiesKey;
 use futures_util::FutureExt;
-use quorate_io::system::proxy::Proxies;
+use quorate_adapters::system::proxy::Proxies;
 
 pub const ORIGIN: &str = "the AWS profile";
 

@@ -59,7 +59,7 @@ impl CallRecord {
     /// Names the user who tries to log in.
     pub fn set_user(&self, name: &str) {
         self.user
-            .get_or_init(|| name.chars().take(load::NAME_BYTES_MAX).collect());
+            .get_or_init(|| name.chars().take(load_tables::NAME_BYTES_MAX).collect());
     }
 }
 

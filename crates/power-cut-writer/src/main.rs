@@ -1,4 +1,4 @@
-//! `storage-load`: one member without a server, writing to a real disk until a power cut (`e2e power-cuts`).
+//! `power-cut-writer`: one member without a server, writing to a real disk until a power cut (`e2e power-cuts`).
 //!
 //! It opens the data directory like the server, checks the database page by page and compares its content with the
 //! expected one. Then it writes until the disk disappears. The write that produces a revision depends only on the seed
@@ -29,7 +29,7 @@ use simulator::random::Random;
 
 /// Checks a data directory and writes to it until the disk is gone
 #[derive(Debug, Parser)]
-#[command(name = "storage-load", version)]
+#[command(name = "power-cut-writer", version)]
 struct Arguments {
     /// The data directory, created if it does not exist
     #[arg(long)]
@@ -89,7 +89,7 @@ fn main() -> ExitCode {
         return ExitCode::from(4);
     }
     let (LoadError::Lost(reason) | LoadError::Io(reason) | LoadError::Stuck(reason)) = failure;
-    eprintln!("storage-load: {}: {reason}", arguments.dir.display());
+    eprintln!("power-cut-writer: {}: {reason}", arguments.dir.display());
     ExitCode::from(3)
 }
 

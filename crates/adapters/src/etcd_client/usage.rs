@@ -9,7 +9,7 @@ mod old_versions;
 
 use super::range::RangeReader;
 use super::{Connections, Error, Member};
-use load::prefix_of;
+use load_tables::prefix_of;
 use old_versions::{Old, OldVersions};
 use serde::Serialize;
 use std::collections::HashMap;

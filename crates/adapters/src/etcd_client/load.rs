@@ -9,7 +9,7 @@ use super::{Error, Member};
 use crate::system::clock;
 use futures_util::future::join_all;
 use history::filter::Range;
-use load::Table;
+use load_tables::Table;
 use proto::quoratepb::{self as pb, Counts};
 use serde::Serialize;
 use std::time::Duration;
@@ -217,7 +217,7 @@ fn merge(table: &mut Table, rows: Vec<pb::Row>, seconds: f64) {
 
 fn rows(table: Table) -> Vec<Row> {
     let rows = table.into_rows(usize::MAX);
-    let weight = |row: &pb::Row| load::weight(&row.counts.unwrap_or_default()) as f64;
+    let weight = |row: &pb::Row| load_tables::weight(&row.counts.unwrap_or_default()) as f64;
     let total = rows.iter().map(weight).sum::<f64>().max(1.0);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let rate = |count: u64| count as f64 / PERIOD_SECONDS;
@@ -234,8 +234,8 @@ fn rows(table: Table) -> Vec<Row> {
             large_lists_per_minute: counts.large_lists,
             limited_per_second: rate(counts.limited),
             slow_watchers: counts.slow_watchers,
-            key: load::winner(row, row.key.as_ref()).map(text),
-            client: load::winner(row, row.client.as_ref()).map(text),
+            key: load_tables::winner(row, row.key.as_ref()).map(text),
+            client: load_tables::winner(row, row.client.as_ref()).map(text),
         }
     };
     rows.iter().map(convert).collect()
@@ -256,7 +256,12 @@ async fn watch_writes(member: &Member, prefix: &str, time: Duration) -> Result<V
                     written_bytes: (kv.key.len() + kv.value.len()) as u64,
                     ..Counts::default()
                 };
-                table.count(load::prefix_of(&kv.key, load::DEPTH), &counts, &kv.key, b"");
+                table.count(
+                    load_tables::prefix_of(&kv.key, load_tables::DEPTH),
+                    &counts,
+                    &kv.key,
+                    b"",
+                );
             }
         }
     };
