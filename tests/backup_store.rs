@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use aws_credential_types::provider::SharedCredentialsProvider;
 use quorate::backup::jobs::pod::MountedSecrets;
-use quorate::backup::storage::identity::CloudIdentity;
 use quorate::backup::storage::location::{StoreContext, StoreLocation};
+use quorate::backup::storage::s3::identity::CloudIdentity;
 use quorate::backup::storage::s3::{Location, static_credentials};
 use quorate::backup::storage::store::{Destination, Error, ErrorCause, Store};
 use quorate::s3_server::{ACCESS_KEY, ObjectStore, SECRET_KEY};

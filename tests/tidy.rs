@@ -554,13 +554,14 @@ fn first_segments(path: &str) -> Vec<&str> {
     starts.into_iter().filter_map(|path| identifiers(path).next()).collect()
 }
 
-/// The names by which a file of the planner uses a layer that is not below its own. A name that `lib` re-exports counts
+/// The names by which a file uses a layer that is not below its own. `root` starts an absolute path to a layer. A name that
+/// `lib` re-exports counts
 /// as the module that it comes from. A glob, or an item that `lib` defines, belongs to no layer and is always returned.
-fn planner_names_from_above<'a>(lib: &str, file: &Path, code: &'a str) -> Vec<&'a str> {
+fn names_from_above<'a>(layers: &[&[&str]], root: &str, lib: &str, file: &Path, code: &'a str) -> Vec<&'a str> {
     let own = top_module(file);
-    let level = PLANNER_LAYERS.iter().position(|layer| layer.contains(&own));
-    let level = level.unwrap_or_else(|| panic!("add {own} to the layers of the planner"));
-    let is_allowed = |module: &str| module == own || PLANNER_LAYERS[..level].concat().contains(&module);
+    let level = layers.iter().position(|layer| layer.contains(&own));
+    let level = level.unwrap_or_else(|| panic!("add {own} to the layers of {root}"));
+    let is_allowed = |module: &str| module == own || layers[..level].concat().contains(&module);
     let is_allowed_export = |name: &str| {
         let mut exports = lib.split("use ").skip(1).filter_map(|rest| rest.split(';').next());
         let export = exports.find(|export| identifiers(export).any(|word| word == name));
@@ -569,7 +570,7 @@ fn planner_names_from_above<'a>(lib: &str, file: &Path, code: &'a str) -> Vec<&'
             .is_some_and(is_allowed)
     };
 
-    let roots = ["crate::".to_owned(), "super::".repeat(file.iter().count())];
+    let roots = [root.to_owned(), "super::".repeat(file.iter().count())];
     let paths = roots.iter().flat_map(|root| code.split(root.as_str()).skip(1));
     let names = paths.flat_map(first_segments);
     names
@@ -588,7 +589,7 @@ fn planner_names_from_above_are_found() {
         ("members/a.rs", "use crate::Root; use crate::*;", "Root *"),
         ("prelude.rs", "pub use super::Next;", "Next"),
     ] {
-        let found = planner_names_from_above(lib, Path::new(file), code);
+        let found = names_from_above(PLANNER_LAYERS, "crate::", lib, Path::new(file), code);
         assert_eq!(found.join(" "), expected, "{code}");
     }
 }
@@ -599,8 +600,78 @@ fn planner_uses_only_lower_layers() {
     let lib = production_lines(&lib).join("\n");
     let mut wrong = Vec::new();
     for (file, code) in planner_sources() {
-        for name in planner_names_from_above(&lib, &file, &code) {
+        for name in names_from_above(PLANNER_LAYERS, "crate::", &lib, &file, &code) {
             wrong.push(format!("{}: {name}", file.display()));
+        }
+    }
+    assert!(
+        wrong.is_empty(),
+        "move what both need to a lower layer (ARCHITECTURE.md):\n{}",
+        wrong.join("\n")
+    );
+}
+
+/// The modules in a directory, from the lowest layer up, with the path by which code names that directory.
+const INNER_LAYERS: &[(&str, &str, &[&[&str]])] = &[
+    (
+        "crates/backup/src",
+        "crate::",
+        &[
+            &["artifact"],
+            &["catalog", "storage"],
+            &["objects"],
+            &["snapshot"],
+            &["continuous"],
+            &["recovery"],
+            &["jobs"],
+            &["lib"],
+        ],
+    ),
+    (
+        "crates/backup/src/storage",
+        "crate::storage::",
+        &[
+            &["error", "xml"],
+            &["progress", "secrets", "transfer"],
+            &["directory", "transport"],
+            &["s3"],
+            &["cloud"],
+            &["store"],
+            &["address", "location"],
+        ],
+    ),
+    (
+        "crates/planner/src/members",
+        "crate::members::",
+        &[
+            &["causes", "denied", "external", "processes"],
+            &["bootstrap", "hibernation", "migration"],
+            &["placement", "retention"],
+            &["replacement"],
+            &["evictions", "membership"],
+            &["deletion"],
+            &["resources"],
+        ],
+    ),
+];
+
+#[test]
+fn backups_and_members_use_only_lower_layers() {
+    // Only the paths in the backup crate's root can name one of its re-exports.
+    let backup_lib = std::fs::read_to_string(root().join("crates/backup/src/lib.rs")).unwrap();
+    let backup_lib = production_lines(&backup_lib).join("\n");
+    let mut wrong = Vec::new();
+    for (directory, path, layers) in INNER_LAYERS {
+        let (directory, mut found) = (root().join(directory), Vec::new());
+        collect_sources(&directory, &mut found);
+        assert!(!found.is_empty(), "{path} has moved: update this test");
+        let lib = if *path == "crate::" { backup_lib.as_str() } else { "" };
+        for source in found {
+            let code = production_lines(&std::fs::read_to_string(&source).unwrap()).join("\n");
+            let names = names_from_above(layers, path, lib, source.strip_prefix(&directory).unwrap(), &code);
+            // All layers return the error of their crate.
+            let names = names.into_iter().filter(|name| *name != "Error");
+            wrong.extend(names.map(|name| format!("{}: {name}", source.display())));
         }
     }
     assert!(

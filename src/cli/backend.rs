@@ -32,7 +32,7 @@ pub use operator::Operator;
 use crate::api::etcd_cluster::EtcdClusterSpec;
 use crate::api::status::{EtcdClusterStatus, MemberStatus};
 use crate::api::{EtcdBackup, EtcdCluster};
-use crate::backup::continuous::query::{self, Query, Response};
+use crate::backup::recovery::query::{self, Query, Response};
 use crate::backup::storage::location::StoreLocation;
 use crate::certificates::CertificateAuthority;
 use crate::operator::reconciler::backups::JobInputs;

@@ -6,7 +6,7 @@ use crate::api::continuous::ArchiveWindow;
 use crate::backup::Manifest;
 use crate::backup::catalog::{self, Contents, Lookups, Place};
 use crate::backup::jobs::{pod, source};
-use crate::backup::recovery::listing::Listing;
+use crate::backup::objects::listing::Listing;
 use crate::backup::recovery::restore;
 use crate::planner::resolver::graph::{Graph, Node};
 use crate::planner::resolver::{

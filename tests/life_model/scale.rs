@@ -8,7 +8,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use quorate::backup::artifact::manifest::SUFFIX;
 use quorate::backup::catalog::{self, Contents, Lookups, Place, RecordedCluster};
-use quorate::backup::recovery::listing::Listing;
+use quorate::backup::objects::listing::Listing;
 use quorate::backup::recovery::survey::message;
 use quorate::backup::storage::location::StoreLocation;
 use quorate::backup::storage::s3::{Location, static_credentials};

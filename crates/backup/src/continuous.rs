@@ -3,7 +3,7 @@
 //! ```text
 //! recorder   watches a member and uploads segments     maintenance   verifies, merges and deletes them
 //! report     what the recorder tells the operator      replay        restores a revision or a time
-//! query      reads the history of some keys            backlog       the segments that wait for the store
+//! backlog    the segments that wait for the store
 //! proof      compares a replay with a snapshot         clock         notices jumps of the time of day
 //! ```
 //! Invariants:
@@ -15,16 +15,13 @@ mod clock;
 mod difference;
 mod maintenance;
 mod proof;
-pub mod query;
 pub mod recorder;
 pub mod replay;
 pub mod report;
 
-pub use crate::recovery::target::parse_when;
-
 use super::Error;
 use crate::artifact::seal::{Opener, Sealer};
-use crate::recovery::fetch;
+use crate::objects::fetch;
 use crate::storage::location::StoreLocation;
 use crate::storage::store;
 use archive::replay::RevisionAt;
@@ -40,7 +37,7 @@ fn now() -> u64 {
 }
 
 /// Converts an error of the crate `archive` about the object at `uri`.
-fn failure(uri: String) -> impl FnOnce(archive::Error) -> Error {
+pub(super) fn failure(uri: String) -> impl FnOnce(archive::Error) -> Error {
     move |error| match error {
         archive::Error::Malformed(_) | archive::Error::Diverged(_) => Error::Damaged {
             uri,

@@ -1,7 +1,7 @@
 //! Backups: take a snapshot, check and store it, verify it, and fetch it for a restore.
 //!
-//! [`planner::backup`] decides when backups are due; this module takes them. [`planner::resolver`]
-//! decides what is restored: [`survey`] tells it what each of the [`stores`] holds, and [`restore`] executes its plan.
+//! [`planner::backup`] decides when backups are due; this crate takes them. [`planner::resolver`] decides what is
+//! restored: [`recovery`] tells it what each store holds, and executes its plan.
 //!
 //! Invariants:
 //! - A backup exists once its manifest is written, which happens last and only after the content was checked.
@@ -18,6 +18,7 @@ pub mod artifact;
 pub mod catalog;
 pub mod continuous;
 pub mod jobs;
+pub mod objects;
 pub mod recovery;
 pub mod snapshot;
 pub mod storage;

@@ -1,8 +1,7 @@
 //! Finds what the stores hold, and restores it.
 
-pub mod fetch;
-pub mod listing;
+pub mod query;
 pub mod restore;
 pub mod stores;
 pub mod survey;
-pub(super) mod target;
+pub mod target;

@@ -3,7 +3,6 @@
 mod claim;
 pub mod member_file;
 pub(super) mod source;
-pub(super) mod structure;
 pub mod take;
 pub mod tool;
 pub mod trial_restore;

@@ -3,10 +3,12 @@
 pub mod address;
 pub mod cloud;
 pub(super) mod directory;
-pub mod identity;
+mod error;
 pub mod location;
 pub(super) mod progress;
 pub mod s3;
+mod secrets;
 pub mod store;
+mod transfer;
 pub(super) mod transport;
 pub(super) mod xml;

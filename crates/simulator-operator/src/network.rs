@@ -70,7 +70,7 @@ impl Dialer for SimNetwork {
             let refused = || std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
             let (tls, partitioned) = {
                 let state = self.world.lock();
-                if port == i32::from(quorate::backup::jobs::pod::REPORT_PORT) {
+                if port == i32::from(quorate::backup::continuous::report::REPORT_PORT) {
                     if state.kubernetes.recorders_blocked {
                         return Err(refused());
                     }

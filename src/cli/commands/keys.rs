@@ -18,8 +18,8 @@ pub mod undelete;
 
 use super::table::{self, plain};
 use super::{Format, Selection};
-use crate::backup::continuous::parse_when;
-use crate::backup::recovery::fetch::Unchecked;
+use crate::backup::objects::fetch::Unchecked;
+use crate::backup::recovery::target::parse_when;
 use crate::planner::Timestamp;
 use crate::planner::continuous::Target;
 use crate::planner::resolver::history::Discarded;

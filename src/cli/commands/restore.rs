@@ -27,7 +27,7 @@ use super::table::{self, bytes};
 use super::{Format, Selection};
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::{EtcdBackup, convert};
-use crate::backup::continuous::parse_when;
+use crate::backup::recovery::target::parse_when;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe;
 use crate::planner::ClusterId;

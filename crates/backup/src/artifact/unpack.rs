@@ -3,10 +3,10 @@
 //!
 //! Invariant: a local failure, such as a full disk, is never reported as damage of the backup.
 
+use super::key_origin::KeyOrigin;
 use super::seal::{self, Opener};
 use super::worker::PIECE;
 use crate::Error;
-use crate::storage::location::KeyOrigin;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
 use std::path::PathBuf;
 

@@ -9,7 +9,7 @@ use super::recorder::Recording;
 use super::{failure, now, read_segment, spool_segment, upload};
 use crate::Error;
 use crate::artifact::worker::blocking;
-use crate::recovery::listing::{Listing, unlisted};
+use crate::objects::listing::{Listing, unlisted};
 use crate::storage::store::{self, Store};
 use archive::recorder::HEARTBEAT;
 use archive::timeline::contained;

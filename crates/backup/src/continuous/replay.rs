@@ -7,11 +7,11 @@ mod holes;
 
 use super::{failure, read_segment};
 use crate::Error;
+use crate::artifact::structure;
 use crate::artifact::worker::blocking;
 use crate::catalog::{Replays, exclude_unencrypted};
-use crate::recovery::fetch;
-use crate::recovery::listing::Listing;
-use crate::snapshot::structure;
+use crate::objects::fetch;
+use crate::objects::listing::Listing;
 use crate::storage::location::StoreLocation;
 use archive::database::{Snapshot, SnapshotWriter};
 use archive::replay::{Cursor, Survivors};

@@ -11,8 +11,7 @@ use super::now;
 use super::recorder::Recording;
 use crate::Error;
 use crate::catalog::{Contents, RecordedCluster};
-use crate::jobs::pod::REPORT_PORT;
-use crate::recovery::listing::{Listing, Omission};
+use crate::objects::listing::{Listing, Omission};
 use api::continuous::{ArchiveActivity, ArchiveDeletion, ArchiveGap, ArchiveStatus};
 use api::status::ConditionReason;
 use archive::recorder::{CLOCK_STEP, TOLERANCE};
@@ -24,6 +23,9 @@ use planner::continuous::Window;
 use planner::resolver::Identity;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The port on which a recorder reports to the operator.
+pub const REPORT_PORT: u16 = 8080;
 
 /// Limits that keep the status small.
 const WINDOWS_MAX: usize = 64;

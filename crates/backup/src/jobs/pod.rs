@@ -10,9 +10,9 @@ use super::idle;
 pub use super::run::Outcome;
 use super::run::{self, BackupTools, SourceCluster};
 use crate::Etcdutl;
-use crate::continuous::query::{self, Query};
 use crate::continuous::recorder::{self, Recording};
-use crate::continuous::report::Known;
+use crate::continuous::report::{Known, REPORT_PORT};
+use crate::recovery::query::{self, Query};
 use crate::snapshot::trial_restore;
 use crate::storage::location::{Entries, Secrets, StoreContext, StoreLocation};
 use crate::storage::store;
@@ -41,8 +41,6 @@ pub const LOGIN: &str = "/run/quorate/login";
 pub const VOLUME: &str = "/run/quorate/volume";
 /// Mount path of the spool directory.
 pub const SPOOL: &str = "/spool";
-/// The port on which a recorder reports to the operator.
-pub const REPORT_PORT: u16 = 8080;
 /// The termination message file of Kubernetes.
 pub const RESULT: &str = "/dev/termination-log";
 /// Kubernetes truncates longer termination messages.

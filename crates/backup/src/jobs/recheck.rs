@@ -3,7 +3,7 @@
 //! Invariant: a backup that has failed a check passes the next one only if all of it is read.
 
 use crate::Error;
-use crate::recovery::fetch;
+use crate::objects::fetch;
 use crate::storage::location::StoreLocation;
 use api::EtcdBackup;
 use api::etcd_backup::CHECKED_AT;

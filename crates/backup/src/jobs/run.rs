@@ -6,8 +6,8 @@
 
 use super::{recheck, store_probe};
 use crate::catalog;
-use crate::recovery::fetch;
-use crate::recovery::listing::Listing;
+use crate::objects::fetch;
+use crate::objects::listing::Listing;
 use crate::storage::store;
 use api::etcd_backup::BackupPhase;
 use api::status::ConditionReason;

@@ -1,9 +1,10 @@
 //! Opens the location of backups that a user names on the command line. It may be any directory and any address.
 
 use super::pod::MountedSecrets;
+use crate::artifact::key_origin::KeyOrigin;
 use crate::artifact::seal;
 use crate::storage::address;
-use crate::storage::location::{KeyOrigin, StoreContext, StoreLocation};
+use crate::storage::location::{StoreContext, StoreLocation};
 use crate::storage::s3::profile::Profile;
 use anyhow::{Context, anyhow};
 use api::parts::Store;

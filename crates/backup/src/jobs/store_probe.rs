@@ -6,8 +6,8 @@
 
 use crate::Error;
 use crate::catalog::PROBE_SUFFIX;
-use crate::recovery::fetch;
-use crate::recovery::listing::{Incomplete, Listing};
+use crate::objects::fetch;
+use crate::objects::listing::{Incomplete, Listing};
 use crate::storage::location::StoreLocation;
 use crate::storage::store::{self, CLEANUP_TIMEOUT, ErrorCause, Store};
 use api::status::ConditionReason;

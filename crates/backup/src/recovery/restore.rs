@@ -5,9 +5,10 @@
 //! 2. A file with a manifest is checked against it. A file without one, such as a snapshot of `etcdctl snapshot save`,
 //!    is checked by `etcdutl snapshot restore` with the hash at its end.
 
-use super::{fetch, survey};
+use super::survey;
 use crate::Error;
 use crate::continuous::replay::Replay;
+use crate::objects::fetch;
 use crate::storage::location::StoreLocation;
 use planner::ClusterId;
 use planner::backup::Provenance;

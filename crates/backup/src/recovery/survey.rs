@@ -11,11 +11,11 @@
 
 pub mod message;
 
-use super::fetch;
-use super::listing::{Incomplete, Listing};
 use crate::artifact::manifest::SUFFIX;
 use crate::catalog::{self, Contents, Lookups, Marker, Place, Replays, Unread};
 use crate::continuous::{revision_at, upload_empty};
+use crate::objects::fetch;
+use crate::objects::listing::{Incomplete, Listing};
 use crate::storage::location::StoreLocation;
 use crate::{Error, Store};
 use archive::Segment;

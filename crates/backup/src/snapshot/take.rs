@@ -23,12 +23,13 @@ use tokio::fs;
 use tokio::time::{Instant, timeout_at};
 
 use super::claim::Claim;
+use super::trial_restore;
 use super::witnesses::{self, HashVotes, Voter};
-use super::{structure, trial_restore};
 use crate::artifact::manifest::{Encryption, FORMAT, SCHEME, SUFFIX};
 use crate::artifact::pack::{self, Received};
 use crate::artifact::settings;
-use crate::recovery::fetch::{self, compare, read_manifest};
+use crate::artifact::structure;
+use crate::objects::fetch::{self, compare, read_manifest};
 use crate::storage::location::StoreLocation;
 use crate::storage::store;
 use crate::storage::store::{CLEANUP_TIMEOUT, ErrorCause};

@@ -26,7 +26,8 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutMultipartOptions, Pu
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
-use super::store::{Error, Found, PART, Reader, abort_upload, in_time, read_part};
+use super::error::Error;
+use super::transfer::{Found, PART, Reader, abort_upload, in_time, read_part};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {

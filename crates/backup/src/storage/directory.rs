@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use tokio::fs;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 
+use super::error::{Error, STALL_TIMEOUT, Stalled};
 use super::progress::Watched;
-use super::store::{CLEANUP_TIMEOUT, Error, Found, Reader, STALL_TIMEOUT, Stalled, in_time};
+use super::transfer::{CLEANUP_TIMEOUT, Found, Reader, in_time};
 
 const CHUNK: usize = 256 * 1024;
 /// A file is first synced after this many bytes, which a link of 1 Mbit/s moves within [`STALL_TIMEOUT`].

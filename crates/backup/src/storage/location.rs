@@ -1,38 +1,17 @@
 //! The location of backups: a destination of the API, opened as a store.
 
-use std::collections::BTreeMap;
-use std::io;
 use std::path::Path;
 
 use super::cloud::location::CloudContext;
+use super::secrets::entries;
+pub use super::secrets::{Entries, Secrets};
+use super::store::{Destination, Store};
 use super::{s3, store};
+use crate::artifact::key_origin::KeyOrigin;
 use crate::artifact::seal;
-use crate::{Destination, Store};
 use api::EtcdBackup;
 use api::etcd_backup as spec;
 use api::parts;
-
-/// Provides the Secrets that a destination refers to.
-pub trait Secrets: Sync {
-    /// The entries of a Secret in the namespace of the object; `None` if it does not exist.
-    fn entries(&self, name: &str) -> io::Result<Option<Entries>>;
-}
-
-pub type Entries = BTreeMap<String, Vec<u8>>;
-
-/// A Secret that cannot be read is neither missing nor incomplete.
-fn entries(secrets: &dyn Secrets, field: &'static str, name: &str) -> Result<Option<Entries>, store::Error> {
-    secrets.entries(name).map_err(|error| store::Error::Invalid {
-        field,
-        reason: match error.kind() {
-            io::ErrorKind::PermissionDenied => format!(
-                "Secret {name:?} cannot be read ({error}): its files belong to the pod's fsGroup, so add fsGroup to \
-                 podTemplate.spec.securityContext"
-            ),
-            _ => format!("Secret {name:?} cannot be read: {error}"),
-        },
-    })
-}
 
 /// An opened destination.
 #[derive(Debug, Clone)]
@@ -47,40 +26,6 @@ pub struct StoreLocation {
     pub key_origin: KeyOrigin,
     /// The user of a command trusts unencrypted objects although there is a key.
     pub allows_unencrypted: bool,
-}
-
-/// Where the user supplies encryption keys.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum KeyOrigin {
-    /// In the Secret that `encryptionSecretRef` names.
-    #[default]
-    Secret,
-    /// In the files that `--encryption-key` names.
-    Files,
-}
-
-impl KeyOrigin {
-    /// The error for an object that should be encrypted, and is not.
-    pub(crate) fn unencrypted(self, uri: String) -> crate::Error {
-        let remedy = match self {
-            KeyOrigin::Secret => "name it in a source without encryptionSecretRef",
-            KeyOrigin::Files => "pass --allow-unencrypted",
-        };
-        let what =
-            format!("it is not encrypted although a key is given, so it may be forged. If you trust it, {remedy}");
-        crate::Error::Damaged { uri, what }
-    }
-
-    /// How to supply the key with this id.
-    pub(crate) fn remedy(self, id: &str) -> String {
-        match self {
-            KeyOrigin::Secret => format!(
-                "add key {id} to the Secret in encryptionSecretRef, as an entry such as key.old with 32 bytes, raw or \
-                 in base64"
-            ),
-            KeyOrigin::Files => format!("name the file that holds key {id} with --encryption-key FILE"),
-        }
-    }
 }
 
 /// Where a destination is opened.
@@ -249,27 +194,6 @@ fn open_bucket(
             Destination::S3(s3::location::open(&written, secrets, !refuse_node_addresses)?)
         }
     })
-}
-
-/// The first of these entries that a Secret has, as text. Errors name the first.
-pub(crate) fn text_entry(
-    secrets: &dyn Secrets,
-    field: &'static str,
-    secret: &str,
-    names: &[&str],
-) -> Result<String, store::Error> {
-    let incomplete = |reason| store::Error::Secret { field, reason };
-    let entry_name = names.first().copied().unwrap_or_default();
-    let entries = entries(secrets, field, secret)?.ok_or_else(|| {
-        incomplete(format!(
-            "there is no Secret {secret:?}: create it, with the entry {entry_name}"
-        ))
-    })?;
-    let value = names.iter().find_map(|name| entries.get(*name));
-    let value = value.ok_or_else(|| incomplete(format!("Secret {secret:?} has no entry {entry_name}: add it")))?;
-    String::from_utf8(value.clone())
-        .map(|text| text.trim_start_matches('\u{feff}').trim().to_owned())
-        .map_err(|_| incomplete(format!("entry {entry_name} of Secret {secret:?} is not text")))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: only time in which the stream is waited for counts. A consumer that pauses causes no failure.
 
-use super::store::Stalled;
+use super::error::Stalled;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};

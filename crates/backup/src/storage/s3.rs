@@ -26,9 +26,8 @@ use base64::prelude::BASE64_STANDARD;
 use md5::{Digest, Md5};
 use tokio::io::AsyncRead;
 
-use super::store::{
-    Error, ErrorCause, Found, IncompleteListing, PART, Reader, STALL_TIMEOUT, abort_upload, in_time, read_part,
-};
+use super::error::{Error, ErrorCause, IncompleteListing, STALL_TIMEOUT};
+use super::transfer::{Found, PART, Reader, abort_upload, in_time, read_part};
 use super::transport::Transport;
 use super::transport::sdk::NoRetryAfterStall;
 use quorate_adapters::system::address;
@@ -37,6 +36,7 @@ use quorate_adapters::system::proxy::Proxies;
 mod download;
 mod errors;
 pub(crate) mod hidden;
+pub mod identity;
 pub(crate) mod location;
 pub(crate) mod profile;
 mod versions;
@@ -58,7 +58,7 @@ pub struct Location {
     pub allow_http: bool,
     /// Trusted CAs; `None` uses those of the system.
     pub ca_pem: Option<String>,
-    /// [`static_credentials`] from a Secret, or the [`super::identity::CloudIdentity`] of the pod.
+    /// [`static_credentials`] from a Secret, or the [`identity::CloudIdentity`] of the pod.
     pub credentials: SharedCredentialsProvider,
     /// The field or the variable that the credentials come from, for errors.
     pub credentials_origin: &'static str,

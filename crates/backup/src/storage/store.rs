@@ -11,28 +11,16 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use tokio::fs;
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::AsyncReadExt;
 
-use super::{cloud, directory, s3, transport};
-
-/// Size of a part of an upload. All services allow at least 10,000 parts, so an object can have 156 GiB.
-pub(crate) const PART: usize = 16 << 20;
-
-/// A transfer without progress fails after this time.
-/// A job may meet two stalls in a row, and must fail within two minutes.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(55);
-/// Time limit for removing what a failed transfer has left. The store may be the reason for the failure.
-pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Receives the keys of a listing.
-pub type Found<'a> = &'a mut (dyn FnMut(String) + Send);
-
-pub type Reader = Pin<Box<dyn AsyncRead + Send>>;
+pub use super::error::{Error, ErrorCause, STALL_TIMEOUT};
+use super::error::{NETWORK_REMEDY, cause_of, root_cause};
+pub(crate) use super::transfer::CLEANUP_TIMEOUT;
+pub use super::transfer::{Found, Reader};
+use super::{cloud, directory, s3};
 
 /// The destination of backups, made from `spec.destination` of an `EtcdBackup` and its Secrets.
 #[derive(Debug, Clone)]
@@ -41,176 +29,6 @@ pub enum Destination {
     Cloud(cloud::Container),
     /// Keys are relative paths.
     Directory(PathBuf),
-}
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// An empty key, or one that would escape the directory.
-    #[error("key {key:?} is not a plain relative path; use one such as \"backups/main\"")]
-    Key { key: String },
-    #[error("{what} {path}: {source}")]
-    File {
-        what: &'static str,
-        path: PathBuf,
-        source: std::io::Error,
-    },
-    #[error("{field}: {remedy}. Error {doing} {uri}: {reason}")]
-    Remote {
-        cause: ErrorCause,
-        /// The setting that the user should check.
-        field: &'static str,
-        doing: &'static str,
-        uri: String,
-        reason: String,
-        remedy: &'static str,
-    },
-    /// The object is intact as far as is known, but only its owner can make it readable.
-    #[error("{uri} {why}")]
-    Inaccessible { uri: String, why: &'static str },
-    /// A lock keeps the object in place and visible.
-    #[error("{uri} is protected by a retention policy or a hold")]
-    Retained { uri: String },
-    /// The object is hidden, but its data cannot be deleted yet.
-    #[error("{uri} is protected by Object Lock{}", until_text(.until))]
-    Locked {
-        uri: String,
-        /// `None`: unknown, or a legal hold.
-        until: Option<Timestamp>,
-    },
-    #[error("{uri} exists, and a backup is never overwritten: choose another key, or delete that object")]
-    Exists { uri: String },
-    #[error("{uri} was not written in time")]
-    Late { uri: String },
-    /// It lacks what is needed, and may be completed later.
-    #[error("{field}: {reason}")]
-    Secret { field: &'static str, reason: String },
-    #[error("{field}: {reason}")]
-    Invalid { field: &'static str, reason: String },
-}
-
-/// Why an operation on a store has failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ErrorCause {
-    /// There are no credentials, or the store does not accept them.
-    Unauthenticated,
-    /// The credentials are valid, but lack a permission.
-    Forbidden,
-    /// The object may neither be read nor listed, so it is unknown whether it exists.
-    Undisclosed,
-    /// Another setting, or what it names, must be corrected.
-    Misconfigured,
-    /// The store has returned only a part of a listing.
-    Incomplete,
-    /// The store's certificate cannot be verified.
-    Untrusted,
-    /// The connection has failed.
-    Unreachable,
-    /// A transfer has made no progress for [`STALL_TIMEOUT`].
-    Stalled,
-    /// The store has reported an error from which it may recover.
-    Unavailable,
-}
-
-pub(crate) const NETWORK_REMEDY: &str = "check the store, and the network and proxies on the way to it";
-const ARCHIVED: &str =
-    "is in an archive class: restore or rehydrate it, and exempt the backups from lifecycle transitions";
-pub(crate) const TRUST_REMEDY: &str = "name a Secret whose ca.crt has the store's CA or its self-signed \
-    certificate, and use a host name of that certificate";
-
-#[derive(Debug, thiserror::Error)]
-#[error("the transfer made no progress for {STALL_TIMEOUT:?}")]
-pub(crate) struct Stalled;
-
-impl From<Stalled> for io::Error {
-    fn from(stalled: Stalled) -> io::Error {
-        io::Error::new(io::ErrorKind::TimedOut, stalled)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum IncompleteListing {
-    #[error("the listing is truncated, and has no new continuation token")]
-    NoToken,
-    #[error("the response is not a listing")]
-    NotAListing,
-    #[error("the listing ends early")]
-    Cut,
-}
-
-impl IncompleteListing {
-    pub const REMEDY: &str = "use the endpoint of a server that implements listings with continuation tokens, \
-        and check the proxies on the way to it";
-}
-
-/// Reads the next part of an upload to `uri`. Only the last one is smaller than [`PART`].
-pub(crate) async fn read_part(uri: String, from: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
-    let mut part = Vec::new();
-    let read = from.take(PART as u64).read_to_end(&mut part).await;
-    read.map_err(|source| Error::File {
-        what: "reading the data for",
-        path: uri.into(),
-        source,
-    })?;
-    Ok(part)
-}
-
-/// Ends work that takes too long, so that its remains can be removed.
-pub(crate) async fn in_time<T>(
-    limit: Duration,
-    uri: String,
-    work: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    let done = tokio::time::timeout(limit, work).await;
-    done.unwrap_or(Err(Error::Late { uri }))
-}
-
-fn until_text(until: &Option<Timestamp>) -> String {
-    until.map_or(String::new(), |until| format!(" until {until}"))
-}
-
-impl Error {
-    /// The error for a code of S3, R2, Google or Azure that concerns only one object.
-    pub(crate) fn of_object(code: &str, uri: String) -> Option<Error> {
-        match code {
-            "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated" => {
-                Some(Error::Inaccessible { uri, why: ARCHIVED })
-            }
-            "RetentionPolicyNotMet"
-            | "ObjectUnderActiveHold"
-            | "ObjectLockedByBucketPolicy"
-            | "BlobImmutableDueToPolicy"
-            | "BlobImmutableDueToLegalHold" => Some(Error::Retained { uri }),
-            _ => None,
-        }
-    }
-
-    /// Whether a retry may succeed without manual action.
-    pub fn retryable(&self) -> bool {
-        match self {
-            Error::Key { .. } | Error::Invalid { .. } | Error::Exists { .. } | Error::Inaccessible { .. } => false,
-            Error::File { .. }
-            | Error::Locked { .. }
-            | Error::Retained { .. }
-            | Error::Late { .. }
-            | Error::Secret { .. } => true,
-            Error::Remote { cause, .. } => matches!(
-                cause,
-                ErrorCause::Untrusted | ErrorCause::Unreachable | ErrorCause::Stalled | ErrorCause::Unavailable
-            ),
-        }
-    }
-
-    /// Why an operation on the store has failed. `None` if the error is about a setting or the state of an object.
-    pub fn cause(&self) -> Option<ErrorCause> {
-        match self {
-            Error::Remote { cause, .. } => Some(*cause),
-            Error::File { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
-                Some(ErrorCause::Forbidden)
-            }
-            Error::File { source, .. } => Some(transport::cause_of(source).unwrap_or(ErrorCause::Unavailable)),
-            _ => None,
-        }
-    }
 }
 
 /// The futures of the clients are large. They are boxed,
@@ -298,7 +116,7 @@ impl Store {
             Store::Cloud(container) => container.field(),
             Store::Directory(root) => return directory::failed("reading", &root.join(key), source),
         };
-        let cause = transport::cause_of(&source).unwrap_or(ErrorCause::Unreachable);
+        let cause = cause_of(&source).unwrap_or(ErrorCause::Unreachable);
         Error::Remote {
             cause,
             field,
@@ -361,30 +179,5 @@ impl Store {
             Store::Cloud(container) => container.uri(key),
             Store::Directory(root) => format!("file://{}", root.join(key).display()),
         }
-    }
-}
-
-/// An error and everything that it wraps.
-pub(crate) fn causes<'a>(
-    error: &'a (dyn std::error::Error + 'static),
-) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
-    std::iter::successors(Some(error), |error| {
-        // The source of an io::Error skips the error inside.
-        match error.downcast_ref().and_then(io::Error::get_ref) {
-            Some(inner) => Some(inner as _),
-            None => error.source(),
-        }
-    })
-}
-
-/// The innermost error: the others only name the layer that failed.
-pub(crate) fn root_cause<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
-    causes(error).last().unwrap_or(error)
-}
-
-/// Aborts a multipart upload that has failed.
-pub(crate) async fn abort_upload(uri: String, abort: impl Future<Output = Result<(), Error>>) {
-    if let Err(error) = in_time(CLEANUP_TIMEOUT, uri, abort).await {
-        tracing::warn!(%error, "parts of a failed upload stay in the store until a lifecycle rule removes them");
     }
 }

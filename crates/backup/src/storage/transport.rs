@@ -13,7 +13,7 @@ mod connect;
 pub(crate) mod sdk;
 mod trust;
 
-use super::store::{Error, ErrorCause, STALL_TIMEOUT, causes};
+use super::error::{Error, ErrorCause, STALL_TIMEOUT, TransportFailure, cause_of};
 use bytes::Bytes;
 use connect::Connector;
 use http::{Request, Response, header};
@@ -43,14 +43,6 @@ impl std::fmt::Debug for Transport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Transport").finish_non_exhaustive()
     }
-}
-
-/// A request that got no response.
-#[derive(Debug, thiserror::Error)]
-#[error("{text}")]
-pub(crate) struct TransportFailure {
-    pub cause: ErrorCause,
-    text: String,
 }
 
 impl Transport {
@@ -94,15 +86,4 @@ impl Transport {
             text: tls::describe(std::error::Error::source(&error).unwrap_or(&error)),
         })
     }
-}
-
-/// What the transport has contributed to an error of a library above it.
-pub(crate) fn cause_of(error: &(dyn std::error::Error + 'static)) -> Option<ErrorCause> {
-    causes(error).find_map(|error| {
-        let is_untrusted = matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)));
-        let known = error.downcast_ref::<TransportFailure>().map(|failure| failure.cause);
-        known
-            .or(error.is::<super::store::Stalled>().then_some(ErrorCause::Stalled))
-            .or(is_untrusted.then_some(ErrorCause::Untrusted))
-    })
 }

@@ -5,7 +5,7 @@
 
 use super::operator::releases;
 use crate::api::EtcdBackup;
-use crate::backup::continuous::query::{Query, Response};
+use crate::backup::recovery::query::{Query, Response};
 use crate::cli::backend::{HistoryStore, KnownCluster};
 use crate::cli::describe;
 use crate::operator::reconciler::backups::Purpose;

@@ -8,7 +8,7 @@
 use super::live::Live;
 use super::stored::{Span, Stored};
 use crate::backup::jobs::{pod, source};
-use crate::backup::recovery::fetch::Unchecked;
+use crate::backup::objects::fetch::Unchecked;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::commands::Selection;
 use crate::cli::describe;

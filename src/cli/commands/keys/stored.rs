@@ -3,8 +3,8 @@
 //! Invariant: a store that fails is reported. Its absence is never taken for an empty history.
 
 use crate::api::EtcdBackup;
-use crate::backup::continuous::query::{self, Query, Response};
-use crate::backup::recovery::fetch::Unchecked;
+use crate::backup::objects::fetch::Unchecked;
+use crate::backup::recovery::query::{self, Query, Response};
 use crate::backup::recovery::restore::{ALLOW_UNENCRYPTED, named_store};
 use crate::backup::recovery::stores::ClusterStores;
 use crate::backup::storage::location::StoreLocation;

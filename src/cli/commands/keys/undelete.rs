@@ -17,8 +17,8 @@ mod execution;
 mod plan;
 
 use super::RangeOptions;
-use crate::backup::continuous::parse_when;
-use crate::backup::recovery::fetch::Unchecked;
+use crate::backup::objects::fetch::Unchecked;
+use crate::backup::recovery::target::parse_when;
 use crate::cli::commands::{Format, Selection, table};
 use crate::planner::continuous::Target;
 use anyhow::{Context, anyhow, bail, ensure};

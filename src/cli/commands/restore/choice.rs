@@ -8,7 +8,7 @@ use super::snapshot::{check, unusable};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::BackupPhase;
 use crate::api::status::ConditionType;
-use crate::backup::continuous::query::{Query, Response};
+use crate::backup::recovery::query::{Query, Response};
 use crate::backup::recovery::stores::ClusterStores;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe;

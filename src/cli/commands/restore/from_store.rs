@@ -14,7 +14,7 @@ use crate::api::parts::{NameRef, Store};
 use crate::backup::Manifest;
 use crate::backup::artifact::settings::Settings;
 use crate::backup::jobs::{pod, source};
-use crate::backup::recovery::fetch;
+use crate::backup::objects::fetch;
 use crate::backup::recovery::restore::{self, Fetched};
 use crate::backup::storage::location::StoreLocation;
 use crate::cli::commands::{Format, Selection, table};

@@ -2,8 +2,8 @@
 //! and the remedy.
 
 use super::{Container, Service};
-use crate::storage::store::{self, Error, ErrorCause, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY};
-use crate::storage::{transport, xml};
+use crate::storage::error::{self, Error, ErrorCause, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY, cause_of};
+use crate::storage::xml;
 
 /// A missing bucket has the same status as a missing object.
 pub(super) fn is_missing_object(error: &object_store::Error) -> bool {
@@ -32,10 +32,10 @@ impl Container {
             Service::Google => "destination.gcs.caSecretRef",
             Service::Azure => "destination.azure.caSecretRef",
         };
-        let (cause, field, remedy) = match transport::cause_of(error) {
+        let (cause, field, remedy) = match cause_of(error) {
             Some(ErrorCause::Untrusted) => (ErrorCause::Untrusted, ca_field, TRUST_REMEDY),
             Some(cause) => (cause, self.field(), NETWORK_REMEDY),
-            None if store::root_cause(error).is::<IncompleteListing>() => {
+            None if error::root_cause(error).is::<IncompleteListing>() => {
                 (ErrorCause::Incomplete, self.field(), IncompleteListing::REMEDY)
             }
             None => self.refusal(error, &reason),
@@ -110,7 +110,7 @@ impl Container {
 
 /// The innermost error on one line.
 pub(super) fn root_cause(error: &object_store::Error) -> String {
-    let text = store::root_cause(error).to_string();
+    let text = error::root_cause(error).to_string();
     let reason = summarize_response(&text).unwrap_or(text);
     reason.split_whitespace().collect::<Vec<_>>().join(" ")
 }

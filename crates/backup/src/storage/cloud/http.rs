@@ -10,7 +10,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 
-use crate::storage::store::{ErrorCause, IncompleteListing};
+use crate::storage::error::{ErrorCause, IncompleteListing};
 use crate::storage::transport::Transport;
 use crate::storage::xml;
 

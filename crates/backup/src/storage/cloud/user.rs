@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-use crate::storage::store::Error;
+use crate::storage::error::Error;
 
 /// Reads an environment variable.
 type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;

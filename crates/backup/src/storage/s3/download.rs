@@ -9,7 +9,8 @@ use bytes::Bytes;
 use std::io;
 use tokio_util::io::StreamReader;
 
-use crate::storage::store::{Reader, Stalled, causes};
+use crate::storage::error::{Stalled, causes};
+use crate::storage::transfer::Reader;
 
 struct Download {
     /// The request that has opened the object.

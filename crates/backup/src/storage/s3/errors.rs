@@ -4,8 +4,9 @@ use aws_credential_types::provider::error::CredentialsError;
 use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 
 use super::{Bucket, CA_FIELD, ENDPOINT_FIELD};
-use crate::storage::store::{Error, ErrorCause, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY, causes, root_cause};
-use crate::storage::transport;
+use crate::storage::error::{
+    Error, ErrorCause, IncompleteListing, NETWORK_REMEDY, TRUST_REMEDY, cause_of, causes, root_cause,
+};
 
 pub(super) const LISTING: &str = "listing";
 /// With such an endpoint, objects can be written and read, but a listing is taken for the request of an object.
@@ -30,7 +31,7 @@ impl Bucket {
 
         let status = error.raw_response().map(|response| response.status().as_u16());
         let credentials = causes(&error).find_map(|cause| cause.downcast_ref::<CredentialsError>());
-        let (cause, field, remedy) = match (credentials, transport::cause_of(&error), status) {
+        let (cause, field, remedy) = match (credentials, cause_of(&error), status) {
             (Some(error), ..) => self.without_credentials(error),
             _ if causes(&error).any(|cause| cause.is::<IncompleteListing>()) => {
                 (ErrorCause::Incomplete, ENDPOINT_FIELD, IncompleteListing::REMEDY)

@@ -10,7 +10,8 @@ use aws_sdk_s3::types::ObjectVersion;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Bucket, download};
-use crate::storage::store::{Error, ErrorCause, Reader};
+use crate::storage::error::{Error, ErrorCause};
+use crate::storage::transfer::Reader;
 
 const LISTING_VERSIONS: &str = "listing the versions of";
 const FORBIDDEN: &str = "was deleted, and its last version may not be read: allow GetObjectVersion";

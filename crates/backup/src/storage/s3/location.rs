@@ -9,9 +9,9 @@ use aws_credential_types::provider::SharedCredentialsProvider;
 
 use super::profile::{self, Profile};
 use super::{CA_FIELD, CREDENTIALS_FIELD, Location, static_credentials};
-use crate::storage::identity::CloudIdentity;
-use crate::storage::location::{Secrets, text_entry};
-use crate::storage::store::Error;
+use crate::storage::error::Error;
+use crate::storage::s3::identity::CloudIdentity;
+use crate::storage::secrets::{Secrets, text_entry};
 use api::parts;
 
 fn variable(name: &str) -> Option<String> {
@@ -121,7 +121,7 @@ fn region(of_spec: Option<String>, of_user: Option<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::location::Entries;
+    use crate::storage::secrets::Entries;
 
     #[test]
     fn region_comes_from_the_spec_or_the_environment() {

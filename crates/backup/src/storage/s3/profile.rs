@@ -1,7 +1,7 @@
 //! The user's AWS profile: `AWS_PROFILE` or the default one, in `~/.aws/credentials` and `~/.aws/config`. It may have
 //! keys, or get them from a process, a role or a single sign-on.
 
-use crate::storage::store::Error;
+use crate::storage::error::Error;
 use crate::storage::transport::Transport;
 use aws_config::Region;
 use aws_config::profile::{self, ProfileFileCredentialsProvider, ProfileSet};

@@ -10,7 +10,7 @@ use aws_sdk_s3::types::ObjectLockLegalHoldStatus;
 use jiff::Timestamp;
 
 use super::Bucket;
-use crate::storage::store::Error;
+use crate::storage::error::Error;
 
 /// Why a version could not be deleted.
 enum Obstacle {

@@ -4,8 +4,8 @@
 //! proxy may be on loopback, where sidecars listen.
 
 use super::trust::Trust;
+use crate::storage::error::causes;
 use crate::storage::progress::Watched;
-use crate::storage::store::causes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Uri};

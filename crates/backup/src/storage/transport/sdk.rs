@@ -2,8 +2,8 @@
 //!
 //! Invariant: a listing that ends early never reaches the SDK, which would take it for a whole page.
 
-use super::{Transport, cause_of};
-use crate::storage::store::{ErrorCause, IncompleteListing};
+use super::Transport;
+use crate::storage::error::{ErrorCause, IncompleteListing, cause_of};
 use crate::storage::xml;
 use aws_smithy_runtime_api::client::http::{
     HttpConnector, HttpConnectorFuture, SharedHttpClient, SharedHttpConnector, http_client_fn,

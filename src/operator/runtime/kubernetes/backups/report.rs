@@ -1,7 +1,7 @@
 //! Queries the pod of a recorder, which has no access to the API server.
 
+use crate::backup::continuous::report::REPORT_PORT;
 use crate::backup::continuous::report::{Known, NoReport, Report};
-use crate::backup::jobs::pod::REPORT_PORT;
 use crate::etcd_client::api::Dialer;
 use crate::system::{clock, http_client};
 use bytes::Bytes;

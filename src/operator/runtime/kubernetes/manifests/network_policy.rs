@@ -7,7 +7,7 @@
 use super::render::Render;
 use crate::api::etcd_cluster::{ClientSelector, Egress, EgressTarget};
 use crate::api::keys::BACKUP_LABEL;
-use crate::backup::jobs::pod::REPORT_PORT;
+use crate::backup::continuous::report::REPORT_PORT;
 use crate::operator::runtime::kubernetes::names::{CLIENT_PORT, FENCE_PORT, JOB_OF, METRICS_PORT, PEER_PORT};
 use crate::planner::access::SecretFormat;
 use k8s_openapi::api::networking::v1::{

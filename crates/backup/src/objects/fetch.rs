@@ -13,13 +13,14 @@ use tokio::io::AsyncReadExt;
 use tokio_util::sync::CancellationToken;
 
 use crate::artifact::checksum::{Checksum, Hashing};
+use crate::artifact::key_origin::KeyOrigin;
 use crate::artifact::manifest::{SCHEME, SUFFIX};
 use crate::artifact::seal;
+use crate::artifact::structure::examine_written;
 use crate::artifact::unpack::Unpacker;
 use crate::artifact::worker::{PIECE, Worker};
-use crate::snapshot::structure::examine_written;
 use crate::storage::directory::create_private;
-use crate::storage::location::{KeyOrigin, StoreLocation};
+use crate::storage::location::StoreLocation;
 use crate::storage::store;
 use crate::{Error, Manifest, Store};
 use planner::ClusterId;

@@ -1,11 +1,12 @@
 //! Serves the commands that read the history of keys.
 //! They survey each store, ask the resolver, and then read the routes that it names.
 
-use super::failure;
-use super::replay::Replay;
+use super::survey;
 use crate::Error;
 use crate::artifact::worker::blocking;
-use crate::recovery::{fetch, survey};
+use crate::continuous::failure;
+use crate::continuous::replay::Replay;
+use crate::objects::fetch;
 use crate::snapshot::member_file;
 use crate::storage::location::StoreLocation;
 use archive::database::Snapshot;

@@ -20,9 +20,9 @@ use aws_sdk_sts::error::ProvideErrorMetadata;
 use aws_smithy_runtime_api::client::http::HttpConnector;
 use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 
-use super::s3;
-use super::store::root_cause;
-use super::transport::Transport;
+use super::CA_FIELD;
+use crate::storage::error::root_cause;
+use crate::storage::transport::Transport;
 use quorate_adapters::system::pod_network;
 use quorate_adapters::system::proxy::Proxies;
 
@@ -176,7 +176,7 @@ impl CloudIdentity {
     }
 
     fn transport(&self, proxies: Proxies) -> Result<Transport, CredentialsError> {
-        Transport::new(s3::CA_FIELD, self.ca_pem.as_deref(), false, proxies).map_err(|error| refused(error.to_string()))
+        Transport::new(CA_FIELD, self.ca_pem.as_deref(), false, proxies).map_err(|error| refused(error.to_string()))
     }
 
     fn rejection(&self, status: u16, code: Option<&str>, message: Option<&str>) -> CredentialsError {

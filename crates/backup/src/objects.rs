@@ -1,0 +1,4 @@
+//! Lists and reads the backups in a store.
+
+pub mod fetch;
+pub mod listing;
