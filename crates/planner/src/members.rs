@@ -1,6 +1,7 @@
 //! Which members exist and run, and where.
 
 pub(crate) mod bootstrap;
+pub(crate) mod causes;
 pub(crate) mod deletion;
 pub(crate) mod denied;
 pub(crate) mod evictions;

@@ -7,7 +7,7 @@ use mutant::Bug;
 
 use crate::facts::comparison;
 use crate::vocabulary::state::{AlarmKind, ListedMember, Member, Process};
-use crate::{ClusterView, Reason};
+use crate::{ClusterView, Next, Reason};
 
 /// A member with at most this lag counts as caught up. etcd requires 90% of the leader's index; an absolute limit is
 /// stricter for long logs.
@@ -167,4 +167,13 @@ fn healthy_voters_without(view: &ClusterView<'_>, gone: &ListedMember) -> usize 
     view.voters()
         .filter(|l| l.id != gone.id && view.member_for(l).is_some_and(Member::healthy))
         .count()
+}
+
+/// Waits until a veto ends. The comparison of a small database takes only a moment.
+pub(crate) fn wait_for(veto: Reason) -> Next {
+    let requeue_after = match veto {
+        Reason::Comparing { .. } => Duration::from_millis(100),
+        _ => Duration::from_secs(5),
+    };
+    Next::wait(veto, requeue_after)
 }

@@ -21,7 +21,7 @@ use core::time::Duration;
 
 use super::{program, update};
 use crate::facts::outdated::{is_outdated, may_keep_failed_settings, outdated_members};
-use crate::members::membership;
+use crate::members::{causes, membership};
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause};
 use crate::vocabulary::resources;
@@ -168,9 +168,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
     };
     // The target settings cannot reach the volume of such a member, so it serves until it is replaced.
     let is_excluded = |member: &&Member| {
-        let cause = view
-            .listed_for(member)
-            .and_then(|listed| membership::cause(view, listed));
+        let cause = view.listed_for(member).and_then(|listed| causes::cause(view, listed));
         matches!(
             cause,
             Some(ReplacementCause::NodeExcluded(_) | ReplacementCause::ZoneExcluded(_))

@@ -65,7 +65,7 @@ fn corrupt(view: &ClusterView<'_>) -> Option<Next> {
     if let Some(stale) = alarms.iter().find(|a| !listed(a.member)) {
         // etcd names member 0 if no hash has a majority, so the cause of such an alarm may still exist.
         if let Some(reason) = comparison::reason_to_compare(view, None) {
-            return Some(membership::wait_for(reason));
+            return Some(safety::wait_for(reason));
         }
         let reason = Reason::NotAMember {
             member: stale.member.to_string(),

@@ -17,16 +17,17 @@
 //! - A voter is moved to another node or to another volume only if none has to be replaced for another reason.
 //! - A learner without progress is removed, with a longer timeout each time.
 
-mod causes;
 mod shortage;
 
 use core::time::Duration;
 use mutant::Bug;
 
+use super::causes::{cause, required_replacements, transfer_time, unreachable_for};
 use super::placement::Layout;
 use super::{migration, placement, processes, replacement};
 use crate::facts::comparison;
 use crate::prelude::*;
+use crate::safety::wait_for;
 use crate::vocabulary::reason::{Reason, ReplacementCause, rounded};
 use crate::vocabulary::replacement::Stage;
 use crate::vocabulary::resources;
@@ -34,8 +35,6 @@ use crate::vocabulary::spec::Engine;
 use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, Origin, Process, Scheduling};
 use crate::vocabulary::step::{CreateMode, StartMode, Step};
 use crate::{ClusterView, Journal, Next, backoff, safety};
-use causes::unreachable_for;
-pub(crate) use causes::{cause, voter_with_outdated_volume};
 pub(crate) use shortage::waiting_learner;
 
 /// Maximum requeue interval while waiting for members.
@@ -44,9 +43,6 @@ const REQUEUE: Duration = Duration::from_secs(5);
 const START_TIME: Duration = Duration::from_secs(60);
 /// A learner whose process does not run after this long may be stuck.
 const LAUNCH_TIME: Duration = Duration::from_secs(30);
-/// Minimum snapshot rate: a learner reports no progress while it receives a snapshot, so a slower one is considered
-/// stuck.
-const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
 /// The next membership change, or `None` if there is nothing to change or members are still starting.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> {
@@ -72,31 +68,6 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &Journal) -> Option<Next> 
             comparison::reason_to_delay_copy(view).map(wait_for)
         })
         .or_else(|| start_next_change(view, &voter_set))
-}
-
-/// The voters that have to be replaced. A move may be given up, so it does not count. Unhealthy voters come first,
-/// because the quorum may need the others; then damaged ones, then requests. Of equal ones, the leader comes last.
-pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a ListedMember, ReplacementCause)> {
-    let mut to_replace: Vec<(&ListedMember, ReplacementCause)> = view
-        .voters()
-        .filter_map(|l| cause(view, l).map(|c| (l, c)))
-        .filter(|(_, cause)| view.spec.repair.automatic || *cause == ReplacementCause::Requested)
-        .collect();
-    to_replace.sort_by_key(|(listed, cause)| {
-        let is_healthy = view.member_for(listed).is_some_and(Member::healthy);
-        (
-            is_healthy,
-            !view.verification.is_damaged(listed.id),
-            *cause != ReplacementCause::Requested,
-            view.leader == Some(listed.id),
-        )
-    });
-    let migrates = view.migration().is_some();
-    // Also with one voter too many: a single voter leaves after its successor was promoted.
-    if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
-        to_replace.extend(voter_with_outdated_volume(view));
-    }
-    to_replace
 }
 
 /// New and lagging members copy the leader's database. While no intact voter can take over, only an intact learner may
@@ -361,11 +332,6 @@ fn stays_until_promotion(
     !cause.is_repair() && is_intact && view.voters().count() == voter_set.desired
 }
 
-/// How long a snapshot of the largest database may take to reach a member.
-fn transfer_time(view: &ClusterView<'_>) -> Duration {
-    Duration::from_secs(view.state.largest_database() / SNAPSHOT_BYTES_PER_SECOND_MIN)
-}
-
 /// Whether a learner has just been started, or may be receiving its data.
 pub(crate) fn is_learner_advancing(view: &ClusterView<'_>, journal: &Journal) -> bool {
     view.learner_members().any(|learner| match learner.process {
@@ -398,15 +364,6 @@ fn stalled_for(view: &ClusterView<'_>, journal: &Journal, learner: &str) -> Opti
         None => view.state.retired.len(),
     };
     (idle >= backoff::doubled(once, failed.min(8) as u32)).then_some(idle)
-}
-
-/// Waits until a veto ends. The comparison of a small database takes only a moment.
-pub(crate) fn wait_for(reason: Reason) -> Next {
-    let requeue_after = match reason {
-        Reason::Comparing { .. } => Duration::from_millis(100),
-        _ => REQUEUE,
-    };
-    Next::wait(reason, requeue_after)
 }
 
 fn replace(view: &ClusterView<'_>, to_replace: &ListedMember, cause: &ReplacementCause) -> Reason {

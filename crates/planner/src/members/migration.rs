@@ -25,7 +25,6 @@ mod setbacks;
 use alloc::borrow::Cow;
 use core::time::Duration;
 
-use super::membership;
 use crate::facts::versions;
 use crate::prelude::*;
 use crate::vocabulary::journal::{Journal, Setbacks};
@@ -300,7 +299,7 @@ pub(crate) fn external_learner(view: &ClusterView<'_>) -> Option<Next> {
             reason: Reason::LearnerReady { member: name },
         },
         Some((_, Some(reason @ (Reason::Comparing { .. } | Reason::DataDamaged { .. })))) => {
-            membership::wait_for(reason)
+            crate::safety::wait_for(reason)
         }
         Some(_) | None => Next::Wait {
             reason: Reason::LearnerElsewhere {

@@ -18,7 +18,7 @@ mod moves;
 use core::mem::discriminant;
 use core::time::Duration;
 
-use super::membership;
+use super::causes;
 use crate::fleet::MoveStatus;
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause};
@@ -56,7 +56,7 @@ pub(crate) fn advance(view: &ClusterView<'_>) -> Replacements {
         records.arrivals.push(arrival);
     }
 
-    let required = membership::required_replacements(view).into_iter().next();
+    let required = causes::required_replacements(view).into_iter().next();
     let required = required.map(|(listed, cause)| (view.name_of(listed.id), cause));
     let next = required.or_else(|| moves::next(view, known.as_ref()));
     let is_next = |known: &MemberReplacement| {

@@ -16,7 +16,7 @@ use crate::facts::capacity::{self, QUOTA_NEARLY_USED_PERCENT};
 use crate::facts::outdated::outdated_members;
 use crate::members::bootstrap;
 use crate::members::placement::Spread;
-use crate::members::{deletion, evictions, hibernation, membership, migration, placement, replacement};
+use crate::members::{causes, deletion, evictions, hibernation, migration, placement, replacement};
 use crate::prelude::*;
 use crate::vocabulary::reason::{Reason, ReplacementCause, UseVolumes};
 use crate::vocabulary::space;
@@ -91,7 +91,7 @@ pub(crate) fn conditions(
     // An update that is deferred, for example to a maintenance window, leaves the cluster ready until members restart.
     let is_deferred = view.update.is_deferred && !is_rolling;
     let changes_class = matches!(
-        membership::voter_with_outdated_volume(view),
+        causes::voter_with_outdated_volume(view),
         Some((_, ReplacementCause::OtherStorageClass))
     );
     let ready = is_ready(view)
@@ -101,7 +101,7 @@ pub(crate) fn conditions(
         && journal.recovery.is_none();
 
     let has_obstacle = has_obstacle(view, planned);
-    let matches_spec = ready && !has_obstacle && membership::required_replacements(view).is_empty();
+    let matches_spec = ready && !has_obstacle && causes::required_replacements(view).is_empty();
     let is_overdue = progress::is_overdue(view, journal, next, matches_spec);
     let advice = stall::advice(view, journal).or_else(|| deletion::stall(view, journal));
     let advice = advice.filter(|_| in_progress(next));
@@ -224,7 +224,7 @@ fn has_obstacle(view: &ClusterView<'_>, planned: Option<&Reason>) -> bool {
         planned,
         Some(Reason::DowngradeBackup { .. } | Reason::VersionTooFar { .. })
     );
-    let is_storage_outdated = volumes::wait(view).is_some() || membership::voter_with_outdated_volume(view).is_some();
+    let is_storage_outdated = volumes::wait(view).is_some() || causes::voter_with_outdated_volume(view).is_some();
     let is_active = !view.spec.paused && view.spec.replicas > 0;
     is_active && (is_program_held || is_storage_outdated || quota::obstacle(view).is_some())
 }

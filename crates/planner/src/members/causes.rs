@@ -14,6 +14,39 @@ use crate::vocabulary::state::{AlarmKind, Data, ListedMember, Member, NodeState,
 
 /// How long the remaining members get to recover after a quorum has.
 const GRACE: Duration = Duration::from_secs(30);
+/// Minimum snapshot rate: a learner reports no progress while it receives a snapshot, so a slower one is considered
+/// stuck.
+const SNAPSHOT_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
+
+/// The voters that have to be replaced. A move may be given up, so it does not count. Unhealthy voters come first,
+/// because the quorum may need the others; then damaged ones, then requests. Of equal ones, the leader comes last.
+pub(crate) fn required_replacements<'a>(view: &'a ClusterView<'_>) -> Vec<(&'a ListedMember, ReplacementCause)> {
+    let mut to_replace: Vec<(&ListedMember, ReplacementCause)> = view
+        .voters()
+        .filter_map(|l| cause(view, l).map(|c| (l, c)))
+        .filter(|(_, cause)| view.spec.repair.automatic || *cause == ReplacementCause::Requested)
+        .collect();
+    to_replace.sort_by_key(|(listed, cause)| {
+        let is_healthy = view.member_for(listed).is_some_and(Member::healthy);
+        (
+            is_healthy,
+            !view.verification.is_damaged(listed.id),
+            *cause != ReplacementCause::Requested,
+            view.leader == Some(listed.id),
+        )
+    });
+    let migrates = view.migration().is_some();
+    // Also with one voter too many: a single voter leaves after its successor was promoted.
+    if to_replace.is_empty() && view.voters().count() >= view.spec.replicas as usize && !migrates {
+        to_replace.extend(voter_with_outdated_volume(view));
+    }
+    to_replace
+}
+
+/// How long a snapshot of the largest database may take to reach a member.
+pub(super) fn transfer_time(view: &ClusterView<'_>) -> Duration {
+    Duration::from_secs(view.state.largest_database() / SNAPSHOT_BYTES_PER_SECOND_MIN)
+}
 
 /// Why a listed member must be replaced.
 pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<ReplacementCause> {
@@ -88,7 +121,7 @@ pub(crate) fn cause(view: &ClusterView<'_>, listed: &ListedMember) -> Option<Rep
     // A learner does not respond before it has its snapshot, and its successor would need just as long.
     let mut patience = view.spec.repair.after;
     if listed.learner && matches!(member.process, Process::Running { .. }) {
-        patience = patience.saturating_add(super::transfer_time(view));
+        patience = patience.saturating_add(transfer_time(view));
     }
     // A member that fails with candidate settings returns to the working ones instead, and keeps its data.
     (unreachable >= patience && !is_on_trial(view, member)).then_some(ReplacementCause::Unreachable(unreachable))
