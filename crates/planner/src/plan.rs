@@ -8,6 +8,7 @@ use crate::data::{recovery, restorable, survey, verification};
 use crate::members::{bootstrap, deletion, migration, replacement, resources, retention};
 use crate::prelude::*;
 use crate::report::status::{self, Status};
+use crate::report::{conditions, progress};
 use crate::vocabulary::requests::Requests;
 use crate::vocabulary::resources::Ensure;
 use crate::vocabulary::survey::SurveyJob;
@@ -45,13 +46,31 @@ pub fn plan(spec: &ClusterSpec, state: &ClusterState, now: Timestamp) -> Plan {
 
     let (target, update) = find_target(spec, state, now);
 
-    let mut view = ClusterView::new(&target.spec, state, now);
-    view.update = update;
-    view.replacements = replacement::advance(&view);
+    let observed = ClusterView::with_update(&target.spec, state, now, update);
+    let view = ClusterView {
+        replacements: replacement::advance(&observed),
+        ..observed
+    };
     let mut journal = record_observation(&view, &target.program);
 
     let (next, background) = decide(&view, &target.program, &mut journal);
-    report(&view, &target, journal, next, background)
+    let step_settings = settings_of_step(&view, &next, &mut journal);
+    let surveys = surveys(&view, &mut journal);
+    let matches_spec = conditions::matches_spec(&view, &journal, &next);
+    journal.progress = progress::updated(&view, &journal, &next, matches_spec);
+
+    let decided = Decided {
+        next,
+        step_settings,
+        background,
+        surveys,
+    };
+    let mut plan = report(&view, &target, journal, decided);
+    for condition in &plan.status.conditions {
+        plan.journal
+            .note_condition(condition.kind.name(), condition.status.to_string(), condition.since);
+    }
+    plan
 }
 
 /// The part of the user's spec that applies now.
@@ -138,18 +157,21 @@ fn decide(view: &ClusterView<'_>, program: &SelectedProgram, journal: &mut Journ
     }
 }
 
-/// Describes the decision to the runtime: the settings, resources and surveys that go with it, and the status.
-fn report(
-    view: &ClusterView<'_>,
-    target: &Target,
-    mut journal: Journal,
+/// What is to be done next.
+struct Decided {
     next: Next,
+    /// The settings of the member that `next` starts.
+    step_settings: Option<MemberSettings>,
     background: Vec<BackgroundTask>,
-) -> Plan {
+    surveys: Vec<SurveyJob>,
+}
+
+/// Describes the decision to the runtime, with the resources that go with it and the status. It only reads the journal.
+fn report(view: &ClusterView<'_>, target: &Target, journal: Journal, decided: Decided) -> Plan {
     // Jobs and resources normally keep the last settings that worked, while a step may start a member with new ones.
     let updates = view.update.updates.as_ref();
     let default = updates.map_or(&target.settings, |updates| updates.default_settings(view));
-    let settings = settings_of_step(view, &next, &mut journal).unwrap_or_else(|| default.clone());
+    let settings = decided.step_settings.unwrap_or_else(|| default.clone());
 
     let mut ensure = resources::ensure(view, &journal);
     // The local runtime and previews have no `operator`, and run no image trials.
@@ -159,14 +181,14 @@ fn report(
 
     Plan {
         ensure,
-        surveys: surveys(view, &mut journal),
+        surveys: decided.surveys,
         rollout_status: fleet::RolloutStatus {
             moves: replacement::move_status(view),
             ..view.update.rollout_status.clone()
         },
-        background,
-        status: status::status(view, &mut journal, &next),
-        next,
+        background: decided.background,
+        status: status::status(view, &journal, &decided.next),
+        next: decided.next,
         settings,
         effective: Arc::new(default.apply_to(&target.base)),
         journal,

@@ -3,7 +3,8 @@
 //! A change is an edit of the spec, or an upgrade of the operator: a new default image, or flags that a new release
 //! renders differently. [`admission`] decides when it starts. It is then the *candidate*, until all voters serve with it
 //! and it becomes the *working settings*. [`judgement`] decides whether it has finished or failed, and [`transition`]
-//! makes every change of the state.
+//! moves it from one state to the next. Two modules keep records beside that state: [`request`] notes what the spec asks
+//! for, and rebuilds a state that the journal lacks; [`probation`] gives the verdict for other clusters.
 //!
 //! Suppose that an edit works on the first of three members, and crashes the second. The rollout stops there, because a
 //! member is restarted only while the others are healthy. Two crashes, of any members, fail the candidate, so the target is

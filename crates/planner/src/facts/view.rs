@@ -44,7 +44,18 @@ pub(crate) struct ClusterView<'a> {
 }
 
 impl<'a> ClusterView<'a> {
+    /// A view in which no update is under way. The update itself is decided from such a view.
     pub fn new(spec: &'a ClusterSpec, state: &'a ClusterState, now: Timestamp) -> ClusterView<'a> {
+        ClusterView::with_update(spec, state, now, Decision::default())
+    }
+
+    /// The view of the deciders.
+    pub fn with_update(
+        spec: &'a ClusterSpec,
+        state: &'a ClusterState,
+        now: Timestamp,
+        update: Decision,
+    ) -> ClusterView<'a> {
         let latched = state.journal.cluster_id;
         // The owner of an external cluster may restore it from a backup, which gives it a new id.
         let may_change = state.journal.recovery.is_some() || spec.is_external();
@@ -65,7 +76,7 @@ impl<'a> ClusterView<'a> {
             leader,
             confirmed,
             verification: Verification::default(),
-            update: Decision::default(),
+            update,
             replacements: state.journal.replacements.clone(),
         };
         view.verification = verdict::updated(&view);

@@ -77,16 +77,8 @@ impl Draft {
     }
 }
 
-/// Returns all conditions of the cluster. Updates the progress deadline and the transition times in the journal.
-pub(crate) fn conditions(
-    view: &ClusterView<'_>,
-    journal: &mut Journal,
-    next: &Next,
-    quota_percent: u32,
-) -> Vec<Condition> {
-    let planned = planned_reason(journal, next);
-    let planned = planned.as_ref();
-    let upgrading = upgrading(view, planned);
+/// Whether the cluster is ready, and no change of its members is under way.
+fn is_up_to_date(view: &ClusterView<'_>, journal: &Journal, planned: Option<&Reason>) -> bool {
     let is_rolling = !view.update.is_suspended && outdated_members(view).next().is_some();
     // An update that is deferred, for example to a maintenance window, leaves the cluster ready until members restart.
     let is_deferred = view.update.is_deferred && !is_rolling;
@@ -94,15 +86,30 @@ pub(crate) fn conditions(
         causes::voter_with_outdated_volume(view),
         Some((_, ReplacementCause::OtherStorageClass))
     );
-    let ready = is_ready(view)
+    is_ready(view)
         // A paused or hibernating cluster does not replace volumes, so no change of class is in progress there.
         && (!changes_class || view.spec.paused || view.spec.replicas == 0)
-        && (upgrading.on == Some(false) || is_deferred)
-        && journal.recovery.is_none();
+        && (upgrading(view, planned).on == Some(false) || is_deferred)
+        && journal.recovery.is_none()
+}
 
+/// Whether nothing but maintenance is left to do.
+pub(crate) fn matches_spec(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> bool {
+    let planned = planned_reason(journal, next);
+    is_up_to_date(view, journal, planned.as_ref())
+        && !has_obstacle(view, planned.as_ref())
+        && causes::required_replacements(view).is_empty()
+}
+
+/// Returns all conditions of the cluster.
+pub(crate) fn conditions(view: &ClusterView<'_>, journal: &Journal, next: &Next, quota_percent: u32) -> Vec<Condition> {
+    let planned = planned_reason(journal, next);
+    let planned = planned.as_ref();
+    let upgrading = upgrading(view, planned);
+    let ready = is_up_to_date(view, journal, planned);
     let has_obstacle = has_obstacle(view, planned);
-    let matches_spec = ready && !has_obstacle && causes::required_replacements(view).is_empty();
-    let is_overdue = progress::is_overdue(view, journal, next, matches_spec);
+    let matches_spec = matches_spec(view, journal, next);
+    let is_overdue = progress::is_overdue(view, journal, next);
     let advice = stall::advice(view, journal).or_else(|| deletion::stall(view, journal));
     let advice = advice.filter(|_| in_progress(next));
     // A cluster is stalled if a user must act, if it has not reached its spec by the deadline, or if there is advice on
@@ -174,7 +181,9 @@ pub(crate) fn conditions(
                 status,
                 reason: draft.reason,
                 message: draft.message,
-                since: journal.note_condition(draft.kind.name(), &status.to_string(), view.now),
+                since: journal
+                    .condition_since(draft.kind.name(), &status.to_string())
+                    .unwrap_or(view.now),
             }
         })
         .collect()

@@ -9,25 +9,30 @@ use crate::vocabulary::journal::{Journal, Progress};
 use crate::vocabulary::state::{Member, Process};
 use crate::{ClusterView, Next};
 
-/// Starts or stops the deadline, and returns whether it has passed. In a cluster that matches its spec, it applies to
-/// each step or wait of the maintenance.
-pub(crate) fn is_overdue(view: &ClusterView<'_>, journal: &mut Journal, next: &Next, matches_spec: bool) -> bool {
-    let is_working = matches!(next, Next::Take { .. } | Next::Wait { .. }) && !next.is_idle();
+fn is_working(next: &Next) -> bool {
+    matches!(next, Next::Take { .. } | Next::Wait { .. }) && !next.is_idle()
+}
+
+/// The start of the deadline after this plan. `None` if the cluster does not work towards its spec.
+pub(crate) fn updated(view: &ClusterView<'_>, journal: &Journal, next: &Next, matches_spec: bool) -> Option<Progress> {
     let generation = view.spec.generation;
-    let known = journal.progress.take().filter(|known| known.generation == generation);
-    if !is_working {
+    let known = journal.progress.filter(|known| known.generation == generation);
+    if !is_working(next) {
         // Pods that are created again and again alternate with a blocked plan.
         let is_starting = |member: &Member| matches!(member.process, Process::Pending { .. });
-        if matches!(next, Next::Blocked { .. }) && view.members().any(is_starting) {
-            journal.progress = known;
-        }
-        return false;
+        return known.filter(|_| matches!(next, Next::Blocked { .. }) && view.members().any(is_starting));
     }
-    let since = if matches_spec || mutant::planted(Bug::CountRoutineWorkAsProgress) {
-        journal.next_since.as_ref().map_or(view.now, |(_, since)| *since)
-    } else {
-        let at = view.now;
-        journal.progress.insert(known.unwrap_or(Progress { generation, at })).at
-    };
-    view.now.since(since) >= view.spec.progress_deadline
+    if matches_spec || mutant::planted(Bug::CountRoutineWorkAsProgress) {
+        return None;
+    }
+    let at = view.now;
+    Some(known.unwrap_or(Progress { generation, at }))
+}
+
+/// Whether the deadline has passed. In a cluster that matches its spec, it applies to each step or wait of the
+/// maintenance.
+pub(crate) fn is_overdue(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> bool {
+    let of_step = journal.next_since.as_ref().map_or(view.now, |(_, since)| *since);
+    let since = journal.progress.map_or(of_step, |progress| progress.at);
+    is_working(next) && view.now.since(since) >= view.spec.progress_deadline
 }

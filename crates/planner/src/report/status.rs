@@ -145,7 +145,7 @@ pub struct Condition {
     pub since: Timestamp,
 }
 
-pub(crate) fn status(view: &ClusterView<'_>, journal: &mut Journal, next: &Next) -> Status {
+pub(crate) fn status(view: &ClusterView<'_>, journal: &Journal, next: &Next) -> Status {
     let spec = view.spec;
     let state = view.state;
     let intact = view.voters().filter(|listed| !view.verification.is_damaged(listed.id));

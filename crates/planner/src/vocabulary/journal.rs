@@ -609,17 +609,17 @@ impl Journal {
         }
     }
 
-    /// Records when a condition last changed; returns that time.
-    pub(crate) fn note_condition(&mut self, kind: &str, status: &str, now: Timestamp) -> Timestamp {
-        if let Some(entry) = self.conditions.iter_mut().find(|(known, ..)| known == kind) {
-            if entry.1 != status {
-                entry.1 = status.to_string();
-                entry.2 = now;
-            }
-            return entry.2;
+    /// Since when a condition has had this status. `None` if it has had another one, or is new.
+    pub(crate) fn condition_since(&self, kind: &str, status: &str) -> Option<Timestamp> {
+        let (_, known, since) = self.conditions.iter().find(|(known, ..)| known == kind)?;
+        (known == status).then_some(*since)
+    }
+
+    pub(crate) fn note_condition(&mut self, kind: &str, status: String, since: Timestamp) {
+        match self.conditions.iter_mut().find(|(known, ..)| known == kind) {
+            Some(entry) => (entry.1, entry.2) = (status, since),
+            None => self.conditions.push((kind.to_string(), status, since)),
         }
-        self.conditions.push((kind.to_string(), status.to_string(), now));
-        now
     }
 
     pub fn last_defrag(&self, name: &str) -> Option<&Defragmentation> {
