@@ -171,44 +171,23 @@ impl Timeline {
 
     /// Returns the snapshots of this history, sorted by revision. Snapshots of one revision keep their order.
     pub fn bases<'a>(&self, all: &'a [Base]) -> Vec<&'a Base> {
-        let is_candidate = |base: &&Base| base.cluster_id == self.id.cluster_id;
-
-        // This table shows by binary search whether any segment covers a revision. The segments are sorted by their
-        // start, and each entry is the highest revision that the segments up to that index reach.
-        let mut highest = i64::MIN;
-        let highest_revisions: Vec<i64> = Vec::from_iter(self.segments.iter().map(|segment| {
-            highest = highest.max(segment.last);
-            highest
-        }));
-
-        // This table shows when the timeline first passed a revision. It has the last revision of each segment, highest
-        // first, with the earliest time at which that revision or a higher one was recorded.
-        let mut first_reached_at: Vec<(i64, u64)> =
-            self.segments.iter().map(|segment| (segment.last, segment.to)).collect();
-        first_reached_at.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
-        let mut earliest = u64::MAX;
-        for (_, time) in &mut first_reached_at {
-            earliest = earliest.min(*time);
-            *time = earliest;
-        }
-
+        let coverage = Coverage::new(&self.segments);
+        // If the timeline had passed a revision before a snapshot of it started, the snapshot may be from another
+        // history that reused the revision.
+        let is_contradicted = |base: &Base| {
+            let passed_at = coverage.first_passed_at(base.revision);
+            passed_at.is_some_and(|time| time.saturating_add(SKEW) < base.started)
+        };
+        // A snapshot is ambiguous if the cluster may have used its revision twice. Only then do times count.
+        // `may_precede` includes that check: it holds for an ambiguous snapshot that is older than the timeline.
         let belongs = |base: &&Base| {
-            let starting_before = self.segments.partition_point(|segment| segment.after <= base.revision);
-            let ending_after = first_reached_at.partition_point(|(last, _)| *last > base.revision);
-            let is_contained = highest_revisions[..starting_before]
-                .last()
-                .is_some_and(|last| *last >= base.revision);
-            // If the timeline had passed this revision before the snapshot started, the snapshot may be from another
-            // history that reused the revision.
-            let is_contradicted = first_reached_at[..ending_after]
-                .last()
-                .is_some_and(|(_, to)| to.saturating_add(SKEW) < base.started);
-            // A snapshot is ambiguous if the cluster may have used its revision twice. Only then do times count.
-            // `may_precede` includes that check: it holds for an ambiguous snapshot that is older than the timeline.
-            is_contained && !self.may_precede(base) && !(self.is_ambiguous(base) && is_contradicted)
+            base.cluster_id == self.id.cluster_id
+                && coverage.contains(base.revision)
+                && !self.may_precede(base)
+                && !(self.is_ambiguous(base) && is_contradicted(base))
         };
 
-        let mut bases: Vec<&Base> = all.iter().filter(is_candidate).filter(belongs).collect();
+        let mut bases: Vec<&Base> = all.iter().filter(belongs).collect();
         bases.sort_by_key(|base| base.revision);
         bases
     }
@@ -289,5 +268,48 @@ impl Timeline {
         ends.sort_unstable();
         let mut pairs = ends.iter().zip(ends.iter().skip(1));
         pairs.any(|((_, end, _, before), (.., after))| before != after && from < *end && *end <= to)
+    }
+}
+
+/// Answers questions about the revisions of many segments by binary search.
+struct Coverage {
+    /// The start of each segment, lowest first, with the highest revision that it or an earlier segment reaches.
+    reach: Vec<(i64, i64)>,
+    /// The last revision of each segment, highest first, with the earliest time at which that revision or a higher one
+    /// was recorded.
+    reached_at: Vec<(i64, u64)>,
+}
+
+impl Coverage {
+    /// The segments are sorted by their start.
+    fn new(segments: &[Segment]) -> Coverage {
+        let mut highest = i64::MIN;
+        let reach = Vec::from_iter(segments.iter().map(|segment| {
+            highest = highest.max(segment.last);
+            (segment.after, highest)
+        }));
+
+        let mut reached_at = Vec::from_iter(segments.iter().map(|segment| (segment.last, segment.to)));
+        reached_at.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
+        let mut earliest = u64::MAX;
+        for (_, time) in &mut reached_at {
+            earliest = earliest.min(*time);
+            *time = earliest;
+        }
+        Coverage { reach, reached_at }
+    }
+
+    /// Whether a segment has this revision, or starts right after it.
+    fn contains(&self, revision: i64) -> bool {
+        let started = self.reach.partition_point(|(after, _)| *after <= revision);
+        self.reach[..started]
+            .last()
+            .is_some_and(|(_, highest)| *highest >= revision)
+    }
+
+    /// The time of the first segment that ends above this revision.
+    fn first_passed_at(&self, revision: i64) -> Option<u64> {
+        let above = self.reached_at.partition_point(|(last, _)| *last > revision);
+        self.reached_at[..above].last().map(|(_, time)| *time)
     }
 }

@@ -10,15 +10,15 @@ use proto::mvccpb::KeyValue;
 
 use super::Budget;
 use crate::error::Error;
-use crate::mvcc::{KeyRange, ReadView};
+use crate::mvcc::{KeyRange, Page, ReadView};
 
 /// Only the records contain leases and values; the index is sufficient for everything else.
 pub(super) fn needs_records(compare: &Compare) -> bool {
     matches!(compare.target(), CompareTarget::Value | CompareTarget::Lease)
 }
 
-/// Whether a compare is true for every key in its range. If there are none, value compares are false and others see a
-/// key with zero values. Returns `None` if the budget ends first, and narrows the compare to the remaining keys.
+/// Whether a compare is true for every key in its range. Returns `None` if the budget ends first, and narrows the
+/// compare to the remaining keys.
 pub(super) fn evaluate<D: Disk>(
     view: &ReadView<D>,
     compare: &mut Compare,
@@ -33,31 +33,40 @@ pub(super) fn evaluate<D: Disk>(
         return Ok(Some(holds_for(compare, &view.revisions_of(key).unwrap_or_default())));
     }
 
+    let Some(page) = read_page(view, compare, budget)? else {
+        return Ok(None);
+    };
+    if page.kvs.is_empty() {
+        return Ok(Some(holds_without_keys(compare)));
+    }
+    if !page.kvs.iter().all(|kv| holds_for(compare, kv)) {
+        return Ok(Some(false));
+    }
+    let Some(next) = page.next else {
+        return Ok(Some(true));
+    };
+    compare.key = next;
+    Ok(None)
+}
+
+/// Reads as many keys of a compare as the budget allows. Returns `None` if that would wait for the disk, in which case
+/// the compare is retried after a prefetch.
+fn read_page<D: Disk>(view: &ReadView<D>, compare: &Compare, budget: &mut Budget) -> Result<Option<Page>, Error> {
     let page = if needs_records(compare) {
         let (key, end) = (compare.key.clone(), compare.range_end.clone());
-        match budget.read(view, move |view, work| view.page(KeyRange::new(&key, &end), true, work))? {
-            Some(page) => page,
-            // The read would wait for the disk. The compare is retried after a prefetch.
-            None => return Ok(None),
-        }
+        budget.read(view, move |view, work| view.page(KeyRange::new(&key, &end), true, work))?
     } else {
-        view.page(range, false, budget.left())?
+        Some(view.page(KeyRange::new(&compare.key, &compare.range_end), false, budget.left())?)
     };
-    budget.spend(page.work.max(1));
+    if let Some(page) = &page {
+        budget.spend(page.work.max(1));
+    }
+    Ok(page)
+}
 
-    if page.kvs.is_empty() {
-        return Ok(Some(
-            compare.target() != CompareTarget::Value && holds_for(compare, &KeyValue::default()),
-        ));
-    }
-    let holds = page.kvs.iter().all(|kv| holds_for(compare, kv));
-    match page.next.filter(|_| holds) {
-        Some(next) => {
-            compare.key = next;
-            Ok(None)
-        }
-        None => Ok(Some(holds)),
-    }
+/// As in etcd, a compare of values is then false, and the others see a key with zero values.
+fn holds_without_keys(compare: &Compare) -> bool {
+    compare.target() != CompareTarget::Value && holds_for(compare, &KeyValue::default())
 }
 
 fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {

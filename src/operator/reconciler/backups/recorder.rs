@@ -332,36 +332,41 @@ fn postponed(mut report: Report) -> Response {
     Response::Report(Box::new(report))
 }
 
+/// What the operator tells a recorder, which cannot read Kubernetes itself.
 fn known(runtime: &impl BackupRuntime, object: &EtcdBackup, runs: &[Run]) -> Known {
-    let names = |phase| {
-        runs.iter()
-            .filter(move |run| run.phase == phase)
-            .map(|run| run.name.clone())
-    };
-    // A copy of the backup in a new destination may be intact.
-    let children = runtime.children(object);
-    let destination = convert::child(object, "", runtime.now()).spec.destination;
-    let is_here = |name: &String| {
-        let mut named = children
-            .iter()
-            .filter(|child| child.metadata.name.as_ref() == Some(name));
-        named.any(|child| child.spec.destination.is_same_place(&destination))
-    };
     let inputs = runtime.inputs(object).unwrap_or_default();
-    let identity = inputs.identity();
+    let identity = inputs.identity().filter(|identity| identity.uid.is_some());
+    // While any member is open to clients, the Service leads to it.
+    let are_all_fenced = inputs.fenced == inputs.voters;
     Known {
-        // While any member is open to clients, the Service leads to it.
-        fenced: if inputs.fenced == inputs.voters {
-            inputs.fenced
-        } else {
-            Vec::new()
-        },
+        fenced: if are_all_fenced { inputs.fenced } else { Vec::new() },
         verify_interval: convert::verify_interval(object).unwrap_or_default(),
         time: Some(runtime.now()),
-        identity: identity.filter(|identity| identity.uid.is_some()),
-        version: short_hash(&names(Phase::Completed).collect::<Vec<_>>().join(",")),
-        unusable: names(Phase::Unusable).filter(is_here).collect(),
+        identity,
+        version: hash_of_completed(runs),
+        unusable: unusable_in_destination(runtime, object, runs),
     }
+}
+
+/// Changes whenever a backup is completed or deleted.
+fn hash_of_completed(runs: &[Run]) -> String {
+    let completed = runs.iter().filter(|run| run.phase == Phase::Completed);
+    short_hash(&Vec::from_iter(completed.map(|run| run.name.as_str())).join(","))
+}
+
+/// The names of the unusable backups in the policy's current destination. If a backup in a previous destination is
+/// unusable, its copy in the current one may be intact.
+fn unusable_in_destination(runtime: &impl BackupRuntime, policy: &EtcdBackup, runs: &[Run]) -> Vec<String> {
+    let children = runtime.children(policy);
+    let destination = convert::child(policy, "", runtime.now()).spec.destination;
+    let is_in_destination = |run: &&Run| {
+        let mut named = children
+            .iter()
+            .filter(|child| child.metadata.name.as_ref() == Some(&run.name));
+        named.any(|child| child.spec.destination.is_same_place(&destination))
+    };
+    let unusable = runs.iter().filter(|run| run.phase == Phase::Unusable);
+    unusable.filter(is_in_destination).map(|run| run.name.clone()).collect()
 }
 
 #[cfg(test)]

@@ -91,18 +91,12 @@ fn describe_released(released: &BTreeMap<Bytes, i64>) -> String {
     })
 }
 
-/// Chooses the run that `--deletion` names, or else the newest, and describes it in `plan`.
-pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Plan) -> anyhow::Result<Choice> {
+/// Reads as much history as is needed to see the selected run from its start.
+async fn read_history(sources: &mut Sources, criteria: &Criteria) -> anyhow::Result<Excerpt> {
     let (filter, has_archive) = (sources.filter.clone(), sources.has_archive);
-    let criteria = Criteria {
-        overwrite: options.overwrite,
-        revision: options.deletion,
-        ..Criteria::default()
-    };
-
     // Returns the shape of the selected run, if the excerpt has all of it.
     let shape_if_complete = |excerpt: &Excerpt| {
-        let found = deletions::find(excerpt, &filter, &criteria)?;
+        let found = deletions::find(excerpt, &filter, criteria)?;
         let start = found.selected.map(|index| found.runs[index].start);
         anyhow::Ok(start.filter(|start| !start.is_partial).map(|start| start.shape))
     };
@@ -112,19 +106,47 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         let has_all_history = excerpt.parts.iter().all(|part| part.first <= 1);
         Ok((has_all_history && !has_archive) || shape_if_complete(excerpt)? == Some(Shape::Namespace))
     };
-    let excerpt = sources
-        .changes(Discarded::Omit, &is_live_enough, &|excerpt| {
-            Ok(shape_if_complete(excerpt)?.is_some())
-        })
-        .await?;
+    let is_stored_enough = |excerpt: &Excerpt| anyhow::Ok(shape_if_complete(excerpt)?.is_some());
+    sources
+        .changes(Discarded::Omit, &is_live_enough, &is_stored_enough)
+        .await
+}
+
+fn describe_chosen(excerpt: &Excerpt, run: &Run, plan: &mut Plan) {
+    let start = run.start;
+    (plan.deletion, plan.revision) = (Some(describe(run)), start.revision - 1);
+    plan.source = format!(
+        "the last values before the deletion, from {}",
+        excerpt.parts[start.part].source
+    );
+    if start.shape == Shape::Gap {
+        plan.warnings
+            .push("the history has a gap before the deletion, so later changes to these keys are lost".to_owned());
+    }
+    if start.is_partial {
+        plan.warnings
+            .push("the deletion may have started before the history does, so keys may be missing".to_owned());
+    }
+}
+
+/// Chooses the run that `--deletion` names, or else the newest, and describes it in `plan`.
+pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Plan) -> anyhow::Result<Choice> {
+    let criteria = Criteria {
+        overwrite: options.overwrite,
+        revision: options.deletion,
+        ..Criteria::default()
+    };
+
+    let excerpt = read_history(sources, &criteria).await?;
 
     let Deletions {
         runs,
         selected,
         released,
         ..
-    } = search(sources, &excerpt, criteria.clone()).await?;
+    } = search(sources, &excerpt, criteria).await?;
     let searched = source_names(&excerpt).join(", and in ");
+    let filter = &sources.filter;
     let selected = match (selected, options.deletion) {
         (Some(selected), _) => selected,
         (None, Some(revision)) => bail!(
@@ -147,20 +169,7 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         let keys = Vec::new();
         return Ok(Choice { excerpt, keys });
     };
-    let start = run.start;
-    (plan.deletion, plan.revision) = (Some(describe(run)), start.revision - 1);
-    plan.source = format!(
-        "the last values before the deletion, from {}",
-        excerpt.parts[start.part].source
-    );
-    if start.shape == Shape::Gap {
-        plan.warnings
-            .push("the history has a gap before the deletion, so later changes to these keys are lost".to_owned());
-    }
-    if start.is_partial {
-        plan.warnings
-            .push("the deletion may have started before the history does, so keys may be missing".to_owned());
-    }
+    describe_chosen(&excerpt, run, plan);
 
     let candidate = |key: &DeletedKey| Candidate {
         key: key.key.clone(),
