@@ -10,6 +10,7 @@ mod jwt;
 pub mod knowledge;
 mod password;
 pub mod policy;
+mod token_flag;
 mod tokens;
 
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::error::Error;
 use crate::listener::Connection;
 use crate::metadata::Metadata;
 pub use password::Passwords;
+pub use token_flag::TokenFlagError;
 pub use tokens::Tokens;
 
 /// On whose behalf a request is made.

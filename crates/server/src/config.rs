@@ -4,6 +4,7 @@
 //! Invariants: a [`Config`] returned by [`load`] is valid, so other modules do not check its values again.
 
 mod defaults;
+mod error;
 mod features;
 mod file;
 mod flag;
@@ -23,14 +24,15 @@ use std::time::Duration;
 
 use replica::AutoCompaction;
 
-pub use features::{Features, Stage};
+pub use error::Error;
+pub use features::{Features, GateError, Stage};
 pub use help::{USAGE, help, version};
-pub use load::{Error, Invocation, Notice, load};
+pub use load::{Invocation, Notice, load};
 pub use parallelism::parallelism;
 pub use replica::state_machine::OnDamage;
 pub use rotation::Rotation;
 pub use thread_layout::ThreadLayout;
-pub use url::{Scheme, Url, join_urls, parse_members, split_host_port, url_strings};
+pub use url::{Scheme, Url, UrlError, join_urls, parse_members, split_host_port, url_strings};
 pub use user_text::Nanos;
 
 /// The etcd version that this server reports to clients and peers.
@@ -309,7 +311,7 @@ impl Config {
     }
 
     /// `None` if log rotation is disabled.
-    pub fn log_rotation(&self) -> Result<Option<Rotation>, String> {
+    pub fn log_rotation(&self) -> Result<Option<Rotation>, Error> {
         if self.enable_log_rotation {
             Rotation::parse(&self.log_outputs, &self.log_rotation_config_json).map(Some)
         } else {
@@ -318,7 +320,7 @@ impl Config {
     }
 
     /// `None` if auto-compaction is disabled.
-    pub fn auto_compaction(&self) -> Result<Option<AutoCompaction>, String> {
+    pub fn auto_compaction(&self) -> Result<Option<AutoCompaction>, Error> {
         validate::auto_compaction(&self.auto_compaction_mode, &self.auto_compaction_retention)
     }
 }

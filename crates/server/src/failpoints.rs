@@ -18,7 +18,24 @@ use mutant::failpoint::{self, Action, Point};
 
 const ACTION_BYTES_MAX: usize = 1024;
 
-pub fn init() -> Result<(), String> {
+/// Why failpoints cannot be set.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("GOFAIL_FAILPOINTS: {0}")]
+    Variable(Box<Error>),
+    #[error("GOFAIL_HTTP: cannot listen on {0}: {1}")]
+    Listen(String, io::Error),
+    #[error("there is no failpoint {0:?}")]
+    UnknownPoint(String),
+    #[error("unknown action {0:?}: use panic or sleep(\"1s\")")]
+    UnknownAction(String),
+    #[error("unknown method {0}: use GET, PUT or DELETE")]
+    UnknownMethod(Method),
+    #[error("{0}")]
+    Body(tower::BoxError),
+}
+
+pub fn init() -> Result<(), Error> {
     if !failpoint::IS_ENABLED {
         return Ok(());
     }
@@ -26,22 +43,22 @@ pub fn init() -> Result<(), String> {
     let settings = std::env::var("GOFAIL_FAILPOINTS").unwrap_or_default();
     for setting in settings.split_terminator(';') {
         let (name, action) = setting.split_once('=').unwrap_or((setting, ""));
-        set(name, Some(action)).map_err(|error| format!("GOFAIL_FAILPOINTS: {error}"))?;
+        set(name, Some(action)).map_err(|error| Error::Variable(error.into()))?;
     }
 
     match std::env::var("GOFAIL_HTTP") {
-        Ok(address) => listen(&address).map_err(|error| format!("GOFAIL_HTTP: cannot listen on {address}: {error}")),
+        Ok(address) => listen(&address).map_err(|error| Error::Listen(address, error)),
         Err(_) => Ok(()),
     }
 }
 
-fn set(name: &str, action: Option<&str>) -> Result<(), String> {
-    let point = Point::named(name).ok_or_else(|| format!("there is no failpoint {name:?}"))?;
+fn set(name: &str, action: Option<&str>) -> Result<(), Error> {
+    let point = Point::named(name).ok_or_else(|| Error::UnknownPoint(name.to_owned()))?;
     point.set(action.map(parse_action).transpose()?);
     Ok(())
 }
 
-fn parse_action(text: &str) -> Result<Action, String> {
+fn parse_action(text: &str) -> Result<Action, Error> {
     if text == "panic" {
         return Ok(Action::Crash);
     }
@@ -50,7 +67,7 @@ fn parse_action(text: &str) -> Result<Action, String> {
     let delay = delay.and_then(|delay| Duration::try_from(delay).ok());
     delay
         .map(Action::Sleep)
-        .ok_or_else(|| format!("unknown action {text:?}: use panic or sleep(\"1s\")"))
+        .ok_or_else(|| Error::UnknownAction(text.to_owned()))
 }
 
 /// Serves on a thread of its own, because a failpoint may put the member's only async thread to sleep.
@@ -78,15 +95,15 @@ async fn respond(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, In
         }
         Method::PUT => match Limited::new(body, ACTION_BYTES_MAX).collect().await {
             Ok(action) => set(name, Some(&String::from_utf8_lossy(&action.to_bytes()))),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(Error::Body(error)),
         },
         Method::DELETE => set(name, None),
-        method => Err(format!("unknown method {method}: use GET, PUT or DELETE")),
+        method => Err(Error::UnknownMethod(method)),
     };
 
     let (status, text) = match result {
         Ok(()) => (StatusCode::NO_CONTENT, String::new()),
-        Err(error) => (StatusCode::BAD_REQUEST, error),
+        Err(error) => (StatusCode::BAD_REQUEST, error.to_string()),
     };
     let mut response = Response::new(text.into());
     *response.status_mut() = status;
@@ -99,8 +116,11 @@ mod tests {
 
     #[test]
     fn parses_the_actions_that_the_suite_uses() {
-        assert_eq!(parse_action("panic"), Ok(Action::Crash));
-        assert_eq!(parse_action("sleep(\"1s\")"), Ok(Action::Sleep(Duration::from_secs(1))));
+        assert_eq!(parse_action("panic").unwrap(), Action::Crash);
+        assert_eq!(
+            parse_action("sleep(\"1s\")").unwrap(),
+            Action::Sleep(Duration::from_secs(1))
+        );
         for unknown in ["", "return", "sleep(1)", "sleep(\"-1s\")"] {
             assert!(parse_action(unknown).is_err(), "{unknown}");
         }

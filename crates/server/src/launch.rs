@@ -107,8 +107,13 @@ fn print(text: &str) {
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
+fn init_process(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
+    crate::logging::init(config)?;
+    Ok(crate::failpoints::init()?)
+}
+
 fn serve(config: Config, notices: &[Notice]) -> ExitCode {
-    if let Err(error) = crate::logging::init(&config).and_then(|()| crate::failpoints::init()) {
+    if let Err(error) = init_process(&config) {
         eprintln!("{error}");
         return ExitCode::FAILURE;
     }

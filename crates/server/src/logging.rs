@@ -58,11 +58,19 @@ enum Target {
     Rotating(RotatingFile),
 }
 
+/// Why logging cannot be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum InitError {
+    #[error(transparent)]
+    Config(#[from] crate::config::Error),
+    #[error("--log-outputs: cannot open {0}: {1}")]
+    Output(String, io::Error),
+    #[error("cannot start the thread for logging: {0}")]
+    Thread(io::Error),
+}
+
 /// Sets up logging for the process. Later calls have no effect.
-///
-/// # Errors
-/// A file in `--log-outputs` cannot be opened.
-pub fn init(config: &Config) -> Result<(), String> {
+pub fn init(config: &Config) -> Result<(), InitError> {
     let format = if config.log_format == "console" {
         Format::Console
     } else {
@@ -74,8 +82,7 @@ pub fn init(config: &Config) -> Result<(), String> {
         targets.push(match output.as_str() {
             "default" | "stderr" | "systemd/journal" | "" => Target::Stderr,
             "stdout" => Target::Stdout,
-            path => open(path, config.log_rotation()?)
-                .map_err(|error| format!("--log-outputs: cannot open {path}: {error}"))?,
+            path => open(path, config.log_rotation()?).map_err(|error| InitError::Output(path.to_owned(), error))?,
         });
     }
     if targets.is_empty() {
@@ -105,9 +112,7 @@ pub fn init(config: &Config) -> Result<(), String> {
         }
     };
     let thread = std::thread::Builder::new().name("logging".into()).spawn(write_lines);
-    thread
-        .map(drop)
-        .map_err(|error| format!("cannot start the thread for logging: {error}"))
+    thread.map(drop).map_err(InitError::Thread)
 }
 
 /// Writes the lines that are still queued. Call it before the process exits.

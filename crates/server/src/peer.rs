@@ -29,6 +29,6 @@ mod tests;
 
 pub use self::client::PeerClient;
 pub use self::handler::RequestHandler;
-pub use self::incarnations::Incarnations;
+pub use self::incarnations::{Error as IncarnationError, Incarnations};
 pub use self::protocol::{BatchedRenewal, MIN_CLUSTER_VERSION, RenewalBatch, Renewer};
 pub use self::transport::Transport;

@@ -65,9 +65,14 @@ pub enum StartError {
     /// The database cannot be read for the comparison with the peers.
     #[error("initial corruption check: {0}")]
     CorruptionCheck(replica::state_machine::Error),
-    /// `--auth-token` is invalid.
-    #[error("{0}")]
-    Tokens(String),
+    #[error(transparent)]
+    Config(#[from] crate::config::Error),
+    #[error(transparent)]
+    InitialCluster(crate::config::UrlError),
+    #[error(transparent)]
+    Tokens(#[from] crate::auth::TokenFlagError),
+    #[error(transparent)]
+    Incarnations(#[from] crate::peer::IncarnationError),
     /// The cluster cannot be bootstrapped or joined.
     #[error("{0}")]
     Bootstrap(String),
@@ -86,7 +91,10 @@ impl StartError {
             StartError::CorruptionCheck(error) => Damage::of_storage(error),
             StartError::Bind(_)
             | StartError::Tls(_)
+            | StartError::Config(_)
+            | StartError::InitialCluster(_)
             | StartError::Tokens(_)
+            | StartError::Incarnations(_)
             | StartError::Bootstrap(_)
             | StartError::AuditLog(_)
             | StartError::Thread(_) => Damage::None,
@@ -98,7 +106,7 @@ impl StartError {
 pub async fn start(config: Config) -> Result<Server, StartError> {
     let client_tls = Tls::new(&config, Endpoint::Client)?;
     let peer_tls = Tls::new(&config, Endpoint::Peer)?;
-    let tokens = Tokens::parse(&config.auth_token).map_err(StartError::Tokens)?;
+    let tokens = Tokens::parse(&config.auth_token)?;
     let mut sockets = sockets::bind(&config)?;
 
     let (stop, stop_signal) = watch::channel(false);
@@ -137,7 +145,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
 
     // A start that fails on one of these files must leave the log unchanged, and opening the replica may change it.
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
-    let incarnations = Incarnations::open(incarnations_file).map_err(StartError::Bootstrap)?;
+    let incarnations = Incarnations::open(incarnations_file)?;
     let clients = Clients::open(&config, &replica_config.member_dir(), &metrics).map_err(StartError::AuditLog)?;
 
     let is_initialized = matches!(replica_config.start, replica::Start::Resume);

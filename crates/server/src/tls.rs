@@ -11,6 +11,7 @@
 mod cipher;
 mod client_check;
 mod pem;
+mod rejection;
 mod reload;
 mod reverse_lookup;
 mod revocation;
@@ -25,6 +26,7 @@ use ::tls::{AllowedNames, AnyCertificate, SingleCertAndKey, Verifier};
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
+pub use self::rejection::Rejection;
 use self::reload::Reloading;
 pub use self::revocation::Admitted;
 use self::revocation::RevocationList;
@@ -230,7 +232,7 @@ impl Tls {
         &self,
         chain: &[CertificateDer<'_>],
         from: Option<SocketAddr>,
-    ) -> Result<Option<Admitted>, String> {
+    ) -> Result<Option<Admitted>, Rejection> {
         let Some(leaf) = chain.first() else {
             return Ok(None);
         };

@@ -32,6 +32,7 @@ pub use hash::HashKv;
 pub use index::{KeyRange, Totals};
 pub use listing::Listing;
 pub use range_stream::RangeStream;
+pub(crate) use read::Page;
 pub use read::{KvReader, ReadView};
 pub use records::Records;
 pub use revision::Revision;

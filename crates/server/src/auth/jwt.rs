@@ -17,6 +17,7 @@ use ring::signature::{self as sig, KeyPair as _};
 use ring::{hmac, rsa};
 use x509_parser::prelude::{FromDer as _, Pem, SubjectPublicKeyInfo, X509Certificate};
 
+use super::TokenFlagError;
 use crate::config::Nanos;
 use crate::error::Error;
 
@@ -111,7 +112,7 @@ impl std::fmt::Debug for Jwt {
 
 impl Jwt {
     /// Parses the options of the flag and reads the key files.
-    pub(super) fn new(options: &BTreeMap<&str, &str>) -> Result<Jwt, String> {
+    pub(super) fn new(options: &BTreeMap<&str, &str>) -> Result<Jwt, TokenFlagError> {
         let unknown: Vec<_> = options.keys().filter(|name| !OPTIONS.contains(name)).collect();
         if !unknown.is_empty() {
             tracing::warn!(keys = ?unknown, "unknown JWT options");
@@ -120,16 +121,17 @@ impl Jwt {
         let option = |name: &str| options.get(name).copied().filter(|value| !value.is_empty());
         let ttl = match option("ttl") {
             None => DEFAULT_TTL,
-            Some(text) => Nanos::parse(text)
-                .map_err(|error| format!("--auth-token: ttl: {error}"))?
-                .positive()
-                .unwrap_or_default(),
+            Some(text) => Nanos::parse(text)?.positive().unwrap_or_default(),
         };
 
-        let file = |name: &str| {
+        let file = |name: &'static str| {
             option(name)
                 .map(|path| {
-                    std::fs::read(path).map_err(|error| format!("--auth-token: {name}: cannot read {path}: {error}"))
+                    std::fs::read(path).map_err(|error| TokenFlagError::Unreadable {
+                        option: name,
+                        path: path.to_owned(),
+                        error,
+                    })
                 })
                 .transpose()
         };
@@ -138,16 +140,9 @@ impl Jwt {
         let name = option("sign-method").unwrap_or_default();
         let algorithm = match (name, algorithm(name)) {
             // etcd accepts ES512, but ring lacks its curve, P-521.
-            ("ES512", _) => {
-                return Err("--auth-token: sign-method ES512 is not supported by this server: use ES384".into());
-            }
+            ("ES512", _) => return Err(TokenFlagError::Es512),
             (_, Some(algorithm)) => algorithm,
-            (_, None) => {
-                return Err(format!(
-                    "--auth-token: sign-method {name:?} is unknown: use RS256, RS384, RS512, PS256, PS384, PS512, \
-                     ES256, ES384, EdDSA, HS256, HS384 or HS512"
-                ));
-            }
+            (_, None) => return Err(TokenFlagError::UnknownMethod(name.to_owned())),
         };
 
         let (signer, verifier) = keys(algorithm, public.as_deref(), private.as_deref())?;
@@ -248,11 +243,10 @@ fn keys(
     algorithm: Algorithm,
     public: Option<&[u8]>,
     private: Option<&[u8]>,
-) -> Result<(Option<Signer>, Verifier), String> {
+) -> Result<(Option<Signer>, Verifier), TokenFlagError> {
     if let Algorithm::Hmac(kind) = algorithm {
         let secret = private.filter(|secret| !secret.is_empty());
-        let secret =
-            secret.ok_or("--auth-token: HS methods need a secret in priv-key=FILE, which is missing or empty")?;
+        let secret = secret.ok_or(TokenFlagError::NoSecret)?;
         let key = || hmac::Key::new(kind, secret);
         return Ok((Some(Signer::Hmac(key())), Verifier::Hmac(key())));
     }
@@ -266,10 +260,8 @@ fn keys(
     });
     let given = public.map(public_key).transpose()?;
     let key = match (own, given) {
-        (None, None) => return Err("--auth-token: no key: set pub-key=FILE or priv-key=FILE".into()),
-        (Some(own), Some(given)) if own != given => {
-            return Err("--auth-token: pub-key and priv-key do not match".into());
-        }
+        (None, None) => return Err(TokenFlagError::NoKey),
+        (Some(own), Some(given)) if own != given => return Err(TokenFlagError::DifferentKeys),
         (Some(key), _) | (None, Some(key)) => key,
     };
 
@@ -283,21 +275,19 @@ fn keys(
 }
 
 /// The first PEM section that holds a key.
-fn section(file: &[u8], option: &str) -> Result<Pem, String> {
+fn section(file: &[u8], option: &'static str) -> Result<Pem, TokenFlagError> {
     Pem::iter_from_buffer(file)
         .flatten()
         .find(|pem| pem.label != "EC PARAMETERS")
-        .ok_or_else(|| format!("--auth-token: {option}: the file is not in PEM format"))
+        .ok_or(TokenFlagError::NotPem(option))
 }
 
-fn signer(algorithm: Algorithm, file: &[u8]) -> Result<Signer, String> {
+fn signer(algorithm: Algorithm, file: &[u8]) -> Result<Signer, TokenFlagError> {
     let pem = section(file, "priv-key")?;
     let der = &pem.contents;
-    let rejected = |error: ring::error::KeyRejected| {
-        format!(
-            "--auth-token: priv-key: the file's {} does not match the sign-method ({error})",
-            pem.label
-        )
+    let rejected = |error| TokenFlagError::WrongPrivateKey {
+        label: pem.label.clone(),
+        error,
     };
 
     Ok(match algorithm {
@@ -348,9 +338,9 @@ fn to_pkcs8(curve: Curve, key: &[u8]) -> Vec<u8> {
 }
 
 /// Extracts the key from a `PUBLIC KEY`, `CERTIFICATE` or `RSA PUBLIC KEY` section, in ring's format.
-fn public_key(file: &[u8]) -> Result<Vec<u8>, String> {
+fn public_key(file: &[u8]) -> Result<Vec<u8>, TokenFlagError> {
     let pem = section(file, "pub-key")?;
-    let malformed = || format!("--auth-token: pub-key: cannot parse the file's {}", pem.label);
+    let malformed = || TokenFlagError::MalformedPublicKey(pem.label.clone());
     match pem.label.as_str() {
         "CERTIFICATE" => {
             let (_, certificate) = X509Certificate::from_der(&pem.contents).map_err(|_| malformed())?;

@@ -15,6 +15,7 @@ use replica::state_machine::Error as Refusal;
 use replica::state_machine::auth::{Auth, AuthInfo};
 use ring::digest::{SHA256, digest};
 
+use super::TokenFlagError;
 use super::jwt::Jwt;
 use crate::error::Error;
 
@@ -31,18 +32,24 @@ pub enum Tokens {
 
 impl Tokens {
     /// Parses `--auth-token`.
-    pub fn parse(flag: &str) -> Result<Tokens, String> {
+    pub fn parse(flag: &str) -> Result<Tokens, TokenFlagError> {
         let mut parts = flag.split(',');
         let kind = parts.next().unwrap_or_default();
         let mut options = std::collections::BTreeMap::new();
         for part in parts {
-            let malformed = || format!("--auth-token {flag:?}: option {part:?} is not of the form name=value");
+            let malformed = || TokenFlagError::Malformed {
+                flag: flag.to_owned(),
+                option: part.to_owned(),
+            };
             let (name, value) = part.split_once('=').ok_or_else(malformed)?;
             if value.contains('=') {
                 return Err(malformed());
             }
             if options.insert(name, value).is_some() {
-                return Err(format!("--auth-token {flag:?}: option {name:?} is given twice"));
+                return Err(TokenFlagError::Repeated {
+                    flag: flag.to_owned(),
+                    option: name.to_owned(),
+                });
             }
         }
         match kind {
@@ -52,9 +59,7 @@ impl Tokens {
             }
             "jwt" => Ok(Tokens::Jwt(Box::new(Jwt::new(&options)?))),
             "" => Ok(Tokens::None),
-            _ => Err(format!(
-                "--auth-token: unknown token type {kind:?}: use 'simple', or 'jwt,sign-method=...,priv-key=...'"
-            )),
+            _ => Err(TokenFlagError::UnknownType(kind.to_owned())),
         }
     }
 
@@ -115,7 +120,7 @@ mod tests {
             ("jwt,sign-method=RS256,priv-key=/none", "/none"),
             ("fernet", "unknown token type"),
         ] {
-            let error = Tokens::parse(flag).unwrap_err();
+            let error = Tokens::parse(flag).unwrap_err().to_string();
             assert!(
                 error.contains(expected) && error.contains("--auth-token"),
                 "{flag}: {error}"

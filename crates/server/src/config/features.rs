@@ -66,19 +66,29 @@ gates! {
     priority_request "PriorityRequest" Alpha "Exempt lease revocations from the limit of unapplied entries.",
 }
 
+/// Has etcd's wording.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GateError {
+    #[error("missing bool value for {0}")]
+    NoValue(String),
+    #[error("invalid value of {0}={1}, err: strconv.ParseBool: parsing {1:?}: invalid syntax")]
+    NotBool(String, String),
+    #[error("unrecognized feature gate: {0}")]
+    Unknown(String),
+}
+
 impl Features {
     /// Applies a list such as "A=true,B=false". `AllAlpha` and `AllBeta` set all features of a stage, before single
     /// features are set.
-    pub fn apply(&mut self, text: &str) -> Result<(), String> {
+    pub fn apply(&mut self, text: &str) -> Result<(), GateError> {
         let mut single = Vec::new();
         for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
             let Some((name, value)) = pair.split_once('=') else {
-                return Err(format!("missing bool value for {pair}"));
+                return Err(GateError::NoValue(pair.to_owned()));
             };
             let (name, value) = (name.trim(), value.trim());
-            let on = super::flag::parse_bool(value).ok_or_else(|| {
-                format!("invalid value of {name}={value}, err: strconv.ParseBool: parsing {value:?}: invalid syntax")
-            })?;
+            let on =
+                super::flag::parse_bool(value).ok_or_else(|| GateError::NotBool(name.to_owned(), value.to_owned()))?;
             match name {
                 "AllAlpha" => self.set_stage(Stage::Alpha, on),
                 "AllBeta" => self.set_stage(Stage::Beta, on),
@@ -87,7 +97,7 @@ impl Features {
         }
         for (name, on) in single {
             if !self.set(name, on) {
-                return Err(format!("unrecognized feature gate: {name}"));
+                return Err(GateError::Unknown(name.to_owned()));
             }
         }
         Ok(())
@@ -113,11 +123,11 @@ mod tests {
         features.apply("AllAlpha=true,InitialCorruptCheck=false").unwrap();
         assert!(features.compact_hash_check && !features.initial_corrupt_check && features.fast_lease_keep_alive);
         assert_eq!(
-            features.apply("Nope=true").unwrap_err(),
+            features.apply("Nope=true").unwrap_err().to_string(),
             "unrecognized feature gate: Nope"
         );
         assert_eq!(
-            features.apply("InitialCorruptCheck").unwrap_err(),
+            features.apply("InitialCorruptCheck").unwrap_err().to_string(),
             "missing bool value for InitialCorruptCheck"
         );
     }

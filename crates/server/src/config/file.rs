@@ -6,9 +6,10 @@
 //!   value of the wrong type is an error that names the key.
 //! - Durations are integers in nanoseconds, as in etcd, or strings in Go's syntax.
 
+use super::error::invalid;
 use super::open_ports::{self, IgnoredDemand};
 use super::yaml::{self, Value};
-use super::{Config, TlsFiles, flag};
+use super::{Config, Error, TlsFiles, flag};
 
 /// Flags that are ignored in a file.
 const COMMAND_LINE_ONLY: &[&str] = &[
@@ -21,13 +22,13 @@ const COMMAND_LINE_ONLY: &[&str] = &[
 ];
 
 /// `beside` are the demands of flags and variables, which the file replaces.
-pub(super) fn read(path: &str, beside: Vec<IgnoredDemand>) -> Result<Config, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("open {path}: {error} (--config-file)"))?;
-    let text = user_text::decode(&bytes).map_err(|error| format!("{path}: {error} (--config-file)"))?;
-    parse(&text, beside).map_err(|error| format!("{path}: {error}"))
+pub(super) fn read(path: &str, beside: Vec<IgnoredDemand>) -> Result<Config, Error> {
+    let bytes = std::fs::read(path).map_err(|error| invalid!("open {path}: {error} (--config-file)"))?;
+    let text = user_text::decode(&bytes).map_err(|error| invalid!("{path}: {error} (--config-file)"))?;
+    parse(&text, beside).map_err(|error| invalid!("{path}: {error}"))
 }
 
-pub(super) fn parse(text: &str, mut ignored: Vec<IgnoredDemand>) -> Result<Config, String> {
+pub(super) fn parse(text: &str, mut ignored: Vec<IgnoredDemand>) -> Result<Config, Error> {
     let mut config = Config::default();
     let keys = match yaml::parse(text).map_err(|error| describe(text, &error))? {
         Value::Map(keys) => keys,
@@ -75,25 +76,25 @@ fn demand(place: String, key: &str, value: &Value, in_peer_section: bool) -> Opt
 }
 
 /// A space that is none joins a key and its value to one text.
-fn not_a_map(text: &str) -> String {
+fn not_a_map(text: &str) -> Error {
     let problem = "the file must be a map of flag names to values";
     let lines = 1..=text.lines().count();
     match lines.into_iter().find_map(|line| user_text::yaml_mistake(text, line)) {
-        Some((line, mistake)) => format!("{problem}: line {line} {mistake}"),
-        None => problem.to_owned(),
+        Some((line, mistake)) => invalid!("{problem}: line {line} {mistake}"),
+        None => invalid!("{problem}"),
     }
 }
 
-fn describe(text: &str, error: &serde_yaml::Error) -> String {
+fn describe(text: &str, error: &serde_yaml::Error) -> Error {
     let line = error.location().map_or(1, |location| location.line());
     match user_text::yaml_mistake(text, line) {
-        Some((line, problem)) => format!("error unmarshaling YAML: line {line} {problem} ({error})"),
-        None => format!("error unmarshaling YAML: {error}"),
+        Some((line, problem)) => invalid!("error unmarshaling YAML: line {line} {problem} ({error})"),
+        None => invalid!("error unmarshaling YAML: {error}"),
     }
 }
 
 /// Sets a flag, if there is one with this name.
-fn set(config: &mut Config, key: &str, value: &Value) -> Result<(), String> {
+fn set(config: &mut Config, key: &str, value: &Value) -> Result<(), Error> {
     // Of the flags that `--help` omits, only the names of etcd 3.6 have an effect.
     let has_effect = |flag: &&flag::Flag| !flag.help.is_empty() || key.starts_with("experimental-");
     let Some(flag) = flag::find(key).filter(has_effect) else {
@@ -103,12 +104,12 @@ fn set(config: &mut Config, key: &str, value: &Value) -> Result<(), String> {
         return Ok(());
     }
     let value =
-        to_flag_value(flag.kind, value).ok_or_else(|| format!("{key}: expected {}", expected_type(flag.kind)))?;
+        to_flag_value(flag.kind, value).ok_or_else(|| invalid!("{key}: expected {}", expected_type(flag.kind)))?;
     if value.is_empty() && (flag.kind == flag::Kind::List || key == "initial-cluster-state") {
         return Ok(());
     }
     flag.set(config, &value)
-        .map_err(|error| format!("invalid value {value:?} for {key}: {error}"))
+        .map_err(|error| invalid!("invalid value {value:?} for {key}: {error}"))
 }
 
 /// Whether a flag belongs to one of the TLS sections, and is ignored outside of it.
@@ -155,7 +156,7 @@ fn to_flag_value(kind: flag::Kind, value: &Value) -> Option<String> {
 }
 
 /// The entries of a section, with lower-case keys and without null values.
-fn section(name: &str, value: &Value) -> Result<Vec<(String, Value)>, String> {
+fn section(name: &str, value: &Value) -> Result<Vec<(String, Value)>, Error> {
     match value {
         Value::Null => Ok(Vec::new()),
         Value::Map(entries) => {
@@ -164,7 +165,7 @@ fn section(name: &str, value: &Value) -> Result<Vec<(String, Value)>, String> {
                 .map(|(key, value)| (key.to_ascii_lowercase(), value.clone()))
                 .collect())
         }
-        _ => Err(format!("invalid {name}")),
+        _ => Err(invalid!("invalid {name}")),
     }
 }
 
@@ -173,9 +174,9 @@ fn parse_tls_section(
     value: &Value,
     files: &mut TlsFiles,
     ignored: &mut Vec<IgnoredDemand>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     for (key, value) in section(name, value)? {
-        let wrong_type = |expected: &str| format!("{name}.{key}: expected {expected}");
+        let wrong_type = |expected: &str| invalid!("{name}.{key}: expected {expected}");
         let text = || value.text().ok_or_else(|| wrong_type("a string"));
         let boolean = || value.boolean().ok_or_else(|| wrong_type("true or false"));
         let list = || value.texts().ok_or_else(|| wrong_type("a list of strings"));
@@ -196,7 +197,7 @@ fn parse_tls_section(
     Ok(())
 }
 
-fn parse_socket_options(name: &str, value: &Value, config: &mut Config) -> Result<(), String> {
+fn parse_socket_options(name: &str, value: &Value, config: &mut Config) -> Result<(), Error> {
     for (key, value) in section(name, value)? {
         let option = match key.as_str() {
             "reuse-port" => &mut config.socket_reuse_port,
@@ -205,12 +206,12 @@ fn parse_socket_options(name: &str, value: &Value, config: &mut Config) -> Resul
         };
         *option = value
             .boolean()
-            .ok_or_else(|| format!("{name}.{key}: expected true or false"))?;
+            .ok_or_else(|| invalid!("{name}.{key}: expected true or false"))?;
     }
     Ok(())
 }
 
-fn parse_discovery(name: &str, value: &Value, config: &mut Config) -> Result<(), String> {
+fn parse_discovery(name: &str, value: &Value, config: &mut Config) -> Result<(), Error> {
     for (key, value) in section(name, value)? {
         match key.as_str() {
             "token" => config.discovery_token = value.text().unwrap_or_default(),

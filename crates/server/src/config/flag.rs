@@ -10,14 +10,15 @@ use std::path::PathBuf;
 use percent_encoding::percent_decode_str;
 use replica::AutoDefrag;
 
-use super::{Config, Nanos, OnDamage, ThreadLayout, url};
+use super::error::ValueError;
+use super::{Config, Error, Nanos, OnDamage, ThreadLayout, url};
 
 pub(super) struct Flag {
     pub name: &'static str,
     pub kind: Kind,
     /// One line for `--help`; empty for hidden flags.
     pub help: &'static str,
-    set: fn(&mut Config, &str) -> Result<(), String>,
+    set: fn(&mut Config, &str) -> SetResult,
 }
 
 /// The type of a flag's value.
@@ -34,8 +35,8 @@ pub(super) enum Kind {
 }
 
 impl Flag {
-    /// Sets the value in `config`. Errors have the wording of Go's flag package.
-    pub fn set(&self, config: &mut Config, value: &str) -> Result<(), String> {
+    /// Sets the value in `config`.
+    pub fn set(&self, config: &mut Config, value: &str) -> SetResult {
         (self.set)(config, value)
     }
 }
@@ -57,7 +58,7 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
 }
 
 /// Applies arguments to `config`.
-pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<CommandLine, String> {
+pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<CommandLine, Error> {
     let mut parsed = CommandLine::default();
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
@@ -74,7 +75,7 @@ pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<Command
             break;
         }
         if body.starts_with('-') || body.starts_with('=') {
-            return Err(format!("bad flag syntax: {argument}"));
+            return Err(Error::Usage(format!("bad flag syntax: {argument}")));
         }
 
         let (name, value) = match body.split_once('=') {
@@ -86,7 +87,7 @@ pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<Command
                 parsed.help = true;
                 return Ok(parsed);
             }
-            return Err(format!("flag provided but not defined: -{name}"));
+            return Err(Error::Usage(format!("flag provided but not defined: -{name}")));
         };
 
         let value = match (value, flag.kind) {
@@ -94,11 +95,11 @@ pub(super) fn parse(config: &mut Config, arguments: &[String]) -> Result<Command
             (None, Kind::Bool) => "true",
             (None, _) => arguments
                 .next()
-                .ok_or_else(|| format!("flag needs an argument: -{name}"))?,
+                .ok_or_else(|| Error::Usage(format!("flag needs an argument: -{name}")))?,
         };
         flag.set(config, value).map_err(|error| match flag.kind {
-            Kind::Bool => format!("invalid boolean value {value:?} for -{name}: {error}"),
-            _ => format!("invalid value {value:?} for flag -{name}: {error}"),
+            Kind::Bool => Error::Usage(format!("invalid boolean value {value:?} for -{name}: {error}")),
+            _ => Error::Usage(format!("invalid value {value:?} for flag -{name}: {error}")),
         })?;
 
         match flag.name {
@@ -120,10 +121,10 @@ pub(super) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-type SetResult = Result<(), String>;
+type SetResult = Result<(), ValueError>;
 
 fn boolean(to: &mut bool, value: &str) -> SetResult {
-    *to = parse_bool(value).ok_or("parse error")?;
+    *to = parse_bool(value).ok_or(ValueError::Syntax)?;
     Ok(())
 }
 
@@ -135,14 +136,14 @@ fn text(to: &mut String, value: &str) -> SetResult {
 fn number<T: TryFrom<i128>>(to: &mut T, value: &str) -> SetResult {
     let number = integer(value)?;
     if number < 0 && T::try_from(-1).is_err() {
-        return Err("parse error".into());
+        return Err(ValueError::Syntax);
     }
-    *to = T::try_from(number).map_err(|_| "value out of range")?;
+    *to = T::try_from(number).map_err(|_| ValueError::Range)?;
     Ok(())
 }
 
 /// Parses Go's integer literals: decimal, 0x, 0o or a leading 0, 0b.
-pub(super) fn integer(text: &str) -> Result<i128, &'static str> {
+pub(super) fn integer(text: &str) -> Result<i128, ValueError> {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
     let (negative, digits) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -157,37 +158,37 @@ pub(super) fn integer(text: &str) -> Result<i128, &'static str> {
         _ => (10, lower.as_str()),
     };
     if digits.starts_with(['+', '-']) {
-        return Err("parse error");
+        return Err(ValueError::Syntax);
     }
     let number = i128::from_str_radix(digits, base).map_err(|error| match error.kind() {
-        PosOverflow | NegOverflow => "value out of range",
-        _ => "parse error",
+        PosOverflow | NegOverflow => ValueError::Range,
+        _ => ValueError::Syntax,
     })?;
     Ok(if negative { -number } else { number })
 }
 
-fn on_damage(field: &mut OnDamage, value: &str) -> Result<(), String> {
+fn on_damage(field: &mut OnDamage, value: &str) -> SetResult {
     *field = match value {
         "stop" => OnDamage::Stop,
         "report" => OnDamage::Report,
-        _ => return Err("invalid value (must be one of: report, stop)".into()),
+        _ => return Err(ValueError::NotOneOf(&["report", "stop"])),
     };
     Ok(())
 }
 
-fn auto_defrag(field: &mut AutoDefrag, value: &str) -> Result<(), String> {
+fn auto_defrag(field: &mut AutoDefrag, value: &str) -> SetResult {
     // A YAML file may spell `on` and `off` as booleans.
     *field = match value {
         "on" | "true" => AutoDefrag::On,
         "near-quota" => AutoDefrag::NearQuota,
         "off" | "false" => AutoDefrag::Off,
-        _ => return Err("invalid value (must be one of: near-quota, off, on)".into()),
+        _ => return Err(ValueError::NotOneOf(&["near-quota", "off", "on"])),
     };
     Ok(())
 }
 
 fn duration(to: &mut Nanos, value: &str) -> SetResult {
-    *to = Nanos::parse(value).map_err(|_| "parse error")?;
+    *to = Nanos::parse(value).map_err(|_| ValueError::Syntax)?;
     Ok(())
 }
 
@@ -222,9 +223,9 @@ fn names(to: &mut BTreeSet<String>, value: &str) -> SetResult {
     Ok(())
 }
 
-fn one_of(to: &mut String, value: &str, choices: &[&str]) -> SetResult {
+fn one_of(to: &mut String, value: &str, choices: &'static [&'static str]) -> SetResult {
     if !choices.contains(&value) {
-        return Err(format!("invalid value (must be one of: {})", choices.join(", ")));
+        return Err(ValueError::NotOneOf(choices));
     }
     text(to, value)
 }
@@ -233,7 +234,7 @@ fn gate(config: &mut Config, name: &str, value: &str) -> SetResult {
     config
         .features
         .apply(&format!("{name}={}", if value.is_empty() { "true" } else { value }))
-        .map_err(|_| "parse error".to_owned())
+        .map_err(|_| ValueError::Syntax)
 }
 
 fn ignored(_: &mut Config, _: &str) -> SetResult {
@@ -263,10 +264,10 @@ pub(super) fn drops_v2_keys(stage: &str) -> bool {
 fn v2_stages(config: &mut Config, value: &str) -> SetResult {
     config.drops_v2_keys = value.split(',').any(drops_v2_keys);
     match value.split(',').find(|stage| !V2_STAGES.contains(stage)) {
-        Some(stage) => Err(format!(
-            "invalid value {stage:?} (must be one of: {})",
-            V2_STAGES.join(", ")
-        )),
+        Some(stage) => Err(ValueError::ItemNotOneOf {
+            item: stage.to_owned(),
+            choices: V2_STAGES,
+        }),
         None => Ok(()),
     }
 }
@@ -371,7 +372,7 @@ pub(super) static FLAGS: &[Flag] = flags! {
         => |c, v| duration(&mut c.raft_read_timeout, v);
     "raft-write-timeout" Duration "No effect: messages that a peer does not read in time are dropped."
         => |c, v| duration(&mut c.raft_write_timeout, v);
-    "feature-gates" Text "Feature gates as Name=true,Name=false." => |c, v| c.features.apply(v);
+    "feature-gates" Text "Feature gates as Name=true,Name=false." => |c, v| Ok(c.features.apply(v)?);
     "snapshot-catchup-entries" Number "Number of entries to keep for slow followers. Below the default, they get no more."
         => |c, v| number(&mut c.snapshot_catchup_entries, v);
 

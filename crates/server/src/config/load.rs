@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::open_ports::IgnoredDemand;
-use super::{Config, DEFAULT_INITIAL_CLUSTER, Nanos, file, flag, validate};
+use super::{Config, DEFAULT_INITIAL_CLUSTER, Error, Nanos, file, flag, validate};
 
 /// With these, the scripts in Bitnami's image enable authentication.
 const ROOT_PASSWORD_VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
@@ -49,21 +49,10 @@ impl Notice {
     }
 }
 
-/// Errors name the flag and the accepted values.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// The command line cannot be parsed. The process prints the usage and exits with 2.
-    #[error("{0}")]
-    Usage(String),
-    /// A setting is invalid. The process exits with 1.
-    #[error("{0}")]
-    Invalid(String),
-}
-
 /// Loads the configuration from the arguments (without the program's name), the environment and the configuration file.
 pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<Invocation, Error> {
     let mut config = Config::default();
-    let command_line = flag::parse(&mut config, arguments).map_err(Error::Usage)?;
+    let command_line = flag::parse(&mut config, arguments)?;
     if command_line.help {
         return Ok(Invocation::Help);
     }
@@ -89,7 +78,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
         .or_else(|| file_variable.map(|(_, value)| value.clone()));
     match path {
         Some(path) => {
-            config = file::read(&path, demands(&config, environment)).map_err(Error::Invalid)?;
+            config = file::read(&path, demands(&config, environment))?;
             notices.push(Notice::info(
                 "loaded server configuration, other configuration command line flags and environment variables will \
                  be ignored if provided",
@@ -118,7 +107,7 @@ pub fn load(arguments: &[String], environment: &[(String, String)]) -> Result<In
     config.root_password_variable = ROOT_PASSWORD_VARIABLES.into_iter().find(is_set);
 
     apply_derived_defaults(&mut config, &mut notices);
-    validate::validate(&config, &mut notices).map_err(Error::Invalid)?;
+    validate::validate(&config, &mut notices)?;
     Ok(Invocation::Run { config, notices })
 }
 

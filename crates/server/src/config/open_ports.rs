@@ -3,7 +3,8 @@
 
 use std::net::IpAddr;
 
-use super::{Config, TlsFiles, Url};
+use super::error::invalid;
+use super::{Config, Error, TlsFiles, Url};
 
 /// A setting that demands certificates, and has no effect.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ impl IgnoredDemand {
     }
 }
 
-pub(super) fn check(config: &Config, ignored: &[IgnoredDemand]) -> Result<(), String> {
+pub(super) fn check(config: &Config, ignored: &[IgnoredDemand]) -> Result<(), Error> {
     let client_urls = [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
     for (is_for_peers, side, files, urls) in [
         (false, "client", &config.client_tls, &client_urls),
@@ -46,7 +47,7 @@ pub(super) fn check(config: &Config, ignored: &[IgnoredDemand]) -> Result<(), St
         let section = format!("{side}-transport-security");
         let demand = ignored.iter().find(|demand| demand.is_for_peers == is_for_peers);
         if let Some(IgnoredDemand { place, key, .. }) = demand.filter(|_| !demands_certificates(files)) {
-            return Err(format!(
+            return Err(invalid!(
                 "{place} has no effect, so the {side} port would accept connections without a certificate: set {key} \
                  in the section {section} of the configuration file"
             ));
@@ -54,7 +55,7 @@ pub(super) fn check(config: &Config, ignored: &[IgnoredDemand]) -> Result<(), St
 
         let restricts_names = !files.allowed_cns.is_empty() || !files.allowed_hostnames.is_empty();
         if restricts_names && !demands_certificates(files) {
-            return Err(format!(
+            return Err(invalid!(
                 "allowed-cn and allowed-hostname in {section} have no effect, so the {side} port would accept \
                  connections without a certificate: set trusted-ca-file in that section"
             ));
@@ -63,7 +64,7 @@ pub(super) fn check(config: &Config, ignored: &[IgnoredDemand]) -> Result<(), St
         // A plain URL beside a secure one is intended, and so is one that only this machine can reach.
         let is_plain = urls.iter().all(|url| !url.scheme.is_secure());
         if demands_certificates(files) && is_plain && !urls.iter().all(is_local) {
-            return Err(format!(
+            return Err(invalid!(
                 "{section} demands certificates, which has no effect without TLS: use https in listen-{side}-urls, or \
                  remove client-cert-auth and trusted-ca-file from that section"
             ));

@@ -2,6 +2,9 @@
 
 use serde::Deserialize;
 
+use super::Error;
+use super::error::invalid;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Rotation {
@@ -30,15 +33,14 @@ impl Rotation {
         megabytes.saturating_mul(1024 * 1024)
     }
 
-    pub(super) fn parse(outputs: &[String], json: &str) -> Result<Rotation, String> {
+    pub(super) fn parse(outputs: &[String], json: &str) -> Result<Rotation, Error> {
         let is_file =
             |output: &&String| !matches!(output.as_str(), "default" | "stderr" | "stdout" | "systemd/journal");
         if outputs.iter().filter(is_file).count() != 1 {
-            return Err(
+            return Err(invalid!(
                 "--log-outputs requires a single file path when --log-rotate-config-json is defined \
                  (--enable-log-rotation)"
-                    .into(),
-            );
+            ));
         }
         let rotation: Rotation = serde_json::from_str(json).map_err(|error| {
             let problem = if error.is_data() {
@@ -46,10 +48,12 @@ impl Rotation {
             } else {
                 "improperly formatted"
             };
-            format!("{problem} log rotation config: {error} (--log-rotation-config-json)")
+            invalid!("{problem} log rotation config: {error} (--log-rotation-config-json)")
         })?;
         if rotation.compress {
-            return Err("--log-rotation-config-json: compress is not supported by this server: set it to false".into());
+            return Err(invalid!(
+                "--log-rotation-config-json: compress is not supported by this server: set it to false"
+            ));
         }
         Ok(rotation)
     }
@@ -76,16 +80,19 @@ mod tests {
         assert!(
             parse("{")
                 .unwrap_err()
+                .to_string()
                 .starts_with("improperly formatted log rotation config")
         );
         assert!(
             parse(r#"{"maxsize":"x"}"#)
                 .unwrap_err()
+                .to_string()
                 .starts_with("invalid log rotation config")
         );
         assert!(
             parse(r#"{"compress":true}"#)
                 .unwrap_err()
+                .to_string()
                 .contains("compress is not supported")
         );
         assert!(Rotation::parse(&["stderr".into()], "{}").is_err());

@@ -6,7 +6,7 @@ fn args(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
-fn parse_file(text: &str) -> Result<Config, String> {
+fn parse_file(text: &str) -> Result<Config, Error> {
     file::parse(text, Vec::new())
 }
 
@@ -262,7 +262,7 @@ fn configuration_file_replaces_flags_and_environment() {
             "client-transport-security.cert-file: expected a string",
         ),
     ] {
-        assert_eq!(parse_file(yaml).unwrap_err(), error);
+        assert_eq!(parse_file(yaml).unwrap_err().to_string(), error);
     }
 }
 
@@ -376,12 +376,12 @@ fn configuration_file_follows_the_rules_of_etcd() {
     assert_eq!((config.heartbeat_interval_ms, config.election_timeout_ms), (100, 1000));
     assert!(config.socket_reuse_port && config.new_cluster && config.peer_tls.auto);
     let error = parse_file("discovery-config: {token: x}").map(|config| validate::validate(&config, &mut Vec::new()));
-    assert!(error.unwrap().unwrap_err().contains("--discovery-token"));
+    assert!(error.unwrap().unwrap_err().to_string().contains("--discovery-token"));
 }
 
 #[test]
 fn a_space_that_is_none_is_named() {
-    let error = parse_file("name:\u{a0}a\n").unwrap_err();
+    let error = parse_file("name:\u{a0}a\n").unwrap_err().to_string();
     assert!(error.contains("line 1") && error.contains("U+00A0"), "{error}");
 }
 

@@ -1,5 +1,7 @@
 //! `--thread-layout`: the threads that run the replica and the connections (decision 0019).
 
+use super::error::ValueError;
+
 /// With more cores, the replica and the connections are faster in parallel.
 const SHARED_CORES_MAX: usize = 2;
 
@@ -13,12 +15,12 @@ pub enum ThreadLayout {
 
 impl ThreadLayout {
     /// Parses the flag; `auto` is `None`.
-    pub(super) fn parse(text: &str) -> Result<Option<ThreadLayout>, String> {
+    pub(super) fn parse(text: &str) -> Result<Option<ThreadLayout>, ValueError> {
         match text {
             "auto" => Ok(None),
             "dedicated" => Ok(Some(ThreadLayout::Dedicated)),
             "shared" => Ok(Some(ThreadLayout::Shared)),
-            _ => Err("invalid value (must be one of: auto, dedicated, shared)".into()),
+            _ => Err(ValueError::NotOneOf(&["auto", "dedicated", "shared"])),
         }
     }
 

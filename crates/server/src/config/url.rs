@@ -35,11 +35,27 @@ pub struct Url {
     text: String,
 }
 
+/// Has the wording of etcd, or of Go's packages `url` and `net`.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum UrlError {
+    #[error("URL scheme must be http, https, unix, or unixs: {0}")]
+    Scheme(String),
+    #[error("parse {url:?}: invalid port {port:?} after host")]
+    Port { url: String, port: String },
+    #[error("URL address does not have the form \"host:port\": {0}")]
+    NotHostAndPort(String),
+    #[error("URL must not contain a path: {0}")]
+    Path(String),
+    #[error("address {0}: {1}")]
+    Address(String, &'static str),
+    #[error("unexpected empty host ({0})")]
+    EmptyHost(String),
+}
+
 impl Url {
-    /// Parses a URL. Errors have etcd's wording.
-    pub fn parse(text: &str) -> Result<Url, String> {
+    pub fn parse(text: &str) -> Result<Url, UrlError> {
         let text = text.trim();
-        let unknown = || format!("URL scheme must be http, https, unix, or unixs: {text}");
+        let unknown = || UrlError::Scheme(text.to_owned());
         let Some((scheme, rest)) = text.split_once(':') else {
             return Err(unknown());
         };
@@ -68,16 +84,16 @@ impl Url {
             && !port.ends_with(']')
             && !port.bytes().all(|b| b.is_ascii_digit())
         {
-            return Err(format!(
-                "parse {text:?}: invalid port {:?} after host",
-                format!(":{port}")
-            ));
+            return Err(UrlError::Port {
+                url: text.to_owned(),
+                port: format!(":{port}"),
+            });
         }
         if split_host_port(address).is_err() {
-            return Err(format!("URL address does not have the form \"host:port\": {text}"));
+            return Err(UrlError::NotHostAndPort(text.to_owned()));
         }
         if !path.is_empty() {
-            return Err(format!("URL must not contain a path: {text}"));
+            return Err(UrlError::Path(text.to_owned()));
         }
 
         Ok(Url {
@@ -110,9 +126,9 @@ impl fmt::Display for Url {
     }
 }
 
-/// Splits `host:port` or `[host]:port`. Errors have the wording of Go's `net.SplitHostPort`.
-pub fn split_host_port(address: &str) -> Result<(&str, &str), String> {
-    let fail = |reason: &str| Err(format!("address {address}: {reason}"));
+/// Splits `host:port` or `[host]:port`.
+pub fn split_host_port(address: &str) -> Result<(&str, &str), UrlError> {
+    let fail = |reason| Err(UrlError::Address(address.to_owned(), reason));
     if let Some(rest) = address.strip_prefix('[') {
         let Some((host, rest)) = rest.split_once(']') else {
             return fail("missing ']' in address");
@@ -131,7 +147,7 @@ pub fn split_host_port(address: &str) -> Result<(&str, &str), String> {
 }
 
 /// Parses URLs separated by commas.
-pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
+pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
@@ -143,7 +159,7 @@ pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
 
 /// Parses the value of `--initial-cluster`, such as "a=http://h:1,b=http://h:2,b=http://h:3". The URLs of each member
 /// are sorted.
-pub fn parse_members(text: &str) -> Result<BTreeMap<String, Vec<Url>>, String> {
+pub fn parse_members(text: &str) -> Result<BTreeMap<String, Vec<Url>>, UrlError> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for pair in text.split(',').filter(|pair| !pair.is_empty()) {
         let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
@@ -173,15 +189,15 @@ mod tests {
         assert_eq!(split_host_port("[::1]:2379"), Ok(("::1", "2379")));
         assert_eq!(split_host_port(":1"), Ok(("", "1")));
         assert_eq!(
-            split_host_port("localhost").unwrap_err(),
+            split_host_port("localhost").unwrap_err().to_string(),
             "address localhost: missing port in address"
         );
         assert_eq!(
-            split_host_port("::1:2").unwrap_err(),
+            split_host_port("::1:2").unwrap_err().to_string(),
             "address ::1:2: too many colons in address"
         );
         assert_eq!(
-            split_host_port("[::1]").unwrap_err(),
+            split_host_port("[::1]").unwrap_err().to_string(),
             "address [::1]: missing port in address"
         );
     }
@@ -206,7 +222,7 @@ mod tests {
             ("http://a:1/", "URL must not contain a path: http://a:1/"),
             ("http://a:x", "parse \"http://a:x\": invalid port \":x\" after host"),
         ] {
-            assert_eq!(parse_list(text).unwrap_err(), error);
+            assert_eq!(parse_list(text).unwrap_err().to_string(), error);
         }
     }
 

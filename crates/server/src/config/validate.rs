@@ -5,42 +5,43 @@ use std::time::Duration;
 
 use replica::AutoCompaction;
 
-use super::{Config, Nanos, Notice, Url, join_urls, parse_members, split_host_port};
+use super::error::invalid;
+use super::{Config, Error, Nanos, Notice, Url, UrlError, join_urls, parse_members, split_host_port};
 
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 /// Larger quotas work, but cause a warning.
 const RECOMMENDED_QUOTA_BYTES_MAX: i64 = 8 * 1024 * 1024 * 1024;
 
-pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
+pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(), Error> {
     check_logging(config)?;
     check_urls(config, notices)?;
     check_bootstrap(config)?;
     check_timing(config)?;
     // Loading clears the default of this list if only --listen-client-urls is set.
     if config.advertise_client_urls.is_empty() {
-        return Err("--advertise-client-urls is required when --listen-client-urls is set explicitly".into());
+        return Err(invalid!(
+            "--advertise-client-urls is required when --listen-client-urls is set explicitly"
+        ));
     }
     auto_compaction(&config.auto_compaction_mode, &config.auto_compaction_retention)?;
 
     if config.features.lease_checkpoint_persist && !config.features.lease_checkpoint {
-        return Err(
+        return Err(invalid!(
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint: \
                     set --feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true"
-                .into(),
-        );
+        ));
     }
     if config.max_learners < 0 {
-        return Err(format!("--max-learners must be >=0 (set to {})", config.max_learners));
+        return Err(invalid!("--max-learners must be >=0 (set to {})", config.max_learners));
     }
     if (config.client_tls.auto || config.peer_tls.auto) && config.self_signed_cert_validity == 0 {
-        return Err(
+        return Err(invalid!(
             "selfSignedCertValidity is invalid,it should be greater than 0: set --self-signed-cert-validity to a \
              number of years"
-                .into(),
-        );
+        ));
     }
     if config.compact_hash_check_time <= Nanos(0) {
-        return Err(format!(
+        return Err(invalid!(
             "--compact-hash-check-time must be >0 (set to {})",
             config.compact_hash_check_time
         ));
@@ -96,7 +97,7 @@ pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(),
     check_tls(config)
 }
 
-fn check_urls(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
+fn check_urls(config: &Config, notices: &mut Vec<Notice>) -> Result<(), Error> {
     for (flag, urls) in [
         ("listen-peer-urls", &config.listen_peer_urls),
         ("listen-client-urls", &config.listen_client_urls),
@@ -113,13 +114,13 @@ fn check_urls(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> 
     }
 
     check_advertised_urls(&config.initial_advertise_peer_urls).map_err(|error| {
-        format!(
+        invalid!(
             "--initial-advertise-peer-urls {:?} must be \"host:port\" ({error})",
             join_urls(&config.initial_advertise_peer_urls)
         )
     })?;
     check_advertised_urls(&config.advertise_client_urls).map_err(|error| {
-        format!(
+        invalid!(
             "--advertise-client-urls {:?} must be in the format \"host:port\", \"unix:/path/to/socket\" \
              or \"unixs:/path/to/socket\" ({error})",
             join_urls(&config.advertise_client_urls)
@@ -127,11 +128,11 @@ fn check_urls(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> 
     })
 }
 
-fn check_sampling_rate(config: &Config) -> Result<(), String> {
+fn check_sampling_rate(config: &Config) -> Result<(), Error> {
     let rate = config.distributed_tracing_sampling_rate;
     if !(0..=1_000_000).contains(&rate) {
         let bound = if rate < 0 { "positive" } else { "less than 1000000" };
-        return Err(format!(
+        return Err(invalid!(
             "distributed tracing configuration is not valid: tracing sampling rate must be {bound} \
              (--distributed-tracing-sampling-rate={rate})"
         ));
@@ -179,79 +180,80 @@ fn ignored_settings(config: &Config) -> Vec<&'static str> {
         .collect()
 }
 
-fn check_logging(config: &Config) -> Result<(), String> {
+fn check_logging(config: &Config) -> Result<(), Error> {
     match config.logger.as_str() {
         "zap" => {}
-        "capnslog" => return Err("--logger=capnslog is removed in v3.5; use --logger=zap".into()),
-        other => return Err(format!("unknown logger option {other:?}: --logger takes only zap")),
+        "capnslog" => return Err(invalid!("--logger=capnslog is removed in v3.5; use --logger=zap")),
+        other => return Err(invalid!("unknown logger option {other:?}: --logger takes only zap")),
     }
     if !["debug", "info", "warn", "error", "dpanic", "panic", "fatal"].contains(&config.log_level.as_str()) {
-        return Err(format!(
+        return Err(invalid!(
             "unrecognized level: {:?}: --log-level takes debug, info, warn, error, panic or fatal",
             config.log_level
         ));
     }
     if !["json", "console"].contains(&config.log_format.as_str()) {
-        return Err(format!(
+        return Err(invalid!(
             "unknown log format: {}, supported values json, console (--log-format)",
             config.log_format
         ));
     }
 
     if config.log_outputs.is_empty() {
-        return Err(
+        return Err(invalid!(
             "open sink \"\": open : no such file or directory: --log-outputs takes default, stderr, stdout or paths"
-                .into(),
-        );
+        ));
     }
     config.log_rotation()?;
     if config.log_outputs.len() > 1 && config.log_outputs.iter().any(|output| output == "default") {
-        return Err(
-            "multi logoutput for \"default\" is not supported yet: name stderr or stdout in --log-outputs".into(),
-        );
+        return Err(invalid!(
+            "multi logoutput for \"default\" is not supported yet: name stderr or stdout in --log-outputs"
+        ));
     }
     Ok(())
 }
 
-fn check_listen_urls(flag: &str, urls: &[Url]) -> Result<(), String> {
+fn check_listen_urls(flag: &str, urls: &[Url]) -> Result<(), Error> {
     // Clients can use http and https on one port.
     let can_share = flag.starts_with("listen-client");
     for (n, url) in urls.iter().enumerate().filter(|(_, url)| !url.scheme.is_unix()) {
         let same = |other: &&Url| !can_share && other.address == url.address && url.port() != "0";
         if let Some(other) = urls[..n].iter().find(same) {
-            return Err(format!(
+            return Err(invalid!(
                 "--{flag}: {other} and {url} have the same address: change the port of one of them"
             ));
         }
-        let (host, _) = split_host_port(&url.address).map_err(|error| format!("--{flag}: {error}"))?;
+        let (host, _) = split_host_port(&url.address).map_err(|error| invalid!("--{flag}: {error}"))?;
         // Like Go's net.ParseIP, this rejects zones and the empty host of "http://:2379".
         if host != "localhost" && host.parse::<std::net::IpAddr>().is_err() {
-            return Err(format!(
+            return Err(invalid!(
                 "expected IP in URL for binding ({url}): --{flag} takes IP addresses and localhost, for example \
                  http://0.0.0.0:{}",
                 url.port()
             ));
         }
         if url.port().parse::<u16>().is_err() {
-            return Err(format!("--{flag}: the port of {url} must be a number from 0 to 65535"));
+            return Err(invalid!("--{flag}: the port of {url} must be a number from 0 to 65535"));
         }
     }
     Ok(())
 }
 
-fn check_advertised_urls(urls: &[Url]) -> Result<(), String> {
+fn check_advertised_urls(urls: &[Url]) -> Result<(), UrlError> {
     for url in urls.iter().filter(|url| !url.scheme.is_unix()) {
         let (host, _) = split_host_port(&url.address)?;
         if host.is_empty() {
-            return Err(format!("unexpected empty host ({url})"));
+            return Err(UrlError::EmptyHost(url.to_string()));
         }
     }
     Ok(())
 }
 
-fn check_bootstrap(config: &Config) -> Result<(), String> {
+fn check_bootstrap(config: &Config) -> Result<(), Error> {
     if config.discovery_fallback == "proxy" {
-        return Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".into());
+        return Err(invalid!(
+            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""
+        ));
     }
     let bootstrap_methods = [
         !config.initial_cluster.is_empty(),
@@ -259,51 +261,56 @@ fn check_bootstrap(config: &Config) -> Result<(), String> {
         !config.discovery_endpoints.is_empty(),
     ];
     if bootstrap_methods.iter().filter(|set| **set).count() > 1 {
-        return Err("multiple discovery or bootstrap flags are set. \
+        return Err(invalid!(
+            "multiple discovery or bootstrap flags are set. \
                     Choose one of \"initial-cluster\", \"discovery-endpoints\" or \"discovery-srv\""
-            .into());
+        ));
     }
     if config.discovery_token.is_empty() != config.discovery_endpoints.is_empty() {
-        return Err("both --discovery-token and --discovery-endpoints must be set".into());
+        return Err(invalid!("both --discovery-token and --discovery-endpoints must be set"));
     }
     if !config.discovery_endpoints.is_empty() || !config.discovery_srv.is_empty() {
-        return Err("discovery is not supported by this server: name the members in --initial-cluster".into());
+        return Err(invalid!(
+            "discovery is not supported by this server: name the members in --initial-cluster"
+        ));
     }
     parse_members(&config.initial_cluster)
         .map(drop)
-        .map_err(|error| format!("error setting up initial cluster: --initial-cluster: {error}"))
+        .map_err(|error| invalid!("error setting up initial cluster: --initial-cluster: {error}"))
 }
 
-fn check_timing(config: &Config) -> Result<(), String> {
+fn check_timing(config: &Config) -> Result<(), Error> {
     let (tick, election) = (config.heartbeat_interval_ms, config.election_timeout_ms);
     if tick == 0 {
-        return Err("--heartbeat-interval must be >0 (set to 0ms)".into());
+        return Err(invalid!("--heartbeat-interval must be >0 (set to 0ms)"));
     }
     if election == 0 {
-        return Err("--election-timeout must be >0 (set to 0ms)".into());
+        return Err(invalid!("--election-timeout must be >0 (set to 0ms)"));
     }
     if tick.saturating_mul(5) > election {
-        return Err(format!(
+        return Err(invalid!(
             "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{tick}ms]"
         ));
     }
     if election > ELECTION_TIMEOUT_MS_MAX {
-        return Err(format!(
+        return Err(invalid!(
             "--election-timeout[{election}ms] is too long, and should be set less than {ELECTION_TIMEOUT_MS_MAX}ms"
         ));
     }
     Ok(())
 }
 
-pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, String> {
+pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<AutoCompaction>, Error> {
     let retention = if retention.is_empty() { "0" } else { retention };
     let number = retention.parse::<i64>().ok().filter(|value| *value >= 0);
     let duration = || {
         Nanos::parse(retention)
-            .map_err(|error| format!("error parsing CompactionRetention: {error} (--auto-compaction-retention)"))
+            .map_err(|error| invalid!("error parsing CompactionRetention: {error} (--auto-compaction-retention)"))
     };
     match (mode, number) {
-        ("", _) => Err("undefined auto-compaction-mode: --auto-compaction-mode takes periodic or revision".into()),
+        ("", _) => Err(invalid!(
+            "undefined auto-compaction-mode: --auto-compaction-mode takes periodic or revision"
+        )),
         ("periodic" | "revision", Some(0)) => Ok(None),
         ("periodic", Some(hours)) => Ok(Some(AutoCompaction::Periodic(Duration::from_secs(
             hours.unsigned_abs().saturating_mul(3600),
@@ -315,13 +322,13 @@ pub(super) fn auto_compaction(mode: &str, retention: &str) -> Result<Option<Auto
             0 => Ok(None),
             revisions => Ok(Some(AutoCompaction::Revision(revisions))),
         },
-        (other, _) => Err(format!(
+        (other, _) => Err(invalid!(
             "unknown auto-compaction-mode {other:?}: --auto-compaction-mode takes periodic or revision"
         )),
     }
 }
 
-fn check_tls(config: &Config) -> Result<(), String> {
+fn check_tls(config: &Config) -> Result<(), Error> {
     const UNSET: u8 = 0;
     const TLS_1_2: u8 = 2;
     const TLS_1_3: u8 = 3;
@@ -330,43 +337,49 @@ fn check_tls(config: &Config) -> Result<(), String> {
         "" => Ok(UNSET),
         "TLS1.2" => Ok(TLS_1_2),
         "TLS1.3" => Ok(TLS_1_3),
-        other => Err(format!(
+        other => Err(invalid!(
             "unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3) in --{flag}"
         )),
     };
     let min = version("tls-min-version", &config.tls_min_version)?;
     let max = version("tls-max-version", &config.tls_max_version)?;
     if max != UNSET && min > max {
-        return Err(format!(
+        return Err(invalid!(
             "min version ({}) is greater than max version ({}): --tls-min-version must not exceed --tls-max-version",
-            config.tls_min_version, config.tls_max_version
+            config.tls_min_version,
+            config.tls_max_version
         ));
     }
     if min == TLS_1_3 && !config.cipher_suites.is_empty() {
-        return Err("cipher suites cannot be configured when only TLS1.3 is enabled: drop --cipher-suites".into());
+        return Err(invalid!(
+            "cipher suites cannot be configured when only TLS1.3 is enabled: drop --cipher-suites"
+        ));
     }
 
     for (side, files) in [("", &config.client_tls), ("peer-", &config.peer_tls)] {
         if files.cert_file.is_empty() != files.key_file.is_empty() {
-            return Err(format!(
+            return Err(invalid!(
                 "KeyFile and CertFile must both be present[key: {}, cert: {}]: set --{side}cert-file and \
                  --{side}key-file together",
-                files.key_file, files.cert_file
+                files.key_file,
+                files.cert_file
             ));
         }
         if files.client_cert_file.is_empty() != files.client_key_file.is_empty() {
             let flag = if side.is_empty() { "client" } else { "peer-client" };
-            return Err(format!(
+            return Err(invalid!(
                 "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}: set \
                  --{flag}-cert-file and --{flag}-key-file together",
-                files.client_key_file, files.client_cert_file
+                files.client_key_file,
+                files.client_cert_file
             ));
         }
         if !files.allowed_cns.is_empty() && !files.allowed_hostnames.is_empty() {
-            return Err(format!(
+            return Err(invalid!(
                 "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, hostnames={:?}): choose one of \
                  --peer-cert-allowed-cn and --peer-cert-allowed-hostname",
-                files.allowed_cns, files.allowed_hostnames
+                files.allowed_cns,
+                files.allowed_hostnames
             ));
         }
     }
@@ -394,9 +407,9 @@ fn check_tls(config: &Config) -> Result<(), String> {
             let required = format!("TLS key/cert (--{side}cert-file, --{side}key-file) must be provided for");
             return Err(match flag {
                 "listen-metrics-urls" => {
-                    format!("client {required} metrics secure url {url} in --{flag} (or set --auto-tls)")
+                    invalid!("client {required} metrics secure url {url} in --{flag} (or set --auto-tls)")
                 }
-                _ => format!("{required} url {url} with HTTPS scheme in --{flag} (or set --{side}auto-tls)"),
+                _ => invalid!("{required} url {url} with HTTPS scheme in --{flag} (or set --{side}auto-tls)"),
             });
         }
     }

@@ -112,11 +112,11 @@ fn transfer(
         // The client has disconnected.
         Ok(false) => Code::Cancelled,
         Err(error) => {
-            tracing::warn!(error, "failed to send database snapshot to client");
+            tracing::warn!(%error, "failed to send database snapshot to client");
             // Another member can serve the snapshot if this one is damaged.
             let is_damaged = member.kv.file().damage().is_some();
             let code = if is_damaged { Code::Unavailable } else { Code::Unknown };
-            frames.send(Err(Status::new(code, error))).ok();
+            frames.send(Err(Status::new(code, error.to_string()))).ok();
             code
         }
     }
@@ -134,17 +134,26 @@ async fn wait_for_client(member: &Member, flow: &Flow) -> bool {
     false
 }
 
+/// Why a snapshot cannot be sent completely.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum SendError<E> {
+    #[error("{0}")]
+    Read(E),
+    #[error("unexpected end of the snapshot after {sent} of {total} bytes")]
+    Short { sent: u64, total: u64 },
+}
+
 /// Sends a snapshot in chunks, followed by its digest. `send` gets the chunks of each read, with the bytes that remain
 /// after them. Returns `false` if the client has disconnected.
-fn send_snapshot<E: std::fmt::Display>(
+fn send_snapshot<E>(
     reads: impl Iterator<Item = Result<Bytes, E>>,
     total: u64,
     send: impl Fn(Vec<(u64, Bytes)>) -> bool,
-) -> Result<bool, String> {
+) -> Result<bool, SendError<E>> {
     let mut digest = digest::Context::new(&SHA256);
     let mut sent = 0u64;
     for read in reads {
-        let mut read = read.map_err(|error| error.to_string())?;
+        let mut read = read.map_err(SendError::Read)?;
         digest.update(&read);
 
         let mut chunks = Vec::new();
@@ -158,7 +167,7 @@ fn send_snapshot<E: std::fmt::Display>(
         }
     }
     if sent != total {
-        return Err(format!("unexpected end of the snapshot after {sent} of {total} bytes"));
+        return Err(SendError::Short { sent, total });
     }
     Ok(send(vec![(0, Bytes::copy_from_slice(digest.finish().as_ref()))]))
 }
@@ -195,6 +204,7 @@ mod tests {
         assert!(
             send_snapshot(short.into_iter(), 3, |_| true)
                 .unwrap_err()
+                .to_string()
                 .contains("2 of 3")
         );
     }

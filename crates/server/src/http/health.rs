@@ -21,6 +21,19 @@ enum Check {
     NonLearner,
 }
 
+/// Why a check fails.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
+    #[error("{0}")]
+    Stalled(&'static str),
+    #[error(transparent)]
+    Read(#[from] crate::error::Error),
+}
+
 impl Check {
     fn name(self) -> &'static str {
         match self {
@@ -31,11 +44,11 @@ impl Check {
         }
     }
 
-    async fn run(self, member: &Member) -> Result<(), String> {
+    async fn run(self, member: &Member) -> Result<(), Failure> {
         match self {
             Check::DataCorruption => {
                 if member.alarms().iter().any(|alarm| alarm.alarm() == AlarmType::Corrupt) {
-                    Err("alarm activated: CORRUPT".into())
+                    Err(Failure::Corrupt)
                 } else {
                     Ok(())
                 }
@@ -44,7 +57,7 @@ impl Check {
             Check::LinearizableRead => read(member, false).await,
             Check::NonLearner => {
                 if member.is_learner() {
-                    Err("not supported for learner".into())
+                    Err(Failure::Learner)
                 } else {
                     Ok(())
                 }
@@ -63,14 +76,11 @@ const READYZ: &[Check] = &[
     Check::NonLearner,
 ];
 
-async fn read(member: &Member, serializable: bool) -> Result<(), String> {
+async fn read(member: &Member, serializable: bool) -> Result<(), Failure> {
     if !serializable && let Some(error) = member.handle.status().stall_error() {
-        return Err(error.into());
+        return Err(Failure::Stalled(error));
     }
-    member
-        .check_readable(serializable)
-        .await
-        .map_err(|error| error.to_string())
+    Ok(member.check_readable(serializable).await?)
 }
 
 /// `GET /health`.

@@ -91,9 +91,9 @@ pub(super) async fn handshake(
         Err(error) => {
             match tls.endpoint() {
                 Endpoint::Client => {
-                    tracing::warn!(remote_addr = ?remote, error, "rejected connection on client endpoint")
+                    tracing::warn!(remote_addr = ?remote, %error, "rejected connection on client endpoint")
                 }
-                Endpoint::Peer => tracing::warn!(remote_addr = ?remote, error, "rejected connection on peer endpoint"),
+                Endpoint::Peer => tracing::warn!(remote_addr = ?remote, %error, "rejected connection on peer endpoint"),
             }
             None
         }
@@ -112,20 +112,33 @@ async fn starts_handshake(stream: &RawStream) -> Option<bool> {
     }
 }
 
+/// Why a client gets no TLS connection.
+#[derive(Debug, thiserror::Error)]
+enum HandshakeError {
+    #[error(transparent)]
+    Config(#[from] crate::tls::Error),
+    #[error("{}", handshake_error(.0))]
+    Failed(io::Error),
+    #[error("TLS handshake timed out")]
+    TimedOut,
+    #[error(transparent)]
+    Rejected(#[from] crate::tls::Rejection),
+}
+
 async fn tls_handshake(
     stream: ClientSocket,
     remote: Option<SocketAddr>,
     tls: &Tls,
-) -> Result<Option<(MaybeTlsStream, Connection, Option<Admitted>)>, String> {
-    let config = tls.server_config().map_err(|error| error.to_string())?;
+) -> Result<Option<(MaybeTlsStream, Connection, Option<Admitted>)>, HandshakeError> {
+    let config = tls.server_config()?;
     let handshake = tokio_rustls::TlsAcceptor::from(config)
         .accept_with(stream, |session| session.set_buffer_limit(Some(TLS_WRITE_BYTES)));
     let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => stream,
         // TCP health checks connect and disconnect without a handshake; they are not logged.
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        Ok(Err(error)) => return Err(handshake_error(&error)),
-        Err(_) => return Err("TLS handshake timed out".into()),
+        Ok(Err(error)) => return Err(HandshakeError::Failed(error)),
+        Err(_) => return Err(HandshakeError::TimedOut),
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let admitted = tls.check_client(chain, remote).await?;

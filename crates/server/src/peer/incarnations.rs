@@ -47,20 +47,35 @@ pub fn is_mismatch(error: &str) -> bool {
     error.contains(MISMATCH)
 }
 
-fn mismatch(member_id: u64, expected: u128, actual: u128) -> String {
-    format!(
+/// Why a peer is rejected, or the incarnations of the peers cannot be read or saved.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(
         "member {member_id:x} has {MISMATCH} ({actual:032x}) than before ({expected:032x}): start it with its \
          previous directory; if that is lost, remove the member from the cluster and add a new one with an empty \
          directory. A restored snapshot can only replace the data of all members"
-    )
+    )]
+    Mismatch {
+        member_id: u64,
+        expected: u128,
+        actual: u128,
+    },
+    #[error("{}: {}; the file can be deleted, peers are then registered again", .0.display(), .1)]
+    Read(PathBuf, io::Error),
+    #[error("saving peers to {}: {}", .0.display(), .1)]
+    Save(PathBuf, io::Error),
+    #[error(transparent)]
+    Interrupted(#[from] tokio::task::JoinError),
 }
 
 /// Checks this member's incarnation against the one that a peer expects.
-pub fn check_own(member_id: u64, own: Incarnation, expected_header: &str) -> Result<(), String> {
+pub fn check_own(member_id: u64, own: Incarnation, expected_header: &str) -> Result<(), Error> {
     match parse(expected_header) {
-        Some(expected) if own.name != 0 && !own.adopted && expected.name != own.name => {
-            Err(mismatch(member_id, expected.name, own.name))
-        }
+        Some(expected) if own.name != 0 && !own.adopted && expected.name != own.name => Err(Error::Mismatch {
+            member_id,
+            expected: expected.name,
+            actual: own.name,
+        }),
         _ => Ok(()),
     }
 }
@@ -83,11 +98,15 @@ struct State {
 }
 
 impl State {
-    fn check(&mut self, member_id: u64, actual: Incarnation) -> Result<(), String> {
+    fn check(&mut self, member_id: u64, actual: Incarnation) -> Result<(), Error> {
         match self.known.get(&member_id).copied() {
             Some(known) if known != actual.name && !actual.adopted => {
-                let error = mismatch(member_id, known, actual.name);
-                if self.is_new(member_id, &error) {
+                let error = Error::Mismatch {
+                    member_id,
+                    expected: known,
+                    actual: actual.name,
+                };
+                if self.is_new(member_id, &error.to_string()) {
                     tracing::error!("rejected a peer: {error}");
                 }
                 Err(error)
@@ -97,7 +116,7 @@ impl State {
     }
 
     /// Whether this incarnation is saved already. Fails on a mismatch.
-    fn is_known(&mut self, member_id: u64, actual: Incarnation) -> Result<bool, String> {
+    fn is_known(&mut self, member_id: u64, actual: Incarnation) -> Result<bool, Error> {
         self.check(member_id, actual)?;
         Ok(self.known.get(&member_id) == Some(&actual.name))
     }
@@ -109,17 +128,13 @@ impl State {
 
 impl Incarnations {
     /// Reads the file at `path`, which has one line per member. A missing file is empty.
-    pub fn open(path: PathBuf) -> Result<Incarnations, String> {
-        let failed = |error: &dyn std::fmt::Display| {
-            format!(
-                "{}: {error}; the file can be deleted, peers are then registered again",
-                path.display()
-            )
-        };
+    pub fn open(path: PathBuf) -> Result<Incarnations, Error> {
+        let failed = |error| Error::Read(path.clone(), error);
         let known = match std::fs::read_to_string(&path) {
-            Ok(text) => parse_file(&text).ok_or_else(|| failed(&"not a list of members and their data directories"))?,
+            Ok(text) => parse_file(&text)
+                .ok_or_else(|| failed(io::Error::other("not a list of members and their data directories")))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
-            Err(error) => return Err(failed(&error)),
+            Err(error) => return Err(failed(error)),
         };
         Ok(Incarnations {
             state: Arc::new(Mutex::new(State {
@@ -131,18 +146,18 @@ impl Incarnations {
     }
 
     /// Checks a peer's incarnation and saves it if it is new.
-    pub async fn register(&self, member_id: u64, header: &str) -> Result<(), String> {
+    pub async fn register(&self, member_id: u64, header: &str) -> Result<(), Error> {
         let Some(actual) = parse(header) else { return Ok(()) };
         if self.state.lock().is_known(member_id, actual)? {
             return Ok(());
         }
         let (path, state) = (self.path.clone().lock_owned().await, self.state.clone());
         let saved = tokio::task::spawn_blocking(move || save(&state, path.as_ref(), member_id, actual));
-        saved.await.map_err(|error| error.to_string())?
+        saved.await?
     }
 
     /// Like [`Incarnations::register`], for a member that does not use its directory yet: nothing is saved.
-    pub fn check(&self, member_id: u64, header: &str) -> Result<(), String> {
+    pub fn check(&self, member_id: u64, header: &str) -> Result<(), Error> {
         parse(header).map_or(Ok(()), |actual| self.state.lock().check(member_id, actual))
     }
 
@@ -171,7 +186,7 @@ impl Incarnations {
 }
 
 /// Writes the file with a new incarnation, which counts as known only then. Blocks.
-fn save(state: &Mutex<State>, path: Option<&PathBuf>, member_id: u64, actual: Incarnation) -> Result<(), String> {
+fn save(state: &Mutex<State>, path: Option<&PathBuf>, member_id: u64, actual: Incarnation) -> Result<(), Error> {
     let mut known = {
         let mut state = state.lock();
         if state.is_known(member_id, actual)? {
@@ -187,8 +202,7 @@ fn save(state: &Mutex<State>, path: Option<&PathBuf>, member_id: u64, actual: In
     }
     if let Some(path) = path {
         let text: String = known.iter().map(|(id, name)| format!("{id:x} {name:032x}\n")).collect();
-        crate::files::replace_file(path, text.as_bytes())
-            .map_err(|error| format!("saving peers to {}: {error}", path.display()))?;
+        crate::files::replace_file(path, text.as_bytes()).map_err(|error| Error::Save(path.clone(), error))?;
     }
     state.lock().known.insert(member_id, actual.name);
     Ok(())
@@ -221,7 +235,7 @@ mod tests {
 
         let peers = Incarnations::open(path).unwrap();
         peers.register(7, &header(1, false)).await.unwrap();
-        let error = peers.register(7, &header(3, false)).await.unwrap_err();
+        let error = peers.register(7, &header(3, false)).await.unwrap_err().to_string();
         assert!(is_mismatch(&error) && error.contains("member 7"), "{error}");
         peers.register(7, &header(1, false)).await.unwrap();
 
@@ -269,6 +283,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("peers");
         std::fs::write(&path, "7 x\n").unwrap();
-        assert!(Incarnations::open(path).unwrap_err().contains("can be deleted"));
+        assert!(
+            Incarnations::open(path)
+                .unwrap_err()
+                .to_string()
+                .contains("can be deleted")
+        );
     }
 }

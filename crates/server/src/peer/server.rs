@@ -157,8 +157,8 @@ impl Transport {
     }
 }
 
-fn mismatch(error: String) -> HttpError {
-    HttpError(StatusCode::PRECONDITION_FAILED, error)
+fn mismatch(error: incarnations::Error) -> HttpError {
+    HttpError(StatusCode::PRECONDITION_FAILED, error.to_string())
 }
 
 /// Parses a version such as `3.7.3`.

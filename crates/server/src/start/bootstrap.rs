@@ -25,13 +25,13 @@ const LOST_DATA_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether the member resumes with its own data.
 pub(super) fn has_own_data(config: &Config) -> Result<bool, StartError> {
-    let replica_config = replica_config::translate(config).map_err(StartError::Bootstrap)?;
+    let replica_config = replica_config::translate(config)?;
     Ok(has_data(&RealDisk, &replica_config)?)
 }
 
 /// Determines how the replica starts. `client` has no IDs yet.
 pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Result<replica::Config, StartError> {
-    let mut replica_config = replica_config::translate(config).map_err(StartError::Bootstrap)?;
+    let mut replica_config = replica_config::translate(config)?;
     check_data_dir(config)?;
     // `translate` chose a random incarnation, which identifies the data directory. A directory that has one keeps it,
     // even without data, so that is the one that peers must check.
@@ -43,7 +43,7 @@ pub(super) async fn replica_config(config: &Config, client: &PeerClient) -> Resu
         return Ok(replica_config);
     }
 
-    let members = parse_members(&config.initial_cluster).map_err(StartError::Bootstrap)?;
+    let members = parse_members(&config.initial_cluster).map_err(StartError::InitialCluster)?;
     let Some(own_urls) = members.get(&config.name) else {
         return Err(StartError::Bootstrap(format!(
             "couldn't find local name {:?} in the initial cluster configuration: --initial-cluster must include \

@@ -6,14 +6,14 @@ use replica::Start;
 use replica::state_machine::lease::LeaseConfig;
 use replica::state_machine::quota::Quota;
 
-use crate::config::{Config, url_strings};
+use crate::config::{self, Config, url_strings};
 use crate::memory::Fraction;
 
 /// The share of the memory limit for the entries that wait for a disk, and again for the changes that do.
 const BACKLOG_SHARE: Fraction = Fraction(1, 16);
 
 /// Returns the configuration of a member that resumes with its data.
-pub(super) fn translate(config: &Config) -> Result<replica::Config, String> {
+pub(super) fn translate(config: &Config) -> Result<replica::Config, config::Error> {
     let defaults = replica::Config::default();
     // etcd: one and a half election timeouts.
     let lease_ttl_min_ms = config.election_ticks() * 3 / 2 * config.heartbeat_interval_ms;

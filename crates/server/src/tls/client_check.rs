@@ -2,16 +2,16 @@
 
 use std::net::IpAddr;
 
-use super::reverse_lookup;
+use super::{Rejection, reverse_lookup};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// The certificate of a peer must be valid for the address that it connects from: by IP address, or by a name that
 /// resolves to it, or that the address resolves to. A certificate without names and addresses is valid for all.
-pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Result<(), String> {
+pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Result<(), Rejection> {
     let from = from.to_canonical();
     let (names, addresses) = {
-        let (_, parsed) = X509Certificate::from_der(leaf).map_err(|error| error.to_string())?;
+        let (_, parsed) = X509Certificate::from_der(leaf)?;
         let mut names = Vec::new();
         let mut addresses = Vec::new();
         if let Ok(Some(san)) = parsed.subject_alternative_name() {
@@ -29,7 +29,7 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
         return Ok(());
     }
     if names.is_empty() {
-        return Err(format!("x509: certificate is valid for {addresses:?}, not {from}"));
+        return Err(Rejection::OtherAddress { addresses, from });
     }
 
     // A wildcard cannot be resolved. Only the reverse lookup below can match it.
@@ -49,10 +49,7 @@ pub(super) async fn check_address(leaf: &CertificateDer<'_>, from: IpAddr) -> Re
         return Ok(());
     }
 
-    Err(format!(
-        "tls: {:?} does not match any of DNSNames {names:?}",
-        from.to_string()
-    ))
+    Err(Rejection::OtherName { names, from })
 }
 
 /// Like etcd, lets a wildcard stand for any number of labels.

@@ -14,6 +14,8 @@ use tokio::sync::watch;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
+use super::Rejection;
+
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 type Serials = HashSet<BigUint>;
@@ -43,17 +45,20 @@ impl RevocationList {
     }
 
     /// Checks that no certificate of the chain is in the file, which is DER or PEM.
-    pub fn admit(self: &Arc<Self>, chain: &[CertificateDer<'_>]) -> Result<Admitted, String> {
+    pub fn admit(self: &Arc<Self>, chain: &[CertificateDer<'_>]) -> Result<Admitted, Rejection> {
         self.poller.call_once(|| drop(tokio::spawn(poll(Arc::downgrade(self)))));
-        self.reload().map_err(|error| format!("{}: {error}", self.path))?;
+        self.reload().map_err(|error| Rejection::UnreadableList {
+            path: self.path.clone(),
+            reason: error.to_string(),
+        })?;
 
         let mut serials = Serials::new();
         for certificate in chain {
-            let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
+            let (_, parsed) = X509Certificate::from_der(certificate)?;
             serials.insert(parsed.tbs_certificate.serial);
         }
         if let Some(serial) = self.revoked.borrow().intersection(&serials).next() {
-            return Err(format!("transport: certificate serial {serial:x} revoked"));
+            return Err(Rejection::Revoked(serial.clone()));
         }
         let revoked = self.revoked.subscribe();
         Ok(Admitted { serials, revoked })

@@ -12,7 +12,7 @@ fn openssl(dir: &Path, arguments: &str) {
         .current_dir(dir));
 }
 
-fn jwt(options: &[(&str, &str)]) -> Result<Jwt, String> {
+fn jwt(options: &[(&str, &str)]) -> Result<Jwt, TokenFlagError> {
     Jwt::new(&options.iter().copied().collect())
 }
 
@@ -95,9 +95,13 @@ fn accepts_keys_from_rcgen() {
         round_trip(method, &private, &file(dir.path(), "crt", &certificate.pem()));
         let other = rcgen::KeyPair::generate_for(kind).unwrap().public_key_pem();
         let other = file(dir.path(), "other", &other);
-        let error = jwt(&[("sign-method", method), ("priv-key", &private), ("pub-key", &other)]).unwrap_err();
+        let error = jwt(&[("sign-method", method), ("priv-key", &private), ("pub-key", &other)])
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("do not match"), "{error}");
-        let error = jwt(&[("sign-method", "RS256"), ("priv-key", &private)]).unwrap_err();
+        let error = jwt(&[("sign-method", "RS256"), ("priv-key", &private)])
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("does not match"), "{error}");
     }
 }
