@@ -79,7 +79,7 @@ impl Flag {
         self
     }
 
-    fn check(&self, value: &str) -> Result<(), String> {
+    fn check(&self, value: &str) -> Result<(), gotext::SyntaxError> {
         match self.kind {
             Kind::Bool => gotext::parse_bool(value).map(drop),
             Kind::Int => gotext::parse_int(value, 0).map(drop),
@@ -414,7 +414,7 @@ pub(crate) fn parse(program: &'static Program, line: Vec<Vec<u8>>) -> ParseResul
     };
     let (mut values, arguments) = match read_flags(&found, rest) {
         Ok(read) => read,
-        Err(reason) => return bad(reason),
+        Err(error) => return bad(error.to_string()),
     };
 
     let command = found.command();
@@ -487,10 +487,7 @@ static NO_PROGRAM: Program = Program {
 };
 
 /// Parses a command without a program: a line of a transaction or of an interactive watch.
-///
-/// # Errors
-/// The error message.
-pub(crate) fn parse_command(command: &'static Command, line: Vec<Vec<u8>>) -> Result<Invocation, String> {
+pub(crate) fn parse_command(command: &'static Command, line: Vec<Vec<u8>>) -> Result<Invocation, FlagError> {
     let found = ResolvedCommand {
         program: &NO_PROGRAM,
         chain: vec![command],
@@ -504,9 +501,30 @@ pub(crate) fn parse_command(command: &'static Command, line: Vec<Vec<u8>>) -> Re
     })
 }
 
+/// Has pflag's wording.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FlagError {
+    #[error("bad flag syntax: --{0}")]
+    Syntax(String),
+    #[error("unknown flag: --{0}")]
+    Unknown(String),
+    #[error("unknown shorthand flag: '{0}' in -{1}")]
+    UnknownShort(char, String),
+    #[error("flag needs an argument: --{0}")]
+    NoValue(String),
+    #[error("flag needs an argument: '{0}' in -{1}")]
+    NoShortValue(char, String),
+    #[error("invalid argument {} for {} flag: {reason}", quoted(.text), quoted(.name))]
+    Value {
+        name: String,
+        text: String,
+        reason: gotext::SyntaxError,
+    },
+}
+
 type Flags = BTreeMap<&'static str, Value>;
 
-fn read_flags(found: &ResolvedCommand, line: Vec<Vec<u8>>) -> Result<(Flags, Vec<Vec<u8>>), String> {
+fn read_flags(found: &ResolvedCommand, line: Vec<Vec<u8>>) -> Result<(Flags, Vec<Vec<u8>>), FlagError> {
     let mut values: Flags = BTreeMap::new();
     for flag in found.flags() {
         let text = flag.default.to_owned();
@@ -541,20 +559,20 @@ fn read_long_flag(
     name: &str,
     next: impl FnOnce() -> Option<String>,
     values: &mut Flags,
-) -> Result<(), String> {
+) -> Result<(), FlagError> {
     if name.starts_with(['-', '=']) {
-        return Err(format!("bad flag syntax: --{name}"));
+        return Err(FlagError::Syntax(name.to_owned()));
     }
 
     let (name, given) = match name.split_once('=') {
         Some((name, value)) => (name, Some(value.to_owned())),
         None => (name, None),
     };
-    let flag = found.long(name).ok_or_else(|| format!("unknown flag: --{name}"))?;
+    let flag = found.long(name).ok_or_else(|| FlagError::Unknown(name.to_owned()))?;
     let value = match given {
         Some(value) => value,
         None if flag.kind == Kind::Bool => "true".into(),
-        None => next().ok_or_else(|| format!("flag needs an argument: --{name}"))?,
+        None => next().ok_or_else(|| FlagError::NoValue(name.to_owned()))?,
     };
     put(values, flag, value)
 }
@@ -565,12 +583,12 @@ fn read_short_flags(
     shorts: &str,
     mut next: impl FnMut() -> Option<String>,
     values: &mut Flags,
-) -> Result<(), String> {
+) -> Result<(), FlagError> {
     let mut left = shorts;
     while let Some(short) = left.chars().next() {
         let flag = found
             .short(short)
-            .ok_or_else(|| format!("unknown shorthand flag: '{short}' in -{left}"))?;
+            .ok_or_else(|| FlagError::UnknownShort(short, left.to_owned()))?;
         let after = &left[short.len_utf8()..];
 
         let value;
@@ -585,7 +603,7 @@ fn read_short_flags(
             value = after.to_owned();
             left = "";
         } else {
-            value = next().ok_or_else(|| format!("flag needs an argument: '{short}' in -{left}"))?;
+            value = next().ok_or_else(|| FlagError::NoShortValue(short, left.to_owned()))?;
             left = "";
         }
         put(values, flag, value)?;
@@ -593,17 +611,13 @@ fn read_short_flags(
     Ok(())
 }
 
-fn put(values: &mut Flags, flag: &'static Flag, text: String) -> Result<(), String> {
+fn put(values: &mut Flags, flag: &'static Flag, text: String) -> Result<(), FlagError> {
     if let Err(reason) = flag.check(&text) {
         let name = match flag.short {
             Some(short) => format!("-{short}, --{}", flag.name),
             None => format!("--{}", flag.name),
         };
-        return Err(format!(
-            "invalid argument {} for {} flag: {reason}",
-            quoted(&text),
-            quoted(&name)
-        ));
+        return Err(FlagError::Value { name, text, reason });
     }
     let text = match values.get(flag.name) {
         // A repeated list flag appends to the list, but the first occurrence replaces the default.

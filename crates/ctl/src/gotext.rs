@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use user_text::Nanos;
+use user_text::{DurationError, Nanos};
 
 /// Quotes a string like Go's `%q`; invalid UTF-8 becomes `\x..`.
 pub(crate) fn quote(bytes: &[u8]) -> String {
@@ -93,19 +93,30 @@ pub(crate) fn duration(duration: Duration) -> String {
 }
 
 /// Parses a duration such as `1m30s` or `500ms`. Negative durations become zero.
-///
-/// # Errors
-/// Go's error message.
-pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, SyntaxError> {
     Ok(Nanos::parse(text)?.positive().unwrap_or_default())
 }
 
-fn number_error(function: &str, text: &str, reason: &str) -> String {
-    format!("strconv.{function}: parsing {}: {reason}", quote(text.as_bytes()))
+/// Has Go's wording.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum SyntaxError {
+    #[error("strconv.{function}: parsing {}: {reason}", quote(.text.as_bytes()))]
+    Number {
+        function: &'static str,
+        text: String,
+        reason: &'static str,
+    },
+    #[error(transparent)]
+    Duration(#[from] DurationError),
+}
+
+fn number_error(function: &'static str, text: &str, reason: &'static str) -> SyntaxError {
+    let text = text.to_owned();
+    SyntaxError::Number { function, text, reason }
 }
 
 /// Parses sign, base and digits. Like in Go, base 0 takes the base from the prefix.
-fn parse_number(function: &str, text: &str, base: u32) -> Result<(bool, u128), String> {
+fn parse_number(function: &'static str, text: &str, base: u32) -> Result<(bool, u128), SyntaxError> {
     let (negative, digits) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -135,10 +146,7 @@ fn parse_number(function: &str, text: &str, base: u32) -> Result<(bool, u128), S
 }
 
 /// `strconv.ParseInt(text, base, 64)`; base 0 takes the base from the prefix.
-///
-/// # Errors
-/// Go's error message.
-pub(crate) fn parse_int(text: &str, base: u32) -> Result<i64, String> {
+pub(crate) fn parse_int(text: &str, base: u32) -> Result<i64, SyntaxError> {
     let (negative, value) = parse_number("ParseInt", text, base)?;
     let value = i128::try_from(value).map_err(|_| number_error("ParseInt", text, "value out of range"))?;
     let value = if negative { -value } else { value };
@@ -146,10 +154,7 @@ pub(crate) fn parse_int(text: &str, base: u32) -> Result<i64, String> {
 }
 
 /// `strconv.ParseUint(text, base, 64)`.
-///
-/// # Errors
-/// Go's error message.
-pub(crate) fn parse_uint(text: &str, base: u32) -> Result<u64, String> {
+pub(crate) fn parse_uint(text: &str, base: u32) -> Result<u64, SyntaxError> {
     if text.starts_with(['-', '+']) {
         return Err(number_error("ParseUint", text, "invalid syntax"));
     }
@@ -158,14 +163,20 @@ pub(crate) fn parse_uint(text: &str, base: u32) -> Result<u64, String> {
 }
 
 /// `strconv.ParseBool(text)`.
-///
-/// # Errors
-/// Go's error message.
-pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool, SyntaxError> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
         _ => Err(number_error("ParseBool", text, "invalid syntax")),
+    }
+}
+
+/// Describes why a file cannot be opened, as Go does.
+pub(crate) fn open_failure(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::NotFound => "no such file or directory".into(),
+        std::io::ErrorKind::PermissionDenied => "permission denied".into(),
+        _ => error.to_string(),
     }
 }
 
@@ -217,10 +228,16 @@ mod tests {
             assert_eq!(duration(value), text);
             assert_eq!(parse_duration(text), Ok(value));
         }
-        assert_eq!(parse_duration("3").unwrap_err(), "time: missing unit in duration \"3\"");
-        assert_eq!(parse_duration("soon").unwrap_err(), "time: invalid duration \"soon\"");
         assert_eq!(
-            parse_duration("3d").unwrap_err(),
+            parse_duration("3").unwrap_err().to_string(),
+            "time: missing unit in duration \"3\""
+        );
+        assert_eq!(
+            parse_duration("soon").unwrap_err().to_string(),
+            "time: invalid duration \"soon\""
+        );
+        assert_eq!(
+            parse_duration("3d").unwrap_err().to_string(),
             "time: unknown unit \"d\" in duration \"3d\""
         );
         assert_eq!(parse_duration("-1s"), Ok(Duration::ZERO));
@@ -233,11 +250,11 @@ mod tests {
         assert_eq!(parse_int("-7f", 16), Ok(-127));
         assert_eq!(parse_int("9223372036854775807", 10), Ok(i64::MAX));
         assert_eq!(
-            parse_int("9223372036854775808", 10).unwrap_err(),
+            parse_int("9223372036854775808", 10).unwrap_err().to_string(),
             "strconv.ParseInt: parsing \"9223372036854775808\": value out of range"
         );
         assert_eq!(
-            parse_int("xx", 16).unwrap_err(),
+            parse_int("xx", 16).unwrap_err().to_string(),
             "strconv.ParseInt: parsing \"xx\": invalid syntax"
         );
         assert_eq!(parse_uint("ffffffffffffffff", 16), Ok(u64::MAX));

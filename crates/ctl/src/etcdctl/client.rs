@@ -29,7 +29,7 @@ pub(super) use tls::TlsOptions;
 
 use super::json::Json;
 use super::log::log;
-use dial::{Connection, DialOptions};
+use dial::{Connection, DialError, DialOptions};
 
 /// The API version sent with each call.
 const API_VERSION: &str = "3.7";
@@ -110,7 +110,7 @@ struct Shared {
 /// An error while creating a client.
 pub(super) enum ConfigError {
     /// An invalid flag or file.
-    Arguments(String),
+    Arguments(tls::TlsError),
     /// Authentication failed or no endpoint can be reached.
     Connection(CallError),
 }
@@ -162,10 +162,7 @@ impl Client {
     }
 
     /// Fetches a page from the first endpoint over HTTP/1.
-    ///
-    /// # Errors
-    /// The error message.
-    pub async fn fetch(&self, path: &str) -> Result<String, String> {
+    pub async fn fetch(&self, path: &str) -> Result<String, DialError> {
         dial::fetch(&self.endpoints()[0], &self.shared.dial, path).await
     }
 
@@ -205,13 +202,13 @@ impl Client {
     ///
     /// # Errors
     /// The error of the last attempt when the deadline has passed.
-    async fn connection(&self, deadline: Option<Instant>) -> Result<(usize, Connection), String> {
+    async fn connection(&self, deadline: Option<Instant>) -> Result<(usize, Connection), DialError> {
         if let Some(current) = self.current().clone() {
             return Ok(current);
         }
 
         let count = self.endpoints().len();
-        let mut reason = "no connection attempted".to_owned();
+        let mut reason = DialError::NotAttempted;
         let mut first = random_below(count);
         loop {
             let round = self.round(first, &mut reason);
@@ -241,7 +238,7 @@ impl Client {
     }
 
     /// Dials all endpoints until one responds. A slow endpoint delays the next one only briefly.
-    async fn round(&self, first: usize, reason: &mut String) -> Option<(usize, Connection)> {
+    async fn round(&self, first: usize, reason: &mut DialError) -> Option<(usize, Connection)> {
         let count = self.endpoints().len();
         let mut dials = JoinSet::new();
         for offset in 0..count {

@@ -66,7 +66,7 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
         _ => exit,
     })?;
 
-    let (part, mut file) = create_part_file(&path).map_err(failed)?;
+    let (part, mut file) = create_part_file(&path)?;
 
     let start = Instant::now();
     let method = "/etcdserverpb.Maintenance/Snapshot";
@@ -131,7 +131,7 @@ pub(super) async fn save(run: &mut Session) -> Result<(), Exit> {
 }
 
 /// Creates the file that receives the snapshot until it is renamed to `path`.
-fn create_part_file(path: &Path) -> Result<(TemporaryFile, File), String> {
+fn create_part_file(path: &Path) -> Result<(TemporaryFile, File), Exit> {
     let mut name = path.as_os_str().to_owned();
     name.push(".part");
     let part = TemporaryFile(name.into());
@@ -143,12 +143,8 @@ fn create_part_file(path: &Path) -> Result<(TemporaryFile, File), String> {
         .mode(0o600)
         .open(&part.0);
     let file = opened.map_err(|error| {
-        let reason = match error.kind() {
-            std::io::ErrorKind::NotFound => "no such file or directory".into(),
-            std::io::ErrorKind::PermissionDenied => "permission denied".into(),
-            _ => error.to_string(),
-        };
-        format!("could not open {0} (open {0}: {reason})", part.0.display())
+        let (part, reason) = (part.0.display(), gotext::open_failure(&error));
+        Exit::new(INTERRUPTED, format!("could not open {part} (open {part}: {reason})"))
     })?;
 
     info(

@@ -72,23 +72,37 @@ fn lines() -> Result<Vec<String>, Exit> {
     }
 }
 
+/// Has etcdctl's wording. Each variant starts with the line.
+#[derive(Debug, thiserror::Error)]
+enum CompareError {
+    #[error("malformed comparison: {0}")]
+    NoKey(String),
+    #[error("malformed comparison: {0}; got {1}")]
+    Incomplete(String, String),
+    #[error("invalid txn compare request: {0}")]
+    NotNumber(String),
+    #[error("malformed comparison: {0} (unknown target {1})")]
+    UnknownTarget(String, String),
+    #[error("malformed comparison: {0} (unknown operator {1}, expecting =, !=, > or <)")]
+    UnknownOperator(String, String),
+}
+
 /// Parses a compare such as `mod("key") > "0"`.
-fn parse_compare(line: &str) -> Result<pb::Compare, String> {
+fn parse_compare(line: &str) -> Result<pb::Compare, CompareError> {
     let Some((target, rest)) = line.split_once('(') else {
-        return Err(format!("malformed comparison: {line}"));
+        return Err(CompareError::NoKey(line.to_owned()));
     };
     let mut parts: (Vec<u8>, String, Vec<u8>) = Default::default();
     let scanned = scan(rest, &mut parts);
     let (key, operator, value) = parts;
     if scanned.is_none() {
         let (key, value) = (quote(&key), quote(&value));
-        return Err(format!(
-            "malformed comparison: {line}; got {target}({key}) {operator} {value}"
-        ));
+        let got = format!("{target}({key}) {operator} {value}");
+        return Err(CompareError::Incomplete(line.to_owned(), got));
     }
 
     let number =
-        || parse_int(&String::from_utf8_lossy(&value), 10).map_err(|_| format!("invalid txn compare request: {line}"));
+        || parse_int(&String::from_utf8_lossy(&value), 10).map_err(|_| CompareError::NotNumber(line.to_owned()));
     let (target, union) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
@@ -97,10 +111,10 @@ fn parse_compare(line: &str) -> Result<pb::Compare, String> {
         // etcdctl crashes here. Leases are in hexadecimal, as in all other commands.
         "lease" => {
             let text = String::from_utf8_lossy(&value).into_owned();
-            let lease = parse_int(&text, 16).map_err(|_| format!("invalid txn compare request: {line}"))?;
+            let lease = parse_int(&text, 16).map_err(|_| CompareError::NotNumber(line.to_owned()))?;
             (CompareTarget::Lease, TargetUnion::Lease(lease))
         }
-        other => return Err(format!("malformed comparison: {line} (unknown target {other})")),
+        other => return Err(CompareError::UnknownTarget(line.to_owned(), other.to_owned())),
     };
 
     let result = match operator.as_str() {
@@ -108,11 +122,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, String> {
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
-        other => {
-            return Err(format!(
-                "malformed comparison: {line} (unknown operator {other}, expecting =, !=, > or <)"
-            ));
-        }
+        other => return Err(CompareError::UnknownOperator(line.to_owned(), other.to_owned())),
     };
 
     Ok(pb::Compare {
@@ -252,7 +262,7 @@ mod tests {
             ),
             (r#"mod("x") = "a""#, r#"invalid txn compare request: mod("x") = "a""#),
         ] {
-            assert_eq!(parse_compare(line).unwrap_err(), reason);
+            assert_eq!(parse_compare(line).unwrap_err().to_string(), reason);
         }
     }
 }

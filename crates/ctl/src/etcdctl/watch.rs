@@ -219,7 +219,8 @@ async fn interactive(run: &mut Session, key: &[u8], end: &[u8]) -> Result<(), Ex
             Some(b"watch") => {
                 let bad = |reason: &str| Exit::new(BAD_ARGUMENTS, reason);
                 let rest = &words[1..];
-                let call = command_line::parse_command(&WATCH, rest.to_vec()).map_err(|reason| bad(&reason))?;
+                let call =
+                    command_line::parse_command(&WATCH, rest.to_vec()).map_err(|error| bad(&error.to_string()))?;
                 let target = match split_arguments(rest, &call.arguments, key, end) {
                     Ok(target) if target.keys.is_empty() => return Err(bad(BAD_NUMBER)),
                     Ok(target) => target,

@@ -38,7 +38,7 @@ pub fn catch_up(copy: &Path, original: Option<&Path>) -> Result<CatchUp, Error> 
     let progress = Progress::default();
     let (log, member_id, base) = match LogTail::find(copy, original, &progress)? {
         Ok(tail) => (tail.log, tail.member_id, tail.base),
-        Err(cause) => return Ok(CatchUp::without_log(&cause)),
+        Err(cause) => return Ok(CatchUp::without_log(&cause.to_string())),
     };
     let (mut report, mut applied) = (Report::default(), base);
     if log.last_index() > base {

@@ -55,24 +55,35 @@ pub(super) fn without_log(cause: &str) -> Vec<String> {
     )]
 }
 
+/// Why no log continues a database.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoLog {
+    #[error("The database file has no log beside it")]
+    Missing,
+    #[error("The log cannot be read ({0})")]
+    Unreadable(wal::Error),
+    #[error("The log does not continue this database")]
+    Unrelated,
+}
+
 impl LogTail {
-    /// Reads the log beside `original`. The inner error says why no log continues `copy`.
-    pub fn find(copy: &Path, original: Option<&Path>, progress: &Progress) -> Result<Result<LogTail, String>, Error> {
+    /// Reads the log beside `original`.
+    pub fn find(copy: &Path, original: Option<&Path>, progress: &Progress) -> Result<Result<LogTail, NoLog>, Error> {
         let wal_dir = original.and_then(member_dir).map(|dir| dir.join("wal"));
         let Some(wal_dir) = wal_dir.filter(|dir| dir.exists()) else {
-            return Ok(Err("The database file has no log beside it".into()));
+            return Ok(Err(NoLog::Missing));
         };
         let show = |path: &Path| progress.show(format_args!("reading {}", path.display()));
         let log = match Log::read(&RealDisk, &wal_dir, show) {
             Ok(log) => log,
-            Err(error) => return Ok(Err(format!("The log cannot be read ({error})"))),
+            Err(error) => return Ok(Err(NoLog::Unreadable(error))),
         };
 
         let identity = log.metadata.clone().and_then(|data| Metadata::decode(data).ok());
         let member_id = identity.unwrap_or_default().node_id;
         let source = Source::open_unscanned(copy)?;
         let Some(root) = source.last_commit().filter(|root| root.matches_log(&log, member_id)) else {
-            return Ok(Err("The log does not continue this database".into()));
+            return Ok(Err(NoLog::Unrelated));
         };
 
         let members = root.table(Bucket::Members).pairs.into_iter();
@@ -94,7 +105,7 @@ pub fn lag(copy: &Path, original: &Path) -> Result<Lag, Error> {
     let tail = match LogTail::find(copy, Some(original), &Progress::default())? {
         Ok(tail) => tail,
         Err(cause) => {
-            let uncertain = without_log(&cause);
+            let uncertain = without_log(&cause.to_string());
             return Ok(Lag { entries: 0, uncertain });
         }
     };

@@ -99,21 +99,47 @@ impl Target {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
+/// Has the wording of etcd's client, where it is known.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DialError {
+    #[error("no connection attempted")]
+    NotAttempted,
+    #[error("connection error: desc = \"transport: {0}\"")]
+    Transport(Box<DialError>),
+    #[error("dial tcp {0}: i/o timeout")]
+    TimedOut(String),
+    #[error("Error while dialing: dial tcp: address {0}: missing port in address")]
+    NoPort(String),
+    #[error("Error while dialing: dial tcp {}: {}", .0, in_go(.1))]
+    Tcp(String, io::Error),
+    #[error("Error while dialing: dial unix {}: {}", .0.display(), in_go(.1))]
+    Unix(PathBuf, io::Error),
+    #[error(transparent)]
+    Tls(#[from] super::tls::TlsError),
+    #[error("authentication handshake failed: {0}")]
+    ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
+    #[error("authentication handshake failed: {}", tls::describe(.0))]
+    Handshake(io::Error),
+    #[error("{}", tls::describe(.0))]
+    Http2(#[from] tonic::transport::Error),
+    #[error(transparent)]
+    Exchange(io::Error),
+    #[error("invalid response for {0}")]
+    InvalidResponse(String),
+}
+
 /// Connects to an endpoint.
-///
-/// # Errors
-/// The same message as etcd's client, where it is known.
-pub(super) async fn dial(endpoint: &str, options: &DialOptions) -> Result<Connection, String> {
+pub(super) async fn dial(endpoint: &str, options: &DialOptions) -> Result<Connection, DialError> {
     let connecting = connect(endpoint, options);
     let connected = if options.timeout.is_zero() {
         connecting.await
     } else {
         timeout(options.timeout, connecting).await.unwrap_or_else(|_| {
             let address = Target::parse(endpoint).authority;
-            Err(format!("dial tcp {address}: i/o timeout"))
+            Err(DialError::TimedOut(address))
         })
     };
-    connected.map_err(|reason| format!("connection error: desc = \"transport: {reason}\""))
+    connected.map_err(|reason| DialError::Transport(reason.into()))
 }
 
 /// A stream to an endpoint, encrypted if `secure` is set.
@@ -124,7 +150,7 @@ struct OpenStream {
     local: String,
 }
 
-async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result<OpenStream, String> {
+async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result<OpenStream, DialError> {
     let (stream, peer, local) = open_socket(target, options).await?;
 
     let config = match (&target.tls, &options.tls) {
@@ -138,13 +164,12 @@ async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result
         None => stream,
         Some(config) => {
             let name = target.host().to_owned();
-            let name =
-                ServerName::try_from(name).map_err(|error| format!("authentication handshake failed: {error}"))?;
+            let name = ServerName::try_from(name)?;
             let mut config = config.as_ref().clone();
             config.alpn_protocols = vec![protocol.to_vec()];
             let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
             let stream = connector.connect(name, stream).await;
-            Box::new(stream.map_err(|error| format!("authentication handshake failed: {}", tls::describe(&error)))?)
+            Box::new(stream.map_err(DialError::Handshake)?)
         }
     };
 
@@ -157,14 +182,12 @@ async fn open(target: &Target, options: &DialOptions, protocol: &[u8]) -> Result
 }
 
 /// Returns an unencrypted stream, the peer's address and the local address.
-async fn open_socket(target: &Target, options: &DialOptions) -> Result<(Box<dyn Stream>, String, String), String> {
+async fn open_socket(target: &Target, options: &DialOptions) -> Result<(Box<dyn Stream>, String, String), DialError> {
     match &target.address {
         Address::Tcp(address) => {
-            let failed = |error: io::Error| format!("Error while dialing: dial tcp {address}: {}", in_go(&error));
+            let failed = |error| DialError::Tcp(address.clone(), error);
             if !matches!(address.rsplit_once(':'), Some((_, port)) if port.parse::<u16>().is_ok()) {
-                return Err(format!(
-                    "Error while dialing: dial tcp: address {address}: missing port in address"
-                ));
+                return Err(DialError::NoPort(address.clone()));
             }
 
             let stream = connect_tcp(address, options.timeout).await.map_err(failed)?;
@@ -179,8 +202,7 @@ async fn open_socket(target: &Target, options: &DialOptions) -> Result<(Box<dyn 
             Ok((Box::new(stream), peer, local))
         }
         Address::Unix(path) => {
-            let failed =
-                |error: io::Error| format!("Error while dialing: dial unix {}: {}", path.display(), in_go(&error));
+            let failed = |error| DialError::Unix(path.clone(), error);
             let stream = UnixStream::connect(path).await.map_err(failed)?;
             Ok((Box::new(stream), path.display().to_string(), "@".into()))
         }
@@ -208,30 +230,27 @@ async fn connect_tcp(address: &str, timeout: Duration) -> io::Result<TcpStream> 
 }
 
 /// Fetches a page from an endpoint over HTTP/1.
-///
-/// # Errors
-/// The error message.
-pub(super) async fn fetch(endpoint: &str, options: &DialOptions, path: &str) -> Result<String, String> {
+pub(super) async fn fetch(endpoint: &str, options: &DialOptions, path: &str) -> Result<String, DialError> {
     let target = Target::parse(endpoint);
     let mut stream = open(&target, options, b"http/1.1").await?.stream;
     let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", target.authority);
     stream
         .write_all(request.as_bytes())
         .await
-        .map_err(|error| error.to_string())?;
+        .map_err(DialError::Exchange)?;
     let mut response = Vec::new();
     let read = stream.read_to_end(&mut response).await;
     if response.is_empty() {
-        read.map_err(|error| error.to_string())?;
+        read.map_err(DialError::Exchange)?;
     }
     let response = String::from_utf8_lossy(&response).into_owned();
     match response.split_once("\r\n\r\n") {
         Some((_, body)) => Ok(body.to_owned()),
-        None => Err(format!("invalid response for {path}")),
+        None => Err(DialError::InvalidResponse(path.to_owned())),
     }
 }
 
-async fn connect(endpoint: &str, options: &DialOptions) -> Result<Connection, String> {
+async fn connect(endpoint: &str, options: &DialOptions) -> Result<Connection, DialError> {
     let target = Target::parse(endpoint);
     let OpenStream {
         stream,
@@ -265,7 +284,7 @@ async fn connect(endpoint: &str, options: &DialOptions) -> Result<Connection, St
 
     let kind = if secure { "tls" } else { "insecure" };
     Ok(Connection {
-        channel: channel.map_err(|error| tls::describe(&error))?,
+        channel: channel?,
         peer: format!("Peer{{Addr: '{peer}', LocalAddr: '{local}', AuthInfo: '{kind}'}}"),
     })
 }
