@@ -16,6 +16,8 @@ pub mod log;
 #[cfg(test)]
 mod manual_tests;
 mod readiness;
+#[cfg(all(test, feature = "local"))]
+mod reference;
 mod scratch;
 pub mod status_page;
 mod uninstall;

@@ -11,6 +11,9 @@ use clap::{Args, CommandFactory, FromArgMatches, Subcommand};
 use std::ffi::OsString;
 use std::path::Path;
 
+/// The help lists the options that all commands for clusters have under this heading.
+pub(super) const SHARED_HEADING: &str = "Cluster and output";
+
 /// All commands. `binary` is how the user calls them.
 pub(super) fn tree(binary: &'static str) -> clap::Command {
     let shared = SharedOptions::augment_args(clap::Command::new("shared"));
@@ -21,7 +24,7 @@ pub(super) fn tree(binary: &'static str) -> clap::Command {
         command.args(
             shared
                 .get_arguments()
-                .map(|option| option.clone().help_heading("Cluster and output")),
+                .map(|option| option.clone().help_heading(SHARED_HEADING)),
         )
     };
     help::add(Cli::command().bin_name(binary).mut_subcommands(add_shared), binary)

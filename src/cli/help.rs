@@ -4,7 +4,7 @@ use clap::Command;
 use std::fmt::Write;
 
 /// The examples of each task. Their first words name the command.
-const TASKS: &[(&str, &[&str])] = &[
+pub(super) const TASKS: &[(&str, &[&str])] = &[
     (
         "Inspect clusters",
         &[
