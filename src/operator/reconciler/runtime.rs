@@ -230,8 +230,8 @@ pub trait MemberRuntime: Runtime {
     /// Finds out what can be salvaged from a member's damaged data, without changing it.
     fn inspect_damage(&mut self, member: &str) -> impl Future<Output = Result<SalvageRecord, Error>> + Send;
 
-    /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery. The result is `None` if an
-    /// earlier release has done the work.
+    /// Makes a stopped member the only one of a new cluster. `hash` identifies the recovery. The result is `None` if the
+    /// volume's mark of that recovery has no revisions.
     fn recover_data(
         &mut self,
         member: &str,

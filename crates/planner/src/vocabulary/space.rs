@@ -7,7 +7,7 @@ use core::time::Duration;
 use super::values::ConditionReason;
 use crate::prelude::*;
 
-/// Empty for upstream etcd and earlier releases. Keys and prefixes are printable.
+/// Empty for a member that reports none, such as upstream etcd. Keys and prefixes are printable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SpaceReport {
     /// The pages that would stay in use after a compaction of all history.

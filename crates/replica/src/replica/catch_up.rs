@@ -6,8 +6,8 @@
 //! - One block is read at a time.
 //! - While clients write, reads from a slow disk leave most of its time to the log. But they stay about twice as fast
 //!   as the writes, or the follower would never catch up.
-//! - etcd and earlier releases apply a long backlog faster than its compactions, and then raise NOSPACE for the whole
-//!   cluster. They get more than `catch_up_entries` only if those would fit into the quota without any compaction.
+//! - Members that do not wait for their compactions, such as etcd, outrun them on a long backlog, and then raise NOSPACE for
+//!   the whole cluster. They get more than `catch_up_entries` only if those would fit into the quota without any compaction.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,7 +8,7 @@
 //! - A member that is not established neither elects a leader with another origin, nor accepts its entries. The first
 //!   commit therefore shows that a majority shares the leader's origin, and nothing has to be stored.
 //! - Only an established leader replaces a member's data, with a snapshot.
-//! - etcd and earlier releases make no such check, and no member does if no origin can have a majority. A commit
+//! - A member that announces no origin makes no such check, and none does if no origin can have a majority. A commit
 //!   proves nothing then. Unless a majority has announced the leader's origin, a restored member gets the entries, and
 //!   the server's comparison of restored data raises the CORRUPT alarm. An empty member asks for that comparison too.
 
@@ -34,7 +34,7 @@ const ANNOUNCEMENT_TIMEOUTS: u32 = 2;
 /// Members announce it in the field `reject_hint`, which etcd uses only in responses to appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Origin {
-    /// The member is etcd or an earlier release.
+    /// The member announces no origin, as etcd does.
     Unchecked,
     /// The member was established when it started, or has its data from a leader.
     Inherited,

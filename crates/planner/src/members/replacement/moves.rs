@@ -178,7 +178,7 @@ impl<'a> Move<'a> {
 
     pub fn delay(&self) -> Option<Delay> {
         let view = self.view;
-        // A learner that was added for another cause, or by an earlier release, may be in the right place already.
+        // A learner that was added for another cause may be in the right place already.
         if joining(view).is_some_and(|new| !new.node.name.is_empty() && self.suits(&new.node)) {
             return None;
         }

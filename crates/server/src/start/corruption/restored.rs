@@ -1,7 +1,7 @@
 //! Members that were restored separately compare their data when they first meet. If they were restored from different
 //! files, they still have the same cluster ID and log, so Raft cannot tell them apart. The replica repairs a minority
-//! before it serves. This check finds what remains: no majority has the same data, or some members run etcd or an
-//! earlier release.
+//! before it serves. This check finds what remains: no majority has the same data, or some members announce no
+//! origin, as etcd does.
 //!
 //! Invariants:
 //! - Every member checks its peers, because only the one with fewer revisions can tell a difference from a lag.
