@@ -42,6 +42,14 @@ pub struct ClusterStores {
 )]
 pub struct UnknownStore;
 
+/// Whether it is a suspended policy that has started neither a backup nor an archive. Its status still shows them when
+/// the objects of its backups are gone, as in a namespace that is being deleted.
+fn is_unused_policy(object: &EtcdBackup) -> bool {
+    let status = object.status.as_ref();
+    let has_run = status.is_some_and(|status| status.last_schedule_time.is_some()) || object.archive().is_some();
+    object.spec.suspend == Some(true) && !has_run
+}
+
 impl ClusterStores {
     /// Collects the stores of `cluster`. `objects` are all known `EtcdBackup`s. Those of other clusters count only if
     /// the bootstrap refers to one of them.
@@ -188,6 +196,7 @@ impl ClusterStores {
                     cluster: cluster.clone(),
                     is_origin,
                     is_own,
+                    is_read_only: is_own,
                     ..KnownStore::default()
                 };
                 let access = Access {
@@ -198,6 +207,7 @@ impl ClusterStores {
             });
 
         let store = &mut self.stores.known[index];
+        store.is_read_only &= !is_own || is_unused_policy(object);
         if is_policy {
             let is_archiving = object
                 .condition(ConditionType::Archiving)

@@ -55,7 +55,7 @@ pub(crate) fn inquiry(view: &ClusterView<'_>, journal: &Journal) -> Option<Inqui
 
 /// Whether a store lacks the link of the current branch.
 fn lacks_link(view: &ClusterView<'_>, journal: &Journal, inquiry: &Inquiry, store: &KnownStore) -> bool {
-    if !store.is_own || store.key.is_some() {
+    if !store.keeps_links() || store.key.is_some() {
         return false;
     }
     let Some(link) = journal.current_link() else {
@@ -79,7 +79,7 @@ pub(crate) fn note_recorded(view: &ClusterView<'_>, journal: &mut Journal) {
         return;
     };
     let stores = view.state.stores.known.iter();
-    let recorded = stores.filter(|store| store.is_own && !lacks_link(view, journal, &inquiry, store));
+    let recorded = stores.filter(|store| store.keeps_links() && !lacks_link(view, journal, &inquiry, store));
     journal.recorded_in = recorded.map(|store| store.id.clone()).collect();
 }
 
@@ -97,11 +97,11 @@ impl core::fmt::Display for Unrecorded {
     }
 }
 
-/// The stores that do not know of the last restore. `None` if the cluster was never restored, or has no store.
+/// The stores that do not know of the last restore. `None` if the cluster was never restored, or writes to no store.
 pub(crate) fn unrecorded(view: &ClusterView<'_>, journal: &Journal) -> Option<Vec<Unrecorded>> {
     let inquiry = inquiry(view, journal)?;
     let stores = &view.state.stores.known;
-    if journal.current_link().is_none() || !stores.iter().any(|store| store.is_own) {
+    if journal.current_link().is_none() || !stores.iter().any(KnownStore::keeps_links) {
         return None;
     }
 

@@ -69,8 +69,8 @@ impl Inquiry {
             };
         }
 
-        // Surveys for the status also write missing parent links, unless the store is only a single object.
-        question.records_links = self.purpose == Purpose::Status && store.key.is_none();
+        // Surveys for the status also write missing parent links, unless the store is read-only or a single object.
+        question.records_links = self.purpose == Purpose::Status && !store.is_read_only && store.key.is_none();
 
         // An object that could not be restored counts as defective until a later check judges it, or until enough time
         // has passed for it to have been repaired.

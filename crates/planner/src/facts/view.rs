@@ -13,7 +13,7 @@ use crate::backups::resolver::{Identity, Link};
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapDecision, Journal, KnownMember, LastLeader, LearnerProgress};
 use crate::vocabulary::replacement::Replacements;
-use crate::vocabulary::spec::{ClusterSpec, Goal, Migration, Mode};
+use crate::vocabulary::spec::{Bootstrap, ClusterSpec, Goal, Migration, Mode};
 use crate::vocabulary::state::{
     Alarm, ClusterState, Data, ListedMember, Member, MemberReport, NodeState, Origin, Process,
 };
@@ -86,6 +86,14 @@ impl<'a> ClusterView<'a> {
     /// The same observation with another spec.
     pub fn with_spec(self, spec: &'a ClusterSpec) -> ClusterView<'a> {
         ClusterView { spec, ..self }
+    }
+
+    /// Whether the operator may take a backup with the settings of a policy, although its schedule calls for none. A
+    /// restored cluster may be a drill, so it must not write to a read-only store.
+    pub fn may_back_up_with(&self, policy: &backup::Policy) -> bool {
+        let is_restored = matches!(self.spec.bootstrap, Bootstrap::Restore(_)) || !self.state.journal.links.is_empty();
+        let mut stores = self.state.stores.known.iter();
+        !is_restored || !stores.any(|store| store.is_read_only && store.policies.contains(&policy.name))
     }
 
     /// The recorded cluster id. Before it is recorded, or if the journal was lost, the id on the volumes if they agree.

@@ -71,7 +71,7 @@ fn needs_fence(view: &ClusterView<'_>) -> bool {
 /// This may take days, so the members keep serving. They are fenced again once there is a destination.
 fn wait_for_destination(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
     journal.fence.take_if(|fence| !matches!(fence, Fence::Lifted { .. }));
-    let reason = Reason::FinalBackup { no_destination: true };
+    let reason = final_backup::why_no_destination(view);
     let opening = fence::open(view, journal, &reason).filter(|_| view.spec.replicas > 0);
     opening.unwrap_or(Next::blocked(reason))
 }

@@ -77,6 +77,10 @@ pub enum Reason {
     FinalBackupUnfenced {
         cause: crate::vocabulary::journal::LiftCause,
     },
+    /// The only destination for the final backup is a store that the cluster has never written to.
+    FinalBackupSuspended {
+        policy: String,
+    },
     Bootstrap,
     /// The cluster starts empty, although a store could not be searched for earlier data.
     BootstrapUnchecked {
@@ -663,7 +667,9 @@ impl Reason {
             | Reason::DeletingUnsaved { .. }
             | Reason::Fencing { .. }
             | Reason::LastWrites { .. } => ConditionReason::Deleting,
-            Reason::FinalBackup { .. } | Reason::FinalBackupUnfenced { .. } => ConditionReason::FinalBackup,
+            Reason::FinalBackup { .. } | Reason::FinalBackupUnfenced { .. } | Reason::FinalBackupSuspended { .. } => {
+                ConditionReason::FinalBackup
+            }
             Reason::Bootstrap | Reason::BootstrapUnchecked { .. } | Reason::BootstrapWithdrawn => {
                 ConditionReason::Bootstrap
             }
@@ -810,6 +816,12 @@ impl fmt::Display for Reason {
                 f,
                 "deletionPolicy SnapshotThenDelete: waiting for a final verified backup, which may lack the last \
                  writes, because {cause}; to keep the volumes instead, set deletionPolicy to Retain"
+            ),
+            Reason::FinalBackupSuspended { policy } => write!(
+                f,
+                "deletionPolicy SnapshotThenDelete: if this cluster is a drill, set deletionPolicy to Delete. To keep \
+                 its data, resume EtcdBackup {policy}, or set Retain. That policy has never run, so its store may \
+                 belong to the original cluster"
             ),
             Reason::FinalBackup { no_destination: true } => f.write_str(
                 "deletionPolicy SnapshotThenDelete needs a destination for the final backup: create an EtcdBackup for \

@@ -29,6 +29,9 @@ pub struct KnownStore {
     pub is_origin: bool,
     /// An `EtcdBackup` of the cluster has it as its destination.
     pub is_own: bool,
+    /// Only suspended policies that have never run name it. The cluster may be a drill, and the store that of the
+    /// original, whose rebuild would follow anything that the drill writes there.
+    pub is_read_only: bool,
     /// The policies that write to it now.
     pub policies: Vec<String>,
     /// It cannot hold a higher revision of the cluster, because nothing writes to it any more.
@@ -55,6 +58,11 @@ pub struct StoredBackup {
 }
 
 impl KnownStore {
+    /// Whether the cluster's restores are recorded in it.
+    pub(crate) fn keeps_links(&self) -> bool {
+        self.is_own && !self.is_read_only
+    }
+
     /// The newest snapshots that a check has found unusable. A restore that reaches an older one finds its defect
     /// itself.
     pub fn defects(&self) -> impl Iterator<Item = Defect> {

@@ -138,7 +138,8 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
         plan = format!("take backup {} of the current state, then {plan}", present.name);
     } else if needs_backup {
         return refused(
-            "no EtcdBackup has settings for a backup of the current state: add one, or skip that backup".to_owned(),
+            "no EtcdBackup has settings for a backup of the current state: add or resume one, or skip that backup"
+                .to_owned(),
         );
     }
 
@@ -174,7 +175,7 @@ fn stage(view: &ClusterView<'_>, journal: &Journal) -> Option<Stage> {
 fn backup_of_present(view: &ClusterView<'_>, store: &str, hash: &str) -> Option<Request> {
     let (policies, stores) = (&view.spec.backups, &view.state.stores.known);
     let store = stores.iter().find(|known| known.id == store)?;
-    let writes_there = |policy: &&Policy| store.policies.contains(&policy.name);
+    let writes_there = |policy: &&Policy| store.policies.contains(&policy.name) && view.may_back_up_with(policy);
     let policy = policies
         .iter()
         .find(writes_there)

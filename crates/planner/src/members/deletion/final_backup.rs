@@ -10,7 +10,7 @@ use crate::backups::backup::{self, Phase, Request, Run, Series};
 use crate::prelude::*;
 use crate::vocabulary::journal::{Fence, Journal};
 use crate::vocabulary::spec::DeletionPolicy;
-use crate::{ClusterView, Timestamp, cause};
+use crate::{ClusterView, Reason, Timestamp, cause};
 
 /// Fewer failed attempts may be chance.
 pub(super) const FAILURES_MAX: u32 = 2;
@@ -32,8 +32,19 @@ fn policy(view: &ClusterView<'_>) -> Option<Series> {
     view.spec
         .backups
         .iter()
-        .find(|policy| policy.verifies)
+        .find(|policy| policy.verifies && view.may_back_up_with(policy))
         .map(Series::from)
+}
+
+/// Why the cluster [lacks a destination](lacks_destination).
+pub(super) fn why_no_destination(view: &ClusterView<'_>) -> Reason {
+    // Any policy that verifies would be the destination, if it could be used.
+    match view.spec.backups.iter().find(|policy| policy.verifies) {
+        Some(policy) => Reason::FinalBackupSuspended {
+            policy: policy.name.clone(),
+        },
+        None => Reason::FinalBackup { no_destination: true },
+    }
 }
 
 /// A backup that had finished before the deletion does not count, because nobody has chosen its place for this purpose.
