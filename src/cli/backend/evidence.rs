@@ -15,6 +15,7 @@ use std::time::Duration;
 
 /// Time to connect to the members, and to read.
 const TIMEOUT: Duration = Duration::from_secs(8);
+const UNKNOWN: &str = "Unknown";
 
 /// The result of a linearizable read, which needs a quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,14 +90,19 @@ impl Evidence {
             (_, false) => return None,
             (Some(Read::Failed(why)), true) => ("Unavailable", format!("the status reports a quorum, but {why}")),
             (_, true) if self.operator_runs => return None,
-            (Some(Read::NoResponse(why)), true) => ("Unknown", format!("{UNCONFIRMED}: {why}")),
-            (None, true) => ("Unknown", UNCONFIRMED.to_owned()),
+            (Some(Read::NoResponse(why)), true) => (UNKNOWN, format!("{UNCONFIRMED}: {why}")),
+            (None, true) => (UNKNOWN, UNCONFIRMED.to_owned()),
         };
         Some(Doubt { phase, reason })
     }
 }
 
 impl Doubt {
+    /// Whether a member contradicts the status. Otherwise it only lacks a confirmation.
+    pub fn is_refuted(&self) -> bool {
+        self.phase != UNKNOWN
+    }
+
     /// Both phases.
     pub fn beside(&self, stored: &str) -> String {
         format!("{} (last known: {stored})", self.phase)

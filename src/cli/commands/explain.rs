@@ -24,6 +24,7 @@ use std::fmt::Write;
 const EVENTS_MAX: usize = 8;
 /// Without `-o wide`.
 const RECENT_EVENTS_MAX: usize = 3;
+const UP_TO_DATE: &str = "  next: up to date\n";
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -172,8 +173,17 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
     match plan.activity() {
         Activity::Blocked(reason) => format!("  blocked: {reason}{time}\n"),
         Activity::Waiting(reason) => format!("  waiting: {reason}{time}\n"),
-        Activity::Settled => "  next: up to date\n".to_owned(),
+        Activity::Settled => UP_TO_DATE.to_owned(),
         Activity::Step(step) => format!("  next: {step}{time}\n"),
+    }
+}
+
+/// The lines of [`next`], as far as the evidence supports them. An unconfirmed status never claims that all is well.
+pub(super) fn qualified(lines: String, doubt: Option<&Doubt>) -> String {
+    match doubt {
+        None => lines,
+        Some(doubt) if doubt.is_refuted() || lines == UP_TO_DATE => String::new(),
+        Some(_) => lines.replacen('\n', " (last known)\n", 1),
     }
 }
 
@@ -245,8 +255,8 @@ fn text(
     }
 
     // The next action of a stale status may no longer be what the operator does.
-    if stale.is_none() && explained.doubt.is_none() {
-        text.push_str(&next(status, approve, output));
+    if stale.is_none() {
+        text.push_str(&qualified(next(status, approve, output), explained.doubt.as_ref()));
     }
     if let Some(migration) = &explained.migration {
         write_migration(&mut text, migration);

@@ -1,7 +1,7 @@
 //! `quorate status`: clusters, members and backups as the operator last observed them.
 
 use super::cause::{brief, line};
-use super::explain::{next, problem_lines};
+use super::explain::{next, problem_lines, qualified};
 use super::table::{self, Cell, Paint, bytes, plain};
 use super::{Format, Selection};
 use crate::api::EtcdBackup;
@@ -269,8 +269,9 @@ fn text(cluster: &ClusterOutput, now: i64, output: Format, colors: bool) -> Stri
 
     text.push_str(&backups_text(&cluster.backups, output, colors));
     // The next action of a stale status may no longer be what the operator does.
-    if cluster.stale.is_none() && cluster.doubt.is_none() {
-        text.push_str(&next(status, cluster.approve.as_deref(), output));
+    if cluster.stale.is_none() {
+        let lines = next(status, cluster.approve.as_deref(), output);
+        text.push_str(&qualified(lines, cluster.doubt.as_ref()));
     }
     text + &problem_lines(status, output)
 }
@@ -389,6 +390,17 @@ pub(super) fn indented(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unconfirmed_plan_is_shown_as_last_known() {
+        let shown = |lines: &str, phase| {
+            let reason = String::new();
+            qualified(lines.to_owned(), Some(&Doubt { phase, reason }))
+        };
+        assert_eq!(shown("  blocked: why\n", "Unknown"), "  blocked: why (last known)\n");
+        assert_eq!(shown("  blocked: why\n", "Unavailable"), "");
+        assert_eq!(shown("  next: up to date\n", "Unknown"), "");
+    }
 
     #[test]
     fn the_overview_ends_with_the_worst_cluster_and_the_totals() {
