@@ -141,7 +141,9 @@ impl Bucket {
                 "destination.s3.bucket",
                 "create the bucket, because Quorate does not create it",
             ),
-            ("PermanentRedirect" | "AuthorizationHeaderMalformed" | "InvalidRegionName", _) | ("", 301) => setting(
+            ("PermanentRedirect" | "TemporaryRedirect" | "IllegalLocationConstraintException", _)
+            | ("AuthorizationHeaderMalformed" | "InvalidRegionName", _)
+            | ("", 301 | 307) => setting(
                 REGION_FIELD,
                 "set the region to the bucket's region; for a URL, set AWS_REGION",
             ),
