@@ -3,6 +3,8 @@
 use super::{LocalCluster, object};
 use serde::Deserialize;
 use serde_json::Value;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 use test_support::{output_text, run, try_run};
 
@@ -145,6 +147,144 @@ fn rebuild_clears_the_jumps_that_the_store_has_missed() {
 
     let new = LocalCluster::start(&print_manifests(&old, "db --source stale --into db").0);
     assert!(seen > 2 * quorate::planner::resolver::REVISION_MARGIN && write(&new) > seen);
+}
+
+/// The names of the files in the directory of `db` in the store.
+fn stored_files(cluster: &LocalCluster) -> BTreeSet<String> {
+    let files = std::fs::read_dir(cluster.path().join("backups/db")).unwrap();
+    files
+        .map(|file| file.unwrap().file_name().to_string_lossy().into_owned())
+        .collect()
+}
+
+#[test]
+fn drill_writes_to_the_store_only_once_its_policy_is_resumed() {
+    let mut old = with_backup("tls: {insecure: true}, deletionPolicy: SnapshotThenDelete", "", "");
+    back_up(&old, "first");
+    old.kill_operator();
+    let before = stored_files(&old);
+    let (manifests, advice) = print_manifests(&old, "--source backups --into db");
+    assert!(advice.contains(r#"{"deletionPolicy":"Delete"}"#), "{advice}");
+
+    let drill = LocalCluster::start(&manifests);
+    drill.client(&["put", "/app/key", "drill"]);
+    let (succeeded, output) = drill.run("restore db --in-place --yes --at 2");
+    assert!(!succeeded && output.contains("add or resume one"), "{output}");
+    let mut deletion = drill
+        .command("local delete db --dir")
+        .arg(drill.root())
+        .spawn()
+        .unwrap();
+    drill.wait_for_output("explain db", "if this cluster is a drill");
+    drill.write_manifest(&manifests.replace("SnapshotThenDelete", "Delete"));
+    assert!(deletion.wait().unwrap().success());
+    assert_eq!(stored_files(&old), before);
+
+    let rebuilt = LocalCluster::start(&manifests);
+    rebuilt.write_manifest(&manifests.replace("suspend: true", "suspend: false"));
+    test_support::wait_for("the link", || {
+        let files = stored_files(&old);
+        let has_link = files.iter().any(|name| name.ends_with(".branch"));
+        has_link.then_some(()).ok_or(format!("{files:?}"))
+    });
+
+    // A policy that has run takes the final backup, even if it is suspended again.
+    back_up(&rebuilt, "second");
+    rebuilt.write_manifest(&manifests);
+    rebuilt.wait_for_output("status db", "Suspended");
+    let before = stored_files(&old);
+    assert!(rebuilt.run("local delete db").0);
+    let after = stored_files(&old);
+    assert!(
+        after.difference(&before).any(|name| name.ends_with(".db.zst")),
+        "{after:?}"
+    );
+}
+
+#[test]
+fn name_selects_the_original_beside_its_copy() {
+    let original = with_backup("tls: {insecure: true}", "", "");
+    back_up(&original, "first");
+    let mut copy = LocalCluster::new();
+    copy.write_manifest(&print_manifests(&original, "--source backups --into copy").0);
+    copy.start_operator();
+    copy.wait_for_log("the cluster is ready");
+    let (succeeded, output) = copy.run("backup copy --name of-copy");
+    assert!(succeeded, "{output}");
+    original.client(&["put", "/app/key", "new"]);
+    back_up(&original, "second");
+
+    let error = try_run(&mut original.command("restore --manifest --source backups"), "").unwrap_err();
+    assert!(error.contains("has forked"), "{error}");
+    for (name, backup) in [("db", "second"), ("copy", "of-copy")] {
+        let (_, advice) = print_manifests(&original, &format!("{name} --source backups"));
+        assert!(
+            advice.contains(&format!("backup {backup} of cluster {name} ")),
+            "{advice}"
+        );
+    }
+}
+
+#[test]
+fn edited_settings_grant_nothing_without_notice_and_get_members() {
+    let mut old = with_backup("tls: {insecure: true}", "", "");
+    back_up(&old, "first");
+    old.kill_operator();
+    let edited = "cluster: {replicas: 0, auth: {enabled: true}, \
+                  tls: {client: {certManager: {issuerRef: {kind: ClusterIssuer, name: corp}}}}, \
+                  clients: [{name: a, permissions: [{prefix: /}], password: {secretRef: {name: backup-key, key: key}}}, \
+                  {name: b, permissions: [{prefix: /}], password: {secretRef: {name: mail, key: token}}}]}";
+    let settings: quorate::backup::artifact::settings::Settings = serde_yaml::from_str(edited).unwrap();
+    let path = old.path().join("backups/db/first.db.zst.manifest.json");
+    let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    manifest["settings"] = settings.encode().unwrap().into();
+    std::fs::write(path, manifest.to_string()).unwrap();
+
+    let (manifests, advice) = print_manifests(&old, "--source backups --into db");
+    assert!(
+        manifests.contains("replicas: 3") && !manifests.contains("backup-key"),
+        "{manifests}"
+    );
+    for text in [
+        "was hibernating",
+        "tls.client gets certificates from the ClusterIssuer corp",
+        "password of a is not taken from the Secret backup-key",
+        "token of the Secret mail is copied to the Secret b",
+    ] {
+        assert!(advice.contains(text), "{text}: {advice}");
+    }
+}
+
+#[test]
+fn redirect_names_the_region() {
+    for (status, code) in [
+        (301, "PermanentRedirect"),
+        (307, "TemporaryRedirect"),
+        (400, "IllegalLocationConstraintException"),
+    ] {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let body = format!("<Error><Code>{code}</Code></Error>");
+            for mut stream in listener.incoming().map_while(Result::ok) {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                lines.take_while(|line| !line.is_empty()).for_each(drop);
+                let head =
+                    format!("HTTP/1.1 {status} Elsewhere\r\nx-amz-bucket-region: eu-west-1\r\nconnection: close");
+                let _ = write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            }
+        });
+        let directory = LocalCluster::new();
+        let mut command = directory.command("restore --manifest --source s3://bucket/prefix --dir none");
+        command.envs([
+            ("AWS_ENDPOINT_URL", endpoint.as_str()),
+            ("AWS_REGION", "us-east-1"),
+            ("AWS_ACCESS_KEY_ID", "tester"),
+            ("AWS_SECRET_ACCESS_KEY", "not-a-secret"),
+        ]);
+        let error = try_run(&mut command, "").unwrap_err();
+        assert!(error.contains("the bucket is in region eu-west-1"), "{error}");
+    }
 }
 
 #[test]

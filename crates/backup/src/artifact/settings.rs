@@ -41,18 +41,20 @@ impl Settings {
         backup: &EtcdBackup,
         others: impl IntoIterator<Item = &'a EtcdBackup>,
     ) -> Option<Settings> {
-        let is_policy_here = |other: &&EtcdBackup| {
-            other.spec.schedule.is_some()
-                && other.spec.cluster_ref == backup.spec.cluster_ref
-                && other.spec.destination.is_same_place(&backup.spec.destination)
-        };
-        let policies = others.into_iter().filter(is_policy_here);
+        let (policies, elsewhere): (Vec<&EtcdBackup>, Vec<&EtcdBackup>) = others
+            .into_iter()
+            .filter(|other| other.spec.schedule.is_some() && other.spec.cluster_ref == backup.spec.cluster_ref)
+            .partition(|other| other.spec.destination.is_same_place(&backup.spec.destination));
         let settings = Settings {
             cluster: cluster.clone(),
             policies: policies
+                .iter()
                 .map(|policy| (policy.name_any(), policy.spec.clone()))
                 .collect(),
-            omitted: BTreeSet::new(),
+            omitted: elsewhere
+                .iter()
+                .map(|policy| format!("the policy {} for another store", policy.name_any()))
+                .collect(),
         };
         cluster.external.is_none().then(|| settings.restricted())
     }
@@ -268,6 +270,20 @@ mod tests {
         ] {
             assert!(read.omitted.contains(field), "{field}");
         }
+    }
+
+    #[test]
+    fn policy_for_another_store_is_named() {
+        let policy = |name: &str, cluster: &str| {
+            let spec = format!(
+                "{{clusterRef: {{name: {cluster}}}, schedule: '@daily', destination: {{s3: {{bucket: {name}}}}}}}"
+            );
+            EtcdBackup::new(name, serde_yaml::from_str(&spec).unwrap())
+        };
+        let all = [policy("near", "db"), policy("far", "db"), policy("foreign", "other")];
+        let settings = Settings::of(&EtcdClusterSpec::default(), &all[0], &all).unwrap();
+        assert_eq!(Vec::from_iter(settings.policies.into_keys()), ["near"]);
+        assert_eq!(Vec::from_iter(settings.omitted), ["the policy far for another store"]);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use planner::ClusterId;
 use planner::backup::Provenance;
 use planner::cause::abridge;
 use planner::continuous::Target;
+use planner::resolver::graph::Graph;
 use planner::resolver::{
     self, BackupRef, Caveat, Choice, Defect, Inventory, KnownStore, Question, Reading, Request, RestorePlan, Scope,
     Source, Subject,
@@ -171,9 +172,20 @@ fn resolve(store: &KnownStore, inventory: &Inventory, question: &Question) -> Re
     }];
     let refused = |why: &dyn std::fmt::Display| Error::Search(format!("{}: {why}", store.name));
     let is_named = |branch: &resolver::Branch| !question.cluster.is_empty() && branch.cluster == question.cluster;
+    let can_select = |cause: &resolver::RefusalCause| match cause {
+        resolver::RefusalCause::SeveralClusters { .. } => true,
+        // If the copies have replaced the named cluster, its data is outdated.
+        resolver::RefusalCause::Forked { .. } => {
+            let graph = Graph::new(inventory.branches.iter().map(|branch| (0, branch)), None);
+            let tips = graph.tips(|_| true);
+            tips.iter()
+                .any(|tip| tip.entries.iter().any(|(_, branch)| is_named(branch)))
+        }
+        _ => false,
+    };
     let resolution = match resolver::resolve(&question.subject, &sources, None, &question.request) {
         Err(why)
-            if matches!(why.cause, resolver::RefusalCause::SeveralClusters { .. })
+            if can_select(&why.cause)
                 && inventory.branches.iter().any(is_named)
                 && !inventory.branches.iter().all(is_named) =>
         {

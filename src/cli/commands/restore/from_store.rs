@@ -28,6 +28,8 @@ use std::time::Duration;
 
 /// The command needs no cluster, so it does not wait long for one.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The Secret with the encryption key, unless the user names another.
+const KEY_SECRET: &str = "backup-key";
 
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "When only the backups are left")]
@@ -120,7 +122,7 @@ fn with_own_credentials(given: &Store, secrets: &Path) -> Store {
 fn for_cluster(mut store: Store, text: &str, has_key_files: bool) -> anyhow::Result<Store> {
     let named = |name: &str| Some(NameRef { name: name.to_owned() });
     if has_key_files && store.encryption_secret_ref.is_none() {
-        store.encryption_secret_ref = named("backup-key");
+        store.encryption_secret_ref = named(KEY_SECRET);
     }
     if let Some(directory) = &mut store.directory {
         directory.path = std::path::absolute(&directory.path)?.to_string_lossy().into_owned();

@@ -4,6 +4,7 @@ use super::Content;
 use super::objects::{Objects, is_managed, login_client};
 use crate::api::EtcdClusterSpec;
 use crate::api::clients::ClusterClient;
+use crate::api::etcd_cluster::DeletionPolicy;
 use crate::api::parts::Store;
 use crate::backup::artifact::seal;
 use crate::backup::jobs::mounts;
@@ -47,6 +48,7 @@ pub(super) fn lines(
         referenced_secrets(spec)
             .map(|secret| format!("the Secret {secret} must exist in the cluster's namespace, as it was")),
     );
+    lines.extend(grants(spec));
     lines.extend(certificates(name, spec));
     if spec.auth.as_ref().is_some_and(|auth| auth.enabled) {
         lines.extend(managed_users(spec, content));
@@ -78,7 +80,62 @@ fn policies(objects: &Objects, selection: &Selection) -> Vec<String> {
         "{} is not backed up yet, because this may be a drill. Once the original cluster is gone, run:",
         objects.name
     );
-    std::iter::once(why).chain(resume).collect()
+    let mut lines = Vec::from_iter(std::iter::once(why).chain(resume));
+    if objects.spec.deletion_policy == DeletionPolicy::SnapshotThenDelete {
+        lines.push("until then, its deletion waits for a final backup. Before you delete a drill, run:".to_owned());
+        lines.push(format!(
+            r#"  kubectl patch etcdcluster.quorate.dev {} --type=merge -p '{{"spec":{{"deletionPolicy":"Delete"}}}}'{options}"#,
+            quoted(&objects.name)
+        ));
+    }
+    lines
+}
+
+/// What the settings take from outside the cluster, and hand to its users. Whoever can write to the store may have
+/// chosen it, and only the user knows whether the cluster had it.
+fn grants(spec: &EtcdClusterSpec) -> Vec<String> {
+    let mut grants = Vec::new();
+    for (field, side) in [("tls.client", &spec.tls.client), ("tls.peer", &spec.tls.peer)] {
+        if let Some(manager) = side.as_ref().and_then(|side| side.cert_manager.as_ref()) {
+            let issuer = &manager.issuer_ref;
+            grants.push(format!(
+                "  {field} gets certificates from the {} {}",
+                issuer.kind, issuer.name
+            ));
+        }
+    }
+    if let Some(secret) = spec
+        .auth
+        .as_ref()
+        .and_then(|auth| auth.root_password_secret_ref.as_ref())
+    {
+        grants.push(format!(
+            "  {} of the Secret {} becomes root's password",
+            secret.key, secret.name
+        ));
+    }
+    for client in &spec.clients {
+        if let Some(secret) = client
+            .password
+            .as_ref()
+            .and_then(|password| password.secret_ref.as_ref())
+        {
+            grants.push(format!(
+                "  {} of the Secret {} is copied to the Secret {}, as the password of {}",
+                secret.key,
+                secret.name,
+                secret_of(client),
+                client.name
+            ));
+        }
+    }
+    if !grants.is_empty() {
+        grants.insert(
+            0,
+            "warning: these stored settings grant access, so check that they are yours:".to_owned(),
+        );
+    }
+    grants
 }
 
 /// The user's own Secrets that a spec names.

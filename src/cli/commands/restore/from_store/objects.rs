@@ -4,16 +4,18 @@
 //! 1. They delete no user of the data. If the stored settings would, or there are none, the cluster has no `auth`. It
 //!    then keeps the default TLS, in which the operator is root by its certificate.
 //! 2. The policies are suspended, because the original cluster may still write to the store.
+//! 3. No password comes from a Secret of the store, because its user could then read all backups.
 
 use super::super::manifest::{policy_name, set_target};
-use super::Content;
+use super::{Content, KEY_SECRET};
 use crate::api::clients::{ClientPassword, ClusterClient};
 use crate::api::etcd_cluster::Tls;
-use crate::api::parts::{NameRef, Store};
+use crate::api::parts::{NameRef, SecretKeyRef, Store};
 use crate::api::quantity::Quantity;
 use crate::api::{EtcdBackup, EtcdBackupSpec, EtcdCluster, EtcdClusterSpec, convert};
 use crate::backup::Manifest;
 use crate::backup::artifact::settings::Settings;
+use crate::backup::jobs::mounts;
 use crate::planner::access::{ADMINISTRATORS, role_of};
 use crate::planner::continuous::Target;
 use anyhow::{bail, ensure};
@@ -50,7 +52,8 @@ impl Objects {
         };
         let mut notes = Vec::new();
         let stored = usable_settings(name, content, &mut notes);
-        let spec = cluster_spec(name, stored.map(|(settings, _)| &settings.cluster), content, &mut notes)?;
+        let mut spec = cluster_spec(name, stored.map(|(settings, _)| &settings.cluster), content, &mut notes)?;
+        protect_store_secrets(&mut spec, store, &mut notes);
 
         let mut written = without_defaults(&spec)?;
         written["bootstrap"] = json!({ "restore": { "source": store } });
@@ -134,6 +137,13 @@ fn cluster_spec(
     notes: &mut Vec<String>,
 ) -> anyhow::Result<EtcdClusterSpec> {
     let mut spec = stored.cloned().unwrap_or_default();
+    if spec.replicas == 0 {
+        spec.replicas = EtcdClusterSpec::default().replicas;
+        notes.push(format!(
+            "the cluster was hibernating, and a restore needs members, so replicas is {}",
+            spec.replicas
+        ));
+    }
     // An archive may continue long after the snapshot that has the settings.
     let is_too_small = stored.is_some() && spec.quota().bytes()? < content.bytes;
     if is_too_small {
@@ -161,6 +171,29 @@ fn cluster_spec(
         spec.clients.push(serde_json::from_value(client)?);
     }
     Ok(spec)
+}
+
+/// Invariant 3. Such passwords are generated instead.
+fn protect_store_secrets(spec: &mut EtcdClusterSpec, store: &Store, notes: &mut Vec<String>) {
+    let secrets = mounts::secrets(store);
+    let is_protected =
+        |secret: &mut SecretKeyRef| secret.name == KEY_SECRET || secrets.iter().any(|(_, name)| *name == secret.name);
+    let mut protect = |user: &str, reference: &mut Option<SecretKeyRef>| {
+        if let Some(secret) = reference.take_if(is_protected) {
+            notes.push(format!(
+                "warning: the password of {user} is not taken from the Secret {}, because that opens the backups",
+                secret.name
+            ));
+        }
+    };
+    if let Some(auth) = &mut spec.auth {
+        protect("root", &mut auth.root_password_secret_ref);
+    }
+    for client in &mut spec.clients {
+        if let Some(password) = &mut client.password {
+            protect(&client.name, &mut password.secret_ref);
+        }
+    }
 }
 
 /// How `spec.auth` would weaken the authentication in the data.
