@@ -59,7 +59,26 @@ use super::status::Condition;
     validation = Rule::new("has(self.schedule) == has(oldSelf.schedule)")
         .message("schedule cannot be added or removed, because a backup and a policy are separate objects: create \
             another EtcdBackup, or set suspend: true"),
-    validation = Rule::new("has(self.schedule) || self == oldSelf")
+    // Stored objects have defaults that their manifests no longer get: `method`, and `zstd` in lower case.
+    validation = Rule::new("has(self.schedule) \
+        || ((self.compression in ['None', 'none']) == (oldSelf.compression in ['None', 'none']) \
+        && self.destination == oldSelf.destination && self.verify == oldSelf.verify && self.source == oldSelf.source \
+        && self.timeout == oldSelf.timeout && self.deletionPolicy == oldSelf.deletionPolicy \
+        && has(self.endpoints) == has(oldSelf.endpoints) \
+        && (!has(self.endpoints) || self.endpoints == oldSelf.endpoints) \
+        && has(self.clientTLSSecretRef) == has(oldSelf.clientTLSSecretRef) \
+        && (!has(self.clientTLSSecretRef) || self.clientTLSSecretRef == oldSelf.clientTLSSecretRef) \
+        && has(self.passwordSecretRef) == has(oldSelf.passwordSecretRef) \
+        && (!has(self.passwordSecretRef) || self.passwordSecretRef == oldSelf.passwordSecretRef) \
+        && has(self.user) == has(oldSelf.user) && (!has(self.user) || self.user == oldSelf.user) \
+        && has(self.continuous) == has(oldSelf.continuous) \
+        && (!has(self.continuous) || self.continuous == oldSelf.continuous) \
+        && has(self.resources) == has(oldSelf.resources) \
+        && (!has(self.resources) || self.resources == oldSelf.resources) \
+        && has(self.imagePullSecrets) == has(oldSelf.imagePullSecrets) \
+        && (!has(self.imagePullSecrets) || self.imagePullSecrets == oldSelf.imagePullSecrets) \
+        && has(self.podTemplate) == has(oldSelf.podTemplate) \
+        && (!has(self.podTemplate) || self.podTemplate == oldSelf.podTemplate))")
         .message("a backup without a schedule cannot be changed: create another EtcdBackup"),
     validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.suspend) \
         || has(self.startingDeadlineSeconds) || has(self.immediate) || has(self.retention) \

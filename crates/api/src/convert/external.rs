@@ -230,7 +230,10 @@ fn inapplicable_fields(spec: &EtcdClusterSpec) -> Vec<String> {
         _ => serde_json::Map::new(),
     };
     let defaults = fields(&EtcdClusterSpec::default());
-    let written = fields(spec).into_iter();
+    // Stored objects have this field, because it had a default. It has no effect in any cluster.
+    let mut spec = spec.clone();
+    spec.storage.medium = None;
+    let written = fields(&spec).into_iter();
     written
         .filter(|(field, value)| !APPLICABLE.contains(&field.as_str()) && defaults.get(field) != Some(value))
         .map(|(field, _)| field)
@@ -273,6 +276,13 @@ mod tests {
         let hour = std::time::Duration::from_secs(3600);
         assert_eq!(converted.options.auto_compaction, AutoCompaction::Periodic(hour));
         assert_eq!(converted.options.quota_bytes, 2 << 30);
+    }
+
+    #[test]
+    fn accepts_the_defaults_of_stored_objects() {
+        let spec = "{external: {endpoints: ['http://a:2379']}, storage: {medium: Volume}, repair: {mode: Auto}, \
+            recovery: {from: survivor}, maintenance: {alarms: {nospace: Auto}}}";
+        converted(spec).unwrap();
     }
 
     #[test]
