@@ -6,7 +6,7 @@ use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RequestOp, SnapshotRequest, StatusRequest, TxnRequest, compare, request_op,
 };
-use proto::quoratepb::SpaceReport;
+use proto::quoratepb::{HistoryCut, SpaceReport};
 use test_support::eventually;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -91,7 +91,9 @@ async fn loops_on_all_members_raise_no_alarm() {
     for n in 0..3 {
         cuts.extend(space_report(&cluster, n).await.cut);
     }
-    let latest = cuts.iter().min_by_key(|cut| cut.age_seconds).unwrap();
+    // As the operator does, this prefers a cut that has found enough history to name a source.
+    let preference = |cut: &&HistoryCut| (cut.source.is_empty(), cut.age_seconds);
+    let latest = cuts.iter().min_by_key(preference).unwrap();
     assert_eq!(latest.source, "hot");
     assert!(latest.kept_seconds > 0, "{latest:?}");
     eventually("the live data is reported without the history", async || {

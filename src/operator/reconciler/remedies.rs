@@ -1,4 +1,4 @@
-//! Emits one event when members start to cut the history, and one for each resource that they start to refuse.
+//! Emits one event for each source of cuts of the history, and one for each resource that members start to refuse.
 
 use super::runtime::Event;
 use crate::api::events::EventReason;
@@ -6,9 +6,9 @@ use crate::planner::space::{Remedy, remedies};
 use crate::planner::state::Member;
 use std::collections::BTreeSet;
 
-/// The remedies that have had their event: the prefix of a refusal, or `None` for cuts.
+/// The remedies that have had their event: whether it is a refusal, and its prefix or the source of a cut.
 #[derive(Debug, Default)]
-pub(super) struct Reported(BTreeSet<Option<String>>);
+pub(super) struct Reported(BTreeSet<(bool, Option<String>)>);
 
 impl Reported {
     pub(super) fn new_events(&mut self, members: &[Member]) -> Vec<Event> {
@@ -16,8 +16,8 @@ impl Reported {
         let (mut current, mut events) = (BTreeSet::new(), Vec::new());
         for remedy in remedies(reports.map(|report| &report.space)) {
             let (identity, reason) = match remedy {
-                Remedy::Refusal { prefix } => (Some(prefix.to_owned()), EventReason::ResourceRefused),
-                Remedy::Cut(_) => (None, EventReason::HistoryCutShort),
+                Remedy::Refusal { prefix } => ((true, Some(prefix.to_owned())), EventReason::ResourceRefused),
+                Remedy::Cut(cut) => ((false, cut.source.clone()), EventReason::HistoryCutShort),
             };
             if !self.0.contains(&identity) {
                 events.push(Event::warning(reason, remedy.to_string()));

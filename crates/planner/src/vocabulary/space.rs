@@ -35,7 +35,7 @@ pub enum Remedy<'a> {
     Cut(&'a HistoryCut),
 }
 
-/// The refusals of all members, followed by the latest cut.
+/// The refusals of all members, followed by the latest cut, if possible one that names its source.
 pub fn remedies<'a>(reports: impl IntoIterator<Item = &'a SpaceReport>) -> Vec<Remedy<'a>> {
     let (mut refused, mut cuts) = (BTreeSet::new(), Vec::new());
     for report in reports {
@@ -43,7 +43,7 @@ pub fn remedies<'a>(reports: impl IntoIterator<Item = &'a SpaceReport>) -> Vec<R
         cuts.extend(&report.cut);
     }
     let refusals = refused.into_iter().map(|prefix| Remedy::Refusal { prefix });
-    let latest = cuts.into_iter().min_by_key(|cut| cut.age);
+    let latest = cuts.into_iter().min_by_key(|cut| (cut.source.is_none(), cut.age));
     refusals.chain(latest.map(Remedy::Cut)).collect()
 }
 

@@ -153,11 +153,20 @@ impl RunLoop {
                 metrics.quota_compactions.inc();
                 let (now, keys) = (Instant::now(), self.replica.state().reader());
                 let times = &self.waiting_writes.revision_times;
-                let cut = times.describe(revision, keys.current_revision(), now, |range| {
+                let mut cut = times.describe(revision, keys.current_revision(), now, |range| {
                     keys.totals(range).history_bytes()
                 });
+                // A cut that closely follows another one may find too little history to tell its source.
+                let mut last_cut = self.shared.status.last_cut.lock();
+                if let Some((at, last)) = last_cut.take()
+                    && cut.source.is_empty()
+                    && now < at + LOG_INTERVAL
+                {
+                    cut.source = last.source;
+                }
                 let source = cut.source.clone();
-                *self.shared.status.last_cut.lock() = Some((now, cut));
+                *last_cut = Some((now, cut));
+                drop(last_cut);
 
                 let logged_at = &mut self.waiting_writes.cut_logged_at;
                 if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
