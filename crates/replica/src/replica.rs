@@ -47,6 +47,7 @@ use self::catch_up::CatchUp;
 use self::commits::CommitSchedule;
 use self::compaction::CompactionPace;
 use self::defragmentation::Defragmentation;
+use self::failover::GoneLeader;
 use self::handover::Handover;
 use self::leadership::Evidence;
 use self::membership::Changes;
@@ -104,8 +105,7 @@ pub struct Replica<D: Disk> {
     overload: Overload,
     stalls: Stalls,
     handover: Handover,
-    /// The leader whose process has exited, until it has a successor.
-    gone_leader: Option<u64>,
+    gone_leader: Option<GoneLeader>,
     transfers: Transfers,
     catch_up: CatchUp,
     origins: Origins,
@@ -351,6 +351,8 @@ impl<D: Disk> Replica<D> {
     }
 
     fn receive(&mut self, message: Message, now: Uptime) -> Result<(), Fatal> {
+        // Its vote may be the one that an election needs.
+        self.gone_leader.take_if(|gone| gone.id == message.from);
         if message.r#type == MSG_BOUND_PROPOSAL {
             self.queue_forwarded(message.entries, Scope::Term(message.term), now);
             return Ok(());

@@ -213,6 +213,18 @@ fn voter_that_notices_the_exit_late_is_asked_again() {
 }
 
 #[test]
+fn leader_that_has_returned_counts_as_a_voter() {
+    let mut world = World::new(2, 1, defaults);
+    let (leader, followers) = elect(&mut world);
+    let term = world.node(leader).replica.term();
+    world.crash(leader);
+    world.restart(leader);
+    report_gone(&mut world, &followers, leader);
+    let next = world.elect();
+    assert_eq!(world.node(next).replica.term(), term + 1);
+}
+
+#[test]
 fn minority_does_not_depose_a_healthy_leader() {
     let configurations: [fn(&mut Config); 2] = [defaults, |config| config.pre_vote = false];
     for (size, configure) in [3, 5].into_iter().flat_map(|size| configurations.map(|c| (size, c))) {

@@ -11,6 +11,16 @@ use disk::Disk;
 use super::{Replica, ignore_rejection};
 use crate::error::Fatal;
 
+/// After so many split votes, the random election timeout is the better way to end them.
+const RETRIES_MAX: u32 = 3;
+
+/// A leader whose process has exited, until it has a successor or is heard of again.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct GoneLeader {
+    pub id: u64,
+    retries: u32,
+}
+
 impl<D: Disk> Replica<D> {
     pub(super) fn peer_gone(&mut self, id: u64) -> Result<(), Fatal> {
         // Without pre-vote, a single member's campaign would depose the leader.
@@ -18,18 +28,20 @@ impl<D: Disk> Replica<D> {
             return Ok(());
         }
         ignore_rejection(self.raft.forget_leader())?;
-        self.gone_leader = Some(id);
+        self.gone_leader = Some(GoneLeader { id, retries: 0 });
         self.campaign_early()
     }
 
     /// Runs after every input.
     pub(super) fn retry_split_vote(&mut self) -> Result<(), Fatal> {
-        let Some(gone) = self.gone_leader else {
+        let Some(GoneLeader { id, retries }) = self.gone_leader else {
             return Ok(());
         };
         if self.leader() != raft::NONE {
             self.gone_leader = None;
-        } else if self.raft.is_vote_split(gone) {
+        } else if retries < RETRIES_MAX && self.raft.is_vote_split(id) {
+            let retries = retries + 1;
+            self.gone_leader = Some(GoneLeader { id, retries });
             self.campaign_early()?;
         }
         Ok(())
