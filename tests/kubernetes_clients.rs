@@ -127,16 +127,13 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
     let clusters = cluster
         .create(json!({
             "replicas": 1,
-            "auth": {"enabled": true},
             "service": {"client": {"type": "LoadBalancer", "externalAddresses": ["etcd.example.org:443"]}},
-            "clients": [{"name": "own"}, elsewhere("prod", "ClusterAPI"), elsewhere("kamaji", "Kamaji")],
+            "clients": [{"name": "own"}, elsewhere("prod", "ClusterAPI")],
         }))
         .await;
     cluster.wait_for_entry("own", "tls.crt").await;
     let ca = tenant.wait_for_entry("prod-etcd", "tls.crt").await;
     tenant.wait_for_entry("prod-apiserver-etcd-client", "tls.key").await;
-    assert_eq!(tenant.wait_for_entry("kamaji", "ca.crt").await, ca);
-    assert!(tenant.wait_for_entry("kamaji", "ca.key").await.contains("PRIVATE KEY"));
 
     let services: Api<Service> = cluster.api();
     let address = json!({"status": {"loadBalancer": {"ingress": [{"hostname": "lb.example.net"}]}}});
@@ -167,6 +164,13 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
     })
     .await;
 
+    // With Kamaji, a new cluster needs authentication, whose first member waits for a pod that cannot run here.
+    let clients = json!([{"name": "own"}, elsewhere("prod", "ClusterAPI"), elsewhere("kamaji", "Kamaji")]);
+    let (merge, patch) = (PatchParams::default(), json!({"spec": {"clients": clients}}));
+    clusters.patch("db", &merge, &Patch::Merge(patch)).await.unwrap();
+    assert_eq!(tenant.wait_for_entry("kamaji", "ca.crt").await, ca);
+    assert!(tenant.wait_for_entry("kamaji", "ca.key").await.contains("PRIVATE KEY"));
+
     // The Secret of the CA is deleted: the CA stays trusted beside its successor.
     let all = secrets.list(&ListParams::default()).await.unwrap();
     let mut names = all.iter().map(ResourceExt::name_any);
@@ -184,7 +188,6 @@ async fn secrets_of_clients_follow_the_spec_and_the_load_balancer() {
     in_tenant.create(&PostParams::default(), &foreign).await.unwrap();
     let clients =
         json!({"spec": {"clients": [{"name": "own"}, elsewhere("kamaji", "Kamaji"), elsewhere("taken", "Plain")]}});
-    let merge = PatchParams::default();
     clusters.patch("db", &merge, &Patch::Merge(clients)).await.unwrap();
     eventually("the conflict in the status", async || {
         let status = clusters.get("db").await.unwrap().status?;
