@@ -9,9 +9,10 @@ use std::time::Duration;
 pub const SMALL_PIECES: u64 = 4;
 /// A volume serves the operations that it has saved up at once, so a wait understates their cost.
 const PAUSE_PER_WAIT: u32 = 48;
-/// Work that becomes urgent waits at most this long.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// The longest that such work delays other work. It is well below the election timeout, after which a leader that waits
+/// for its log yields.
+pub const DELAY_MAX: Duration = Duration::from_millis(250);
 
 pub fn pause_after(wait: Duration) -> Duration {
-    PAUSE_MAX.min(wait.saturating_mul(PAUSE_PER_WAIT))
+    DELAY_MAX.min(wait.saturating_mul(PAUSE_PER_WAIT))
 }

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use state_machine::mvcc::Cut;
+use state_machine::quota::RECORD_COST;
 use state_machine::{FreeSpace, Uptime};
 
 use self::alarms::Alarms;
@@ -36,7 +37,6 @@ use self::resources::Sizes;
 
 /// The share that the largest writes leave to smaller ones. It falls with the logarithm of the size, to 0.
 const RESERVE_PERCENT: u64 = 5;
-const SMALLEST_WRITE_BYTES: u64 = 1 << 8;
 const LARGEST_WRITE_BYTES: u64 = 1 << 20;
 const SMALL_WRITE_BYTES: u64 = 4 << 10;
 
@@ -294,7 +294,7 @@ impl Space {
 
     /// Whether a write that fits must leave its room to those on their way, or to smaller ones.
     fn must_leave_room(&self, facts: &Facts, usage: &Usage, cost_bytes: u64) -> bool {
-        let doublings = |bytes: u64| u64::from((bytes.min(LARGEST_WRITE_BYTES) / SMALLEST_WRITE_BYTES).max(1).ilog2());
+        let doublings = |bytes: u64| u64::from((bytes.min(LARGEST_WRITE_BYTES) / RECORD_COST).max(1).ilog2());
         let reserve = usage.percent(RESERVE_PERCENT) / doublings(LARGEST_WRITE_BYTES) * doublings(cost_bytes);
         // It leaves only as much as is about to be freed.
         let reserve = match usage.is_settled {

@@ -20,8 +20,6 @@ const WINDOW_MIN: u64 = 2 * OPERATION;
 /// The limit of a disk can drop at any time, when its burst credits run out.
 const WINDOW_MAX: u64 = 64 * OPERATION;
 const ALLOWANCE_MIN: Duration = Duration::from_millis(10);
-/// Well below the election timeout, after which a leader that waits for its log yields.
-const ALLOWANCE_MAX: Duration = Duration::from_millis(250);
 /// The allowance doubles for each such amount of changes that wait for the next commit.
 const BACKLOG_STEP_BYTES: usize = 3 << 20;
 
@@ -51,7 +49,7 @@ impl DiskPacer {
         let now = Instant::now();
         DiskPacer(Mutex::new(Window {
             size: WINDOW_MIN,
-            allowance: ALLOWANCE_MAX,
+            allowance: budget::DELAY_MAX,
             can_wait: false,
             paused: Duration::ZERO,
             latency: None,
@@ -65,7 +63,7 @@ impl DiskPacer {
     /// Sets the allowance from the memory of the changes that wait for the next commit.
     pub fn set_backlog(&self, bytes: usize) {
         let factor = 2_u32.saturating_pow(u32::try_from(bytes / BACKLOG_STEP_BYTES).unwrap_or(u32::MAX));
-        self.0.lock().allowance = ALLOWANCE_MIN.saturating_mul(factor).min(ALLOWANCE_MAX);
+        self.0.lock().allowance = ALLOWANCE_MIN.saturating_mul(factor).min(budget::DELAY_MAX);
     }
 
     /// Lets the writer pause after each sync and read, as long as its backlog is small.

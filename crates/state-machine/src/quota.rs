@@ -14,7 +14,7 @@ pub const QUOTA_BYTES_DEFAULT: i64 = 2 * 1024 * 1024 * 1024;
 pub const LEASE_COST: u64 = 64;
 
 /// Estimated overhead of a key-value record in bytes.
-const RECORD_COST: u64 = 256;
+pub const RECORD_COST: u64 = 256;
 
 /// The maximum size of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -20,9 +20,6 @@ use crate::space::{Basis, Facts, File, Owner, Room, Source, Step, resources};
 
 /// kube-apiserver writes this key before each of its compactions.
 const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
-/// All members are short at the same time, and each compaction reads every record. So followers wait one after the
-/// other for this many ticks, and usually find that it is done.
-const TURN_TICKS: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct SpaceWork {
@@ -118,7 +115,8 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(super) fn space_facts(&self) -> Facts {
-        // The leader goes first, and the others follow by their ids.
+        // All members are short at the same time, and each compaction reads every record. So the leader goes first, and
+        // the others follow by their ids, and usually find that it is done.
         let members = self.state.membership().members();
         let followers = members.filter(|member| member.id != self.leader() && member.id <= self.identity.member_id);
         let turn = if self.is_leader() { 0 } else { followers.count() as u32 };
@@ -129,7 +127,7 @@ impl<D: Disk> Replica<D> {
             compacted: self.state.store().compact_revision(),
             unapplied_bytes: self.unapplied_entries().0,
             may_cut: self.compacts_for_room(),
-            turn: (!self.is_learner()).then(|| self.config.tick * TURN_TICKS * turn),
+            turn: (!self.is_learner()).then(|| self.config.election_timeout() * turn),
             refuses_floods: self.config.quota_compaction && self.is_kubernetes(),
             auto_defrag: self.config.auto_defrag,
             is_defragmenting: self.defragmentation.is_under_way(),

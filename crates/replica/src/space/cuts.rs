@@ -2,21 +2,15 @@
 //!
 //! Invariants:
 //! - The history is cut only if the live data then fits into this member's quota.
-//! - A cut keeps the newest [`KEPT_PERCENT`] of the quota for watchers, unless writes would then have to stop.
+//! - A cut keeps the newest [`KEPT_PERCENT`] of the quota for watchers, unless the history exceeds the remaining room.
 
 use state_machine::Uptime;
 use state_machine::mvcc::Cut;
 
 use super::Step;
-use super::facts::{Facts, Usage};
+use super::facts::{Facts, SHORT_PERCENT, Usage};
 
 const KEPT_PERCENT: u64 = 5;
-/// Once the history is so many times the room that is left, keeping that much no longer has priority. An earlier cut
-/// would free next to nothing where live data leaves little room.
-const HISTORY_PER_ROOM: u64 = 3;
-/// A history below one byte in so many of the quota is not worth a compaction. Under an alarm, a smaller one is.
-const QUOTA_PER_HISTORY_BYTE: u64 = 100;
-const QUOTA_PER_HISTORY_BYTE_UNDER_ALARM: u64 = 1000;
 
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
@@ -60,8 +54,7 @@ impl Cuts {
     pub fn decide(&mut self, facts: &Facts, usage: &Usage, is_awaited: bool, now: Uptime, steps: &mut Vec<Step>) {
         let kept_bytes = usage.percent(KEPT_PERCENT);
         let is_due = |cut: &Cut| {
-            let is_urgent = usage.room() < cut.history_bytes / HISTORY_PER_ROOM;
-            cut.kept_bytes >= kept_bytes || is_urgent || is_awaited || facts.has_alarm
+            cut.kept_bytes >= kept_bytes || usage.room() < cut.history_bytes || is_awaited || facts.has_alarm
         };
 
         // An outdated cut is still valid. A fast writer outdates each one before it arrives, so it is used meanwhile.
@@ -91,15 +84,14 @@ impl Cuts {
         let Some((cut, then)) = self.chosen.filter(|(_, then)| then.compacted == facts.compacted) else {
             return (None, true);
         };
-        let history_min = if facts.has_alarm {
-            usage.quota_bytes / QUOTA_PER_HISTORY_BYTE_UNDER_ALARM
-        } else {
-            usage.quota_bytes / QUOTA_PER_HISTORY_BYTE
-        };
         let now = &facts.records;
+        let pages = |record_bytes: u64| (record_bytes as f64 * usage.density(now)) as u64;
+        let live_bytes = pages(now.live_stored_bytes());
+        let may_end_alarm = facts.has_alarm && usage.is_short() && live_bytes < usage.percent(SHORT_PERCENT);
+        let gain_min = if may_end_alarm { 0 } else { facts.file.gain_min() };
+
         let change = now.stored_bytes.abs_diff(then.stored_bytes) + now.live_bytes.abs_diff(then.live_bytes);
-        let live_data_fits = now.live_stored_bytes() as f64 * usage.density(now) < usage.quota_bytes as f64;
-        let worthwhile = cut.filter(|cut| cut.history_bytes >= history_min && live_data_fits);
-        (worthwhile, change > history_min)
+        let worthwhile = cut.filter(|cut| pages(cut.history_bytes) >= gain_min && live_bytes < usage.quota_bytes);
+        (worthwhile, pages(change) > gain_min)
     }
 }

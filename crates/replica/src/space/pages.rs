@@ -14,8 +14,6 @@ use crate::config::AutoDefrag;
 const NEAR_QUOTA_DELAY: Duration = Duration::from_secs(60);
 /// The same for other files. Kubernetes compacts every five minutes, and fills the free pages again in between.
 const ROUTINE_DELAY: Duration = Duration::from_secs(3600);
-/// A defragmentation reads and writes the whole file, so it must gain this share of the quota.
-const GAIN_PERCENT_MIN: u64 = 3;
 /// The size of merged pages relative to their records, until a defragmentation has shown it.
 const PAGES_PERCENT: u64 = 115;
 
@@ -42,10 +40,6 @@ pub(crate) fn must_pause(facts: &Facts) -> bool {
     facts.is_disk_full || facts.has_snapshot
 }
 
-fn gain_min(facts: &Facts) -> u64 {
-    share(facts.file.quota_bytes.unwrap_or(facts.file.size), GAIN_PERCENT_MIN)
-}
-
 impl Pages {
     /// A defragmentation starts, by the member's decision or for a client.
     pub fn started(&mut self, compacted: i64, is_compacting: bool) {
@@ -61,7 +55,7 @@ impl Pages {
             last.result = Some((file.size, now));
         }
         // A small file says little about a full one.
-        if shows_density && file.size_in_use >= gain_min(facts) {
+        if shows_density && file.size_in_use >= facts.file.gain_min() {
             self.pages_percent = Some((100 * file.size_in_use).div_ceil(facts.records.stored_bytes.max(1)));
         }
     }
@@ -96,8 +90,8 @@ impl Pages {
         let last = self.last.filter(|last| last.compacted == facts.compacted);
         self.is_last_current = last.and_then(|last| last.result).is_some_and(|(size_then, at)| {
             // A reader or a full disk may have kept it from shrinking the file.
-            let may_retry = now >= at + NEAR_QUOTA_DELAY && in_use + gain_min(facts) <= size;
-            size < size_then + gain_min(facts) && !may_retry
+            let may_retry = now >= at + NEAR_QUOTA_DELAY && in_use + facts.file.gain_min() <= size;
+            size < size_then + facts.file.gain_min() && !may_retry
         });
     }
 
@@ -108,7 +102,7 @@ impl Pages {
         if file.is_near_quota() {
             return now >= since + NEAR_QUOTA_DELAY;
         }
-        let is_worthwhile = file.size.saturating_sub(file.size_in_use) >= gain_min(facts);
+        let is_worthwhile = file.size.saturating_sub(file.size_in_use) >= facts.file.gain_min();
         facts.auto_defrag == AutoDefrag::On && is_worthwhile && now >= since + ROUTINE_DELAY
     }
 
@@ -121,8 +115,9 @@ impl Pages {
         usage.is_settled && helps && !self.has_done_its_best(facts)
     }
 
+    /// Compactions leave pages partly empty, and a defragmentation merges them.
     fn are_sparse(&self, facts: &Facts) -> bool {
         let merged_bytes = share(facts.records.stored_bytes, self.pages_percent.unwrap_or(PAGES_PERCENT));
-        facts.compacted > 0 && facts.file.size_in_use >= merged_bytes + gain_min(facts)
+        facts.compacted > 0 && facts.file.size_in_use >= merged_bytes + facts.file.gain_min()
     }
 }
