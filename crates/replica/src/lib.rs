@@ -10,7 +10,7 @@
 //! lease_entries  unapplied entries for which lease renewals wait
 //! legacy     examines the data of etcd 3.5 or older before it is opened
 //! log        the entries that raft reads: in memory, and older ones from the write-ahead log
-//! budget     the disk's time for work that can wait        rest      pauses between reads for a follower
+//! budget     the disk's time for work that can wait
 //! space      decides whether a write fits into the quota, and how to make room
 //! transfers  snapshots that are being sent: their backoff, and the log that is kept for them
 //!
@@ -43,7 +43,6 @@ mod observer;
 mod proposals;
 mod reads;
 mod replica;
-mod rest;
 mod space;
 mod transfers;
 mod versions;

@@ -9,6 +9,8 @@
 //! - Members that do not wait for their compactions, such as etcd, outrun them on a long backlog, and then raise NOSPACE for
 //!   the whole cluster. They get more than `catch_up_entries` only if those would fit into the quota without any compaction.
 
+mod rest;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,16 +19,14 @@ use proto::raftpb::{Message, MessageType};
 use state_machine::Uptime;
 use state_machine::account::Fraction;
 
+use self::rest::Rest;
 use super::Replica;
 use super::retention::last_known_entry;
 use crate::error::Fatal;
 use crate::io::{JobKind, Output};
 use crate::log::BlockReport;
-use crate::rest::Rest;
 use crate::space::share;
 
-/// The reads take one part in so many of the time, if they can wait.
-const TIME_PER_WORK: u32 = 5;
 /// A small cloud volume cannot keep up this rate. Faster reads come from the page cache, or from a disk with time to
 /// spare.
 const FAST_BYTES_PER_SECOND: f64 = 128e6;
@@ -154,7 +154,7 @@ impl<D: Disk> Replica<D> {
         catch_up.lateness = (now + catch_up.lateness)
             .saturating_sub(catch_up.read_due_at)
             .min(LATENESS_MAX);
-        catch_up.rest.finish_job(now, TIME_PER_WORK);
+        catch_up.rest.finish_job(now);
         if let Err(reason) = self.raft.storage_mut().finish_reading(report) {
             self.outputs.push_back(Output::EntriesUnavailable(reason));
         }

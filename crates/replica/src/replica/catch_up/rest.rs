@@ -1,4 +1,4 @@
-//! Limits the share of the disk's time that a series of jobs takes.
+//! Limits the share of the disk's time that the reads for a follower take.
 //!
 //! A small cloud volume saves up a few operations while it is idle. Short jobs with rests between them therefore hardly
 //! delay the log, whereas continuous ones make every write wait in a queue.
@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use state_machine::Uptime;
 
+/// The reads take one part in so many of the time, if they can wait.
+const TIME_PER_WORK: u32 = 5;
 /// Shorter rests add up until they are worth waiting for a tick.
 const REST_MIN: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
-pub(crate) struct Rest {
+pub(super) struct Rest {
     job_started: Uptime,
     /// Until then, the jobs so far have used up their share.
     until: Uptime,
@@ -23,9 +25,8 @@ impl Rest {
         (self.job_started, self.until) = (now, self.until.clamp(now, now + REST_MIN));
     }
 
-    /// The jobs may run for one part in `time_per_work` of the time.
-    pub fn finish_job(&mut self, now: Uptime, time_per_work: u32) {
-        self.until += now.saturating_sub(self.job_started) * time_per_work;
+    pub fn finish_job(&mut self, now: Uptime) {
+        self.until += now.saturating_sub(self.job_started) * TIME_PER_WORK;
     }
 
     pub fn is_due(&self, now: Uptime) -> bool {
