@@ -1,4 +1,4 @@
-//! What members report about their quota, and how users are told.
+//! What members report about their quota, and the messages for users.
 
 use alloc::collections::BTreeSet;
 use core::fmt;

@@ -214,7 +214,7 @@ impl<D: Disk> WatchStream<D> {
     }
 
     /// Requests a progress notification for the whole stream. It is only sent if every watcher is synced; otherwise the
-    /// client must retry. For a short time, watchers with `progress_notify` are told of later revisions too.
+    /// client must retry. For a short time, watchers with `progress_notify` get later revisions too.
     pub fn request_progress(&self, now: Uptime) {
         let mut watchers = self.shared.watchers();
         let revision = self.revision();

@@ -62,7 +62,7 @@ impl FollowUps {
         self.is_pending.then_some(self.next_round)
     }
 
-    /// The streams that are told of `revision` now.
+    /// The streams that get a notification for `revision` now.
     pub fn take_due(&mut self, revision: i64, now: Uptime) -> Vec<u64> {
         if self.due_at().is_none_or(|due| now < due) {
             return Vec::new();
