@@ -119,9 +119,12 @@ impl<D: Disk> WatchHub<D> {
     /// # Errors
     /// [`Error::Storage`]: the member must stop.
     pub fn step(&self, now: Uptime, budget: StepBudget) -> Result<CatchUpStatus, Error> {
-        self.shared.watchers().clock.set(now);
-        self.shared.watchers().send_progress(now);
-        self.shared.watchers().release_large_revisions(now);
+        let mut watchers = self.shared.watchers();
+        watchers.clock.set(now);
+        watchers.send_progress(now);
+        watchers.release_large_revisions(now);
+        drop(watchers);
+
         let _one_at_a_time = self.shared.catching_up.lock();
         dispatch::drain(&self.shared);
         self.shared.watchers().send_follow_ups(now);
