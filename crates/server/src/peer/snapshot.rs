@@ -64,6 +64,7 @@ pub fn encode(outgoing: OutgoingSnapshot, is_framed: bool, on_sent: impl Fn(u64)
         let mut pace = Pace::new(outgoing.size);
         for chunk in outgoing.database {
             let bytes = chunk.as_ref().map_or(0, Bytes::len);
+            pace.read(bytes as u64, started.elapsed());
             let level = if effort.compresses() {
                 COMPRESSION_LEVEL
             } else {
@@ -76,11 +77,12 @@ pub fn encode(outgoing: OutgoingSnapshot, is_framed: bool, on_sent: impl Fn(u64)
             }
             let sent = Instant::now();
             effort.record(bytes as u64, ready - started, sent - ready);
-            pace.record(bytes as u64, sent_bytes as u64, sent - ready);
+            pace.sent(sent_bytes as u64, sent - ready);
             started = sent;
 
-            if outgoing.entry_bytes.is_some_and(|bytes| pace.is_slower_than(bytes)) {
-                let reason = "the link is slow, so the member gets the entries instead of the snapshot";
+            let are_entries_better = |bytes| pace.is_disk_slow() || pace.is_slower_than(bytes);
+            if outgoing.entry_bytes.is_some_and(are_entries_better) {
+                let reason = "the link or the disk is slow, so the member gets the entries instead of the snapshot";
                 tracing::info!(to = format!("{:x}", outgoing.message.to), "{reason}");
                 send(Err(io::Error::other(reason)));
                 return;

@@ -1,10 +1,12 @@
-//! Finds out that a snapshot takes longer than the entries that it replaces. A snapshot is cheaper to apply, but on a
-//! slow link only the number of bytes counts.
+//! Finds out that a snapshot is worse than the entries that it replaces. A snapshot is cheaper to apply, but on a slow
+//! link only the number of bytes counts. On a slow disk, its reads delay the log, whereas those of entries rest.
 
 use std::time::Duration;
 
 /// A link is judged once the sender has waited for it this long, so that a short pause does not decide.
 const WAIT_MIN: Duration = Duration::from_secs(2);
+/// A disk is judged sooner, because every write waits behind its reads meanwhile.
+const READ_TIME_MIN: Duration = Duration::from_millis(200);
 /// A follower applies entries at least this fast.
 const SLOW_BYTES_PER_SECOND: f64 = 32e6;
 
@@ -13,6 +15,7 @@ pub(super) struct Pace {
     database_bytes: u64,
     read_bytes: u64,
     sent_bytes: u64,
+    read_time: Duration,
     waited: Duration,
 }
 
@@ -24,11 +27,21 @@ impl Pace {
         }
     }
 
-    /// Records a chunk: its size in the database and on the link, and the time until the link had room for it.
-    pub fn record(&mut self, read_bytes: u64, sent_bytes: u64, waited: Duration) {
-        self.read_bytes += read_bytes;
-        self.sent_bytes += sent_bytes;
+    /// Records a chunk of the database, and the time that reading it took.
+    pub fn read(&mut self, bytes: u64, time: Duration) {
+        self.read_bytes += bytes;
+        self.read_time += time;
+    }
+
+    /// Records its size on the link, and the time until the link had room for it.
+    pub fn sent(&mut self, bytes: u64, waited: Duration) {
+        self.sent_bytes += bytes;
         self.waited += waited;
+    }
+
+    pub fn is_disk_slow(&self) -> bool {
+        self.read_time >= READ_TIME_MIN
+            && (self.read_bytes as f64) < SLOW_BYTES_PER_SECOND * self.read_time.as_secs_f64()
     }
 
     /// Whether the rest of the snapshot takes longer than entries of this size.
@@ -49,9 +62,25 @@ mod tests {
         let mut pace = Pace::new(600_000_000);
         let wait = Duration::from_secs_f64(compressed_share / megabytes_per_second);
         (0..600).find_map(|_| {
-            pace.record(1_000_000, (compressed_share * 1e6) as u64, wait);
+            pace.read(1_000_000, Duration::ZERO);
+            pace.sent((compressed_share * 1e6) as u64, wait);
             pace.is_slower_than(250_000_000).then_some(pace.waited.as_secs())
         })
+    }
+
+    #[test]
+    fn only_a_disk_that_keeps_being_slow_counts() {
+        let is_slow_after = |reads: &[(u64, u64)]| {
+            let mut pace = Pace::default();
+            for (megabytes, millis) in reads {
+                pace.read(megabytes * 1_000_000, Duration::from_millis(*millis));
+            }
+            pace.is_disk_slow()
+        };
+        assert!(is_slow_after(&[(1, 40); 5]));
+        assert!(!is_slow_after(&[(1, 40)]));
+        assert!(!is_slow_after(&[(1, 5); 100]));
+        assert!(!is_slow_after(&[(100, 50), (1, 500)]));
     }
 
     #[test]
