@@ -8,7 +8,7 @@ use proto::raftpb::Entry;
 
 use super::request::encoded_user_options;
 use super::{Action, EntryError, Request, Response};
-use crate::auth::{Auth, AuthInfo};
+use crate::auth::{Auth, AuthInfo, AuthTable};
 use crate::error::Error;
 use crate::lease::Uptime;
 use crate::machine::StateMachine;
@@ -85,6 +85,20 @@ fn is_about_auth(request: &Request) -> bool {
     )
 }
 
+/// The users who may lose a permission or their login by a request that has not been executed yet.
+fn restricted_users(table: &AuthTable, request: &Request) -> Vec<String> {
+    match request {
+        Request::AuthUserDelete(delete) => vec![delete.name.clone()],
+        Request::AuthUserChangePassword(change) => vec![change.name.clone()],
+        Request::AuthUserRevokeRole(revoke) => vec![revoke.name.clone()],
+        Request::AuthRoleDelete(delete) => table.holders_of(&delete.role),
+        Request::AuthRoleRevokePermission(revoke) => table.holders_of(&revoke.role),
+        // A granted permission may replace a wider one for the same keys.
+        Request::AuthRoleGrantPermission(grant) => table.holders_of(&grant.name),
+        _ => Vec::new(),
+    }
+}
+
 impl<D: Disk> StateMachine<D> {
     /// Executes requests about users, roles and tokens; returns `None` for all others.
     pub(super) fn execute_auth(
@@ -102,12 +116,8 @@ impl<D: Disk> StateMachine<D> {
         let header = || Some(self.header(entry.term));
         let auth = self.auth.clone();
         let mut table = auth.write();
-        let before = (table.is_enabled(), table.revision());
-        // A granted permission may replace a wider one for the same keys.
-        let only_adds = matches!(
-            request,
-            Request::AuthUserAdd(_) | Request::AuthRoleAdd(_) | Request::AuthUserGrantRole(_)
-        );
+        let (was_enabled, previous_revision) = (table.is_enabled(), table.revision());
+        let restricted_users = restricted_users(&table, request);
         let mut writes = Vec::new();
         let sink = &mut |bucket, key, value| writes.push((bucket, key, value));
 
@@ -193,11 +203,13 @@ impl<D: Disk> StateMachine<D> {
             _ => return None,
         };
 
-        if before != (table.is_enabled(), table.revision()) {
+        if (was_enabled, previous_revision) != (table.is_enabled(), table.revision()) {
             actions.push(Action::AuthChanged);
             // Watch streams check their permissions before each delivery. Idle ones must do so now if they may lose some.
-            if table.is_enabled() && !only_adds {
-                self.store.watch_hub().wake_consumers();
+            match (was_enabled, table.is_enabled()) {
+                (false, true) => self.store.watch_hub().wake_consumers(),
+                (true, true) => self.store.watch_hub().wake_consumers_of(restricted_users),
+                (_, false) => {}
             }
         }
         drop(table);

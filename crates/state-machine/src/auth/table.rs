@@ -148,6 +148,11 @@ impl AuthTable {
         self.roles.keys().cloned().collect()
     }
 
+    /// The users who have a role.
+    pub(crate) fn holders_of(&self, role: &str) -> Vec<String> {
+        self.holders.get(role).into_iter().flatten().cloned().collect()
+    }
+
     pub(super) fn permissions_of(&self, user: &str) -> Option<&Permissions> {
         let combine = || Permissions::of(self.users[user].roles.iter().filter_map(|role| self.roles.get(role)));
         Some(self.permissions.get(user)?.get_or_init(combine))

@@ -5,6 +5,7 @@ mod errors;
 mod leases;
 mod members;
 mod steps;
+mod watchers;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

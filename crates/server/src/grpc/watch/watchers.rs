@@ -78,6 +78,10 @@ impl ClientWatchers {
     }
 
     fn set_caller(&mut self, caller: Caller) {
+        if let Caller::User(info) = &caller {
+            // A change that came before this call is not missed: `next` checks the permissions before it waits.
+            self.stream.set_user(&info.username);
+        }
         (self.client, self.caller) = (self.api.client(&caller), caller);
         // The caller was identified after the last check. A later change may have ended the token already.
         let current = self.current_password();

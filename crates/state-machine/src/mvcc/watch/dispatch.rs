@@ -7,7 +7,7 @@
 //!   takes time in proportion to the sum of events and watchers, not to their product.
 //! - The longer the backlog is, the less work a transaction gets, so the driver keeps up with the writer.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,10 +23,10 @@ use super::super::store::Shared;
 use super::super::write::Changes;
 use super::delivery::{Event, has_previous};
 use super::matcher::WatcherId;
-use super::previous_of;
 use super::queue::Notify;
 use super::watchers::{Due, Watchers};
 use super::window::REVISION_BYTES_MAX;
+use super::{WatchHub, WatchStream, previous_of};
 use crate::lease::Uptime;
 use crate::txn::Budget;
 
@@ -44,6 +44,8 @@ const UNCACHED_READS_MAX: usize = 16;
 pub(crate) struct Backlog<D: Disk> {
     queue: Mutex<Queue<D>>,
     wakes_consumers: AtomicBool,
+    /// The users whose consumers are woken, even if the others are not.
+    changed_users: Mutex<BTreeSet<String>>,
     /// See [`super::WatchHub::set_needs_pages`].
     needs_pages: AtomicBool,
     driver: Mutex<Option<Arc<dyn Notify>>>,
@@ -173,6 +175,24 @@ impl<D: Disk> Backlog<D> {
     }
 }
 
+impl<D: Disk> WatchHub<D> {
+    /// Like [`WatchHub::wake_consumers`], for the streams of these users.
+    pub(crate) fn wake_consumers_of(&self, users: Vec<String>) {
+        if !users.is_empty() {
+            self.shared.backlog.changed_users.lock().extend(users);
+            self.shared.backlog.notify_driver();
+        }
+    }
+}
+
+impl<D: Disk> WatchStream<D> {
+    /// From now on, the consumer is also notified if this user may have lost access. Check the permissions afterwards,
+    /// because an earlier change has not notified it.
+    pub fn set_user(&self, user: &str) {
+        self.shared.watchers().set_user(self.id, user.into());
+    }
+}
+
 /// Called by the writer after the store's revision has been updated.
 pub(crate) fn notify<D: Disk>(shared: &Shared<D>, changes: Changes) {
     let mut view = None;
@@ -195,6 +215,10 @@ pub(crate) fn notify<D: Disk>(shared: &Shared<D>, changes: Changes) {
 pub(super) fn drain<D: Disk>(shared: &Shared<D>) {
     if shared.backlog.wakes_consumers.swap(false, Ordering::Acquire) {
         shared.watchers().wake_consumers();
+    }
+    let changed_users = std::mem::take(&mut *shared.backlog.changed_users.lock());
+    for user in changed_users {
+        shared.watchers().wake_consumers_of(user.into());
     }
 
     shared.backlog.seal(shared);
@@ -376,6 +400,7 @@ impl<D: Disk> Default for Backlog<D> {
                 overtaking: VecDeque::new(),
             }),
             wakes_consumers: AtomicBool::new(false),
+            changed_users: Mutex::default(),
             needs_pages: AtomicBool::new(false),
             driver: Mutex::default(),
         }

@@ -46,6 +46,8 @@ pub(crate) struct Watchers {
     /// The last step skipped a watcher for lack of memory.
     pub(super) waiting: Option<Waiting>,
     streams: BTreeMap<u64, Stream>,
+    /// The streams of each user.
+    by_user: BTreeSet<(Arc<str>, u64)>,
     next_stream: u64,
     next_serial: u64,
     pub(super) synced: Matcher,
@@ -67,6 +69,7 @@ pub(crate) struct Watchers {
 
 struct Stream {
     queue: Arc<Queue>,
+    user: Option<Arc<str>>,
     watchers: BTreeMap<i64, Watcher>,
     /// Ids of watchers cancelled by a compaction. As in etcd, they cannot be reused until the client cancels them.
     compacted_ids: BTreeSet<i64>,
@@ -170,6 +173,7 @@ impl Watchers {
             is_paused: false,
             waiting: None,
             streams: BTreeMap::new(),
+            by_user: BTreeSet::new(),
             next_stream: 0,
             next_serial: 0,
             synced: Matcher::default(),
@@ -201,6 +205,7 @@ impl Watchers {
         self.timers.insert((due, id));
         let stream = Stream {
             queue: queue.clone(),
+            user: None,
             watchers: BTreeMap::new(),
             compacted_ids: BTreeSet::new(),
             next_id: 0,
@@ -216,6 +221,9 @@ impl Watchers {
             return;
         };
         self.timers.remove(&(closed.due, stream));
+        if let Some(user) = closed.user {
+            self.by_user.remove(&(user, stream));
+        }
         if mutant::planted(Bug::LeakClosedWatchStreams) {
             return;
         }
@@ -396,6 +404,22 @@ impl Watchers {
 
     pub(super) fn wake_consumers(&self) {
         self.streams.values().for_each(|stream| stream.queue.wake_consumer());
+    }
+
+    pub(super) fn wake_consumers_of(&self, user: Arc<str>) {
+        for (_, stream_id) in self.by_user.range((user.clone(), 0)..=(user, u64::MAX)) {
+            self.streams[stream_id].queue.wake_consumer();
+        }
+    }
+
+    pub(super) fn set_user(&mut self, stream_id: u64, user: Arc<str>) {
+        let Some(stream) = self.streams.get_mut(&stream_id) else {
+            return;
+        };
+        if let Some(previous) = stream.user.replace(user.clone()) {
+            self.by_user.remove(&(previous, stream_id));
+        }
+        self.by_user.insert((user, stream_id));
     }
 
     /// Reports progress once `revision` is dispatched.
