@@ -8,8 +8,8 @@ use nix::unistd::{SysconfVar, sysconf};
 use super::text::{Kind, TextEncoder};
 
 pub(super) fn write(text: &mut TextEncoder) {
-    if let Ok(fds) = std::fs::read_dir("/proc/self/fd") {
-        let open = fds.count() as f64;
+    if let Ok(open) = open_descriptors() {
+        let open = open as f64;
         text.single(
             "process_open_fds",
             Kind::Gauge,
@@ -73,6 +73,15 @@ pub(super) fn write(text: &mut TextEncoder) {
         text.single("process_network_receive_bytes_total", Kind::Counter, help, received);
         let help = "Number of bytes sent by the process over the network.";
         text.single("process_network_transmit_bytes_total", Kind::Counter, help, sent);
+    }
+}
+
+/// Since Linux 6.2, their number is the size of their directory. Listing it takes time for each connection.
+fn open_descriptors() -> std::io::Result<u64> {
+    const DIRECTORY: &str = "/proc/self/fd";
+    match std::fs::metadata(DIRECTORY)?.len() {
+        0 => Ok(std::fs::read_dir(DIRECTORY)?.count() as u64),
+        open => Ok(open),
     }
 }
 
