@@ -19,8 +19,8 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
                 '\r' => out.push_str("\\r"),
                 '\t' => out.push_str("\\t"),
                 '\x0b' => out.push_str("\\v"),
-                // Go does not escape a single quote, but the test with `escape_debug` below would.
-                '\'' => out.push('\''),
+                // The test with `escape_debug` below is slow, and would escape a single quote, which Go does not.
+                ' '..='~' => out.push(c),
                 c if (c as u32) < 0x20 || c == '\x7f' => out.push_str(&format!("\\x{:02x}", c as u32)),
                 // Rust's Debug escapes the same characters that Go considers unprintable, except for combining
                 // characters.

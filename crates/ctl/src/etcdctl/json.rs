@@ -9,30 +9,41 @@ use base64::engine::general_purpose::STANDARD;
 pub(crate) enum Json {
     Null,
     Bool(bool),
-    Number(String),
     Text(String),
     Array(Vec<Json>),
-    Object(Vec<(&'static str, Json)>),
+    /// A number, bytes or an object. Objects are encoded at once, because a tree of fields takes far more memory.
+    Encoded(String),
 }
 
 impl Json {
     pub fn number(value: impl ToString) -> Json {
-        Json::Number(value.to_string())
+        Json::Encoded(value.to_string())
     }
 
     pub fn text(value: impl Into<String>) -> Json {
         Json::Text(value.into())
     }
 
+    /// Base64 needs no escaping.
     pub fn bytes(value: &[u8]) -> Json {
-        Json::Text(STANDARD.encode(value))
+        Json::Encoded(["\"", &STANDARD.encode(value), "\""].concat())
+    }
+
+    /// The encoded value with a line break.
+    pub fn into_line(self) -> String {
+        let mut line = match self {
+            Json::Encoded(text) => text,
+            other => other.to_string(),
+        };
+        line.push('\n');
+        line
     }
 
     fn write(&self, out: &mut String) {
         match self {
             Json::Null => out.push_str("null"),
             Json::Bool(value) => out.push_str(if *value { "true" } else { "false" }),
-            Json::Number(value) => out.push_str(value),
+            Json::Encoded(value) => out.push_str(value),
             Json::Text(value) => write_text(out, value),
             Json::Array(values) => {
                 out.push('[');
@@ -43,18 +54,6 @@ impl Json {
                     value.write(out);
                 }
                 out.push(']');
-            }
-            Json::Object(fields) => {
-                out.push('{');
-                for (i, (name, value)) in fields.iter().enumerate() {
-                    if i > 0 {
-                        out.push(',');
-                    }
-                    write_text(out, name);
-                    out.push(':');
-                    value.write(out);
-                }
-                out.push('}');
             }
         }
     }
@@ -90,17 +89,18 @@ fn write_text(out: &mut String, text: &str) {
 }
 
 /// Builds an object and omits empty fields, like Go's `omitempty`.
-#[derive(Debug, Default)]
-pub(crate) struct Object(Vec<(&'static str, Json)>);
+#[derive(Debug)]
+pub(crate) struct Object(String);
 
 impl Object {
     pub fn new() -> Object {
-        Object::default()
+        Object(String::from("{"))
     }
 
-    /// Adds a field, even if it is empty.
+    /// Adds a field, even if it is empty. Names are identifiers, which need no escaping.
     pub fn always(mut self, name: &'static str, value: Json) -> Object {
-        self.0.push((name, value));
+        self.0.extend([if self.0 == "{" { "\"" } else { ",\"" }, name, "\":"]);
+        value.write(&mut self.0);
         self
     }
 
@@ -132,8 +132,9 @@ impl Object {
         self.some(name, (!values.is_empty()).then_some(Json::Array(values)))
     }
 
-    pub fn done(self) -> Json {
-        Json::Object(self.0)
+    pub fn done(mut self) -> Json {
+        self.0.push('}');
+        Json::Encoded(self.0)
     }
 }
 
@@ -147,9 +148,17 @@ mod tests {
             .always("a", Json::text("<\"\\\n\u{1}é\u{2028}>"))
             .text("empty", "")
             .number("n", 0u64)
-            .array("list", vec![Json::Null, Json::Bool(true), Json::bytes(b"ab")])
+            .array(
+                "list",
+                vec![
+                    Json::Null,
+                    Json::Bool(true),
+                    Object::new().bytes("b", b"ab").done(),
+                    Object::new().done(),
+                ],
+            )
             .done();
-        let expected = "{\"a\":\"\\u003c\\\"\\\\\\n\\u0001é\\u2028\\u003e\",\"list\":[null,true,\"YWI=\"]}";
+        let expected = "{\"a\":\"\\u003c\\\"\\\\\\n\\u0001é\\u2028\\u003e\",\"list\":[null,true,{\"b\":\"YWI=\"},{}]}";
         assert_eq!(value.to_string(), expected);
     }
 }

@@ -86,7 +86,7 @@ impl Printer {
         let unsupported = |name: &str| Exit::new(BAD_FEATURE, format!("{name} not supported as output format"));
         let out = match self.format {
             Format::Simple => result.simple(self.style),
-            Format::Json => format!("{}\n", result.json(self.style.hex)).into_bytes(),
+            Format::Json => result.json(self.style.hex).into_line().into_bytes(),
             Format::Protobuf => result.protobuf().ok_or_else(|| unsupported("protobuf"))?,
             Format::Table => result
                 .table()

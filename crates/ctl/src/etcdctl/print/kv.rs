@@ -16,22 +16,25 @@ pub(crate) struct Txn(pub pb::TxnResponse);
 /// One response of a watch.
 pub(crate) struct Watch(pub pb::WatchResponse);
 
-fn hex(bytes: &[u8]) -> Vec<u8> {
-    bytes
-        .iter()
-        .map(|byte| format!("\\x{byte:02x}"))
-        .collect::<String>()
-        .into_bytes()
+fn simple_line(out: &mut Vec<u8>, style: Style, bytes: &[u8]) {
+    if style.hex {
+        let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+        out.extend(
+            bytes
+                .iter()
+                .flat_map(|byte| [b'\\', b'x', digit(byte >> 4), digit(byte & 15)]),
+        );
+    } else {
+        out.extend_from_slice(bytes);
+    }
+    out.push(b'\n');
 }
 
 fn simple_kv(out: &mut Vec<u8>, style: Style, kv: &KeyValue) {
-    let show = |bytes: &[u8]| if style.hex { hex(bytes) } else { bytes.to_vec() };
     if !style.value_only {
-        out.extend_from_slice(&show(&kv.key));
-        out.push(b'\n');
+        simple_line(out, style, &kv.key);
     }
-    out.extend_from_slice(&show(&kv.value));
-    out.push(b'\n');
+    simple_line(out, style, &kv.value);
 }
 
 fn fields_kv(prefix: &str, kv: &KeyValue, hex: bool) -> String {
@@ -265,5 +268,28 @@ impl Render for Watch {
             ..self.0.clone()
         };
         Some(response.encode_to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hex_output_has_two_digits_for_each_byte() {
+        let kv = KeyValue {
+            key: vec![0, 0x0f, 0xa9, 0xff].into(),
+            ..KeyValue::default()
+        };
+        let mut out = Vec::new();
+        simple_kv(
+            &mut out,
+            Style {
+                hex: true,
+                value_only: false,
+            },
+            &kv,
+        );
+        assert_eq!(out, b"\\x00\\x0f\\xa9\\xff\n\n");
     }
 }
