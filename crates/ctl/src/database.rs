@@ -17,8 +17,12 @@ use crate::snapshot::verify;
 /// Interval between attempts to lock the file.
 const LOCK_RETRY: Duration = Duration::from_millis(50);
 
-/// Size of the keys and values in one transaction while defragmenting.
-const REWRITE_BATCH_BYTES: usize = 16 << 20;
+/// The memory of one transaction while defragmenting.
+const REWRITE_BATCH_BYTES: usize = 8 << 20;
+/// The memory that a transaction needs for each pair, besides its key and value.
+const PAIR_BYTES: usize = 400;
+/// A defragmentation passes over both files in key order, so it needs only a few branches again.
+const REWRITE_CACHE_BYTES: usize = 256 << 10;
 
 /// etcd's fill percentage for sequential keys; defragmentation writes all keys in order.
 const REWRITE_FILL: f64 = 0.9;
@@ -137,7 +141,11 @@ pub fn database_of(data_dir: &Path) -> PathBuf {
 /// If the member is still running after `timeout`, the file is corrupt, or there is no space for a second file.
 pub fn defragment(data_dir: &Path, timeout: Option<Duration>) -> Result<(), Error> {
     let path = database_of(data_dir);
-    let old = open(&path, &Options::default(), timeout)?;
+    let options = Options {
+        cache_bytes: REWRITE_CACHE_BYTES,
+        ..Options::default()
+    };
+    let old = open(&path, &options, timeout)?;
     let new_path = path.with_file_name("db.tmp.defrag");
     let result = rewrite(&old, &path, &new_path);
     if result.is_err() {
@@ -157,6 +165,7 @@ fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error
         // Space reserved for later commits would make the defragmented file larger.
         growth_bytes: 0,
         page_size: old.page_size(),
+        cache_bytes: REWRITE_CACHE_BYTES,
         ..Options::default()
     };
     let new = Db::open(RealDisk, new_path, options)?;
@@ -184,7 +193,7 @@ fn rewrite(old: &Db<RealDisk>, path: &Path, new_path: &Path) -> Result<(), Error
         let mut cursor = bucket.cursor();
         let mut pair = cursor.first()?;
         while let Some((key, value)) = pair {
-            bytes += key.len() + value.len();
+            bytes += PAIR_BYTES + key.len() + value.len();
             write.put_bytes(&name, key, value)?;
             if bytes >= REWRITE_BATCH_BYTES {
                 write.commit()?;
