@@ -136,22 +136,23 @@ impl<D: Disk> Tree<'_, D> {
         }
     }
 
-    /// Returns the leaf and index of a key. The caller looks up the `following` keys next.
-    fn find(&self, key: &[u8], following: impl Iterator<Item: AsRef<[u8]>>) -> Result<Option<(Page, usize)>, Error> {
+    /// Returns the leaf that may contain a key. The caller looks up the `following` keys next.
+    fn leaf_of(&self, key: &[u8], following: impl Iterator<Item: AsRef<[u8]>>) -> Result<Page, Error> {
         let leaf = match self.locate(key)? {
             Leaf::Read(page) => page,
             Leaf::Unread(link) => self.leaf_before(link, following)?,
         };
-        if leaf.kind != Kind::Leaf {
-            return Err(Error::corrupt(leaf.id, "its parent describes this branch as a leaf"));
-        }
+        leaf.ensure_leaf()?;
+        Ok(leaf)
+    }
 
-        let (index, found) = leaf.search(key);
-        Ok(found.then_some((leaf, index)))
+    /// Only a digest shows that a page is a leaf before it is read.
+    pub fn is_known_leaf(&self, link: Link) -> bool {
+        link.is_plain_leaf() && self.shared.trusts_digests()
     }
 
     /// Reads a leaf. The leaves of the `following` keys are read next.
-    pub fn leaf_before(&self, link: Link, following: impl Iterator<Item: AsRef<[u8]>>) -> Result<Page, Error> {
+    fn leaf_before(&self, link: Link, following: impl Iterator<Item: AsRef<[u8]>>) -> Result<Page, Error> {
         // An error occurs again when that key is looked up.
         let following = following.map_while(|key| match self.locate(key.as_ref()) {
             Ok(Leaf::Unread(link)) => Some(link),
@@ -168,7 +169,7 @@ impl<D: Disk> Tree<'_, D> {
                 return Ok(Leaf::Read(page));
             }
             let child = page.child(page.search_child(key));
-            if child.is_plain_leaf() && self.shared.trusts_digests() {
+            if self.is_known_leaf(child) {
                 return Ok(Leaf::Unread(child));
             }
             page = self.page(child)?;
@@ -177,7 +178,6 @@ impl<D: Disk> Tree<'_, D> {
     }
 }
 
-/// Only a digest shows that a page is a leaf before it is read.
 enum Leaf {
     Read(Page),
     Unread(Link),
@@ -224,22 +224,34 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
             return Ok(change.clone());
         }
         let Some(tree) = &self.tree else { return Ok(None) };
-        let nearby = self.last_leaf.take().and_then(|leaf| {
-            let (index, found) = leaf.search(key);
-            found.then_some((leaf, index))
-        });
-        let found = if nearby.is_some() {
-            nearby
-        } else {
-            tree.find(key, following)?
-        };
-        let Some((leaf, index)) = found else { return Ok(None) };
-        if leaf.is_bucket(index) {
-            return Err(Error::IsBucket { key: lossy(key) });
+        if let Some(leaf) = &*self.last_leaf.borrow()
+            && let Some(value) = leaf.get(key)?
+        {
+            return Ok(Some(value));
         }
-        let value = leaf.value_bytes(index);
-        self.last_leaf.replace(Some(leaf));
-        Ok(Some(value))
+        let leaf = tree.leaf_of(key, following)?;
+        self.last_leaf.borrow_mut().insert(leaf).get(key)
+    }
+
+    /// Like [`Bucket::get`] for many keys, which must be sorted. Each key comes with a position, which `visit` gets
+    /// with its value. The inner error is that of `visit`.
+    pub fn get_sorted<K: AsRef<[u8]>, E>(
+        &self,
+        keys: impl Iterator<Item = (usize, K)>,
+        mut visit: impl FnMut(usize, Option<Bytes>) -> Result<(), E>,
+    ) -> Result<Result<(), E>, Error> {
+        if let (Some(tree), None) = (&self.tree, self.overlay) {
+            let root = tree.root_page()?;
+            if root.kind == Kind::Branch {
+                return tree.get_sorted(&root, keys, visit);
+            }
+        }
+        for (position, key) in keys {
+            if let Err(error) = visit(position, self.get(key.as_ref())?) {
+                return Ok(Err(error));
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// A cursor over the keys and values in key order, without nested buckets.
@@ -293,12 +305,11 @@ impl<'tx, D: Disk> Bucket<'tx, D> {
 
 /// The header of a bucket nested in `tree`.
 pub(crate) fn find_bucket<D: Disk>(tree: &Tree<'_, D>, name: &[u8]) -> Result<Option<BucketHeader>, Error> {
-    match tree.find(name, iter::empty::<&[u8]>())? {
-        Some((page, index)) if page.is_bucket(index) => {
-            Ok(Some(BucketHeader::read(page.id, &page.value_bytes(index))?))
-        }
-        Some(_) => Err(Error::NotBucket { key: lossy(name) }),
-        None => Ok(None),
+    let leaf = tree.leaf_of(name, iter::empty::<&[u8]>())?;
+    match leaf.search(name) {
+        (index, true) if leaf.is_bucket(index) => Ok(Some(BucketHeader::read(leaf.id, &leaf.value_bytes(index))?)),
+        (_, true) => Err(Error::NotBucket { key: lossy(name) }),
+        (_, false) => Ok(None),
     }
 }
 

@@ -11,6 +11,7 @@
 
 use std::collections::HashMap;
 
+use foldhash::fast::RandomState;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::page::Page;
@@ -27,7 +28,7 @@ struct Shard {
     limit: usize,
     bytes: usize,
     slots: Vec<Slot>,
-    index: HashMap<u64, usize>,
+    index: HashMap<u64, usize, RandomState>,
     hand: usize,
 }
 
@@ -44,7 +45,7 @@ impl Cache {
                 limit: limit / SHARDS,
                 bytes: 0,
                 slots: Vec::new(),
-                index: HashMap::new(),
+                index: HashMap::default(),
                 hand: 0,
             })
         };

@@ -3,7 +3,6 @@
 //! Invariant: keys are strictly ascending (or descending when moving backward) regardless of the file contents, so
 //! every scan ends. A leaf that breaks the order is an error, and so is an empty one below a branch.
 
-use std::iter;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
@@ -106,8 +105,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
     }
 
     /// Moves to the first item whose key is at least `key`. Returns false if there is none.
-    /// `following` names the keys that the caller seeks next, for read-ahead.
-    pub fn seek(&mut self, key: &[u8], mut following: impl Iterator<Item: AsRef<[u8]>>) -> Result<bool, Error> {
+    pub fn seek(&mut self, key: &[u8]) -> Result<bool, Error> {
         self.push_root()?;
         loop {
             let depth = self.stack.len();
@@ -121,10 +119,7 @@ impl<'tx, D: Disk> TreeCursor<'tx, D> {
             }
 
             *index = page.search_child(key);
-            let child = match page.child(*index) {
-                link if link.is_plain_leaf() => self.tree.leaf_before(link, &mut following)?,
-                link => self.tree.page(link)?,
-            };
+            let child = self.tree.page(page.child(*index))?;
             if child.count() == 0 {
                 return Err(Error::corrupt(child.id, "empty page below a branch"));
             }
@@ -234,18 +229,8 @@ impl<'tx, D: Disk> Cursor<'tx, D> {
 
     /// Moves to the first key that is at least `key`.
     pub fn seek(&mut self, key: &[u8]) -> Result<Option<(Bytes, Bytes)>, Error> {
-        self.seek_before(key, iter::empty::<&[u8]>())
-    }
-
-    /// Like [`Cursor::seek`], for a caller that needs the `following` keys next. If the leaf is not cached, the first
-    /// of them are read ahead.
-    pub fn seek_before(
-        &mut self,
-        key: &[u8],
-        following: impl Iterator<Item: AsRef<[u8]>>,
-    ) -> Result<Option<(Bytes, Bytes)>, Error> {
         match self.overlay {
-            None => self.stored(Direction::Forward, |tree| tree.seek(key, following)),
+            None => self.stored(Direction::Forward, |tree| tree.seek(key)),
             Some(overlay) => self.merged(
                 overlay,
                 Direction::Forward,
@@ -358,7 +343,7 @@ fn seek_bound<D: Disk>(tree: &mut TreeCursor<'_, D>, direction: Direction, from:
         Bound::Included(key) => (key, true),
         Bound::Excluded(key) => (key, false),
     };
-    let found = tree.seek(key, iter::empty::<&[u8]>())?;
+    let found = tree.seek(key)?;
     let equal = found && {
         let (page, index) = tree.item();
         page.key(index) == &key[..]

@@ -11,7 +11,7 @@
 //! link     checksums in references   verify  reads pages and remembers damage
 //! adopt    adds missing checksums    scrub   verifies the disk in steps
 //! salvage  reads a damaged file      reachable  the pages in use
-//! siblings merges nodes after deletions
+//! siblings merges nodes after deletions  batch  looks up many sorted keys
 //! sweep    scans in file order       read_ahead  joins and announces the reads of a scan
 //! ```
 //!
@@ -24,6 +24,7 @@
 //! buckets are stored inline.
 
 mod adopt;
+mod batch;
 mod bucket;
 mod cache;
 mod check;

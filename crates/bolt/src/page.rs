@@ -8,10 +8,11 @@
 //! accessors therefore cannot go out of bounds.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::error::Error;
+use crate::error::{Error, lossy};
 use crate::link::{DIGEST, Digest, Link};
 
 /// Size of the page header.
@@ -159,19 +160,11 @@ impl Page {
     /// Start of the key in `data`, length of the key, and length of the value.
     fn bounds(&self, index: usize) -> (usize, usize, usize) {
         let at = HEADER + index * ELEMENT;
+        let element = &self.data[at..at + ELEMENT];
+        let field = |offset| u32_at(element, offset) as usize;
         match self.kind {
-            Kind::Leaf => {
-                let (pos, key, value) = (
-                    u32_at(&self.data, at + 4),
-                    u32_at(&self.data, at + 8),
-                    u32_at(&self.data, at + 12),
-                );
-                (at + pos as usize, key as usize, value as usize)
-            }
-            Kind::Branch => {
-                let (pos, key) = (u32_at(&self.data, at), u32_at(&self.data, at + 4));
-                (at + pos as usize, key as usize, 0)
-            }
+            Kind::Leaf => (at + field(4), field(8), field(12)),
+            Kind::Branch => (at + field(0), field(4), 0),
         }
     }
 
@@ -213,6 +206,29 @@ impl Page {
     pub fn value_bytes(&self, index: usize) -> Bytes {
         let (start, key, value) = self.bounds(index);
         self.data.slice(start + key..start + key + value)
+    }
+
+    /// Where the key and the value are in [`Page::data`].
+    pub fn pair_range(&self, index: usize) -> Range<usize> {
+        let (start, key, value) = self.bounds(index);
+        start..start + key + value
+    }
+
+    /// The value of a key in a leaf. Errors: [`Error::IsBucket`].
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        match self.search(key) {
+            (_, false) => Ok(None),
+            (index, true) if self.is_bucket(index) => Err(Error::IsBucket { key: lossy(key) }),
+            (index, true) => Ok(Some(self.value_bytes(index))),
+        }
+    }
+
+    /// For a page whose link says that it is a leaf.
+    pub fn ensure_leaf(&self) -> Result<(), Error> {
+        match self.kind {
+            Kind::Leaf => Ok(()),
+            Kind::Branch => Err(Error::corrupt(self.id, "its parent describes this branch as a leaf")),
+        }
     }
 
     pub fn flags(&self, index: usize) -> u32 {
@@ -268,13 +284,16 @@ impl Page {
     }
 }
 
-/// Compares keys as bytes. Most keys are revisions that differ in their first eight bytes, which needs no call of
-/// `memcmp`.
-fn compare(left: &[u8], right: &[u8]) -> Ordering {
-    match (left.first_chunk(), right.first_chunk()) {
-        (Some(a), Some(b)) if a != b => u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b)),
-        _ => left.cmp(right),
+/// Compares keys as bytes. Most keys are revisions, which are too short to be worth a call of `memcmp`.
+#[inline]
+pub(crate) fn compare(mut left: &[u8], mut right: &[u8]) -> Ordering {
+    while let (Some((a, left_rest)), Some((b, right_rest))) = (left.split_first_chunk(), right.split_first_chunk()) {
+        if a != b {
+            return u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b));
+        }
+        (left, right) = (left_rest, right_rest);
     }
+    left.iter().cmp(right)
 }
 
 #[cfg(test)]

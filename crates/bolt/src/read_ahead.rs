@@ -119,6 +119,8 @@ fn requests(
 /// Reads the pages of one scan, with a single system call for a *piece* of adjacent ones.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead {
+    /// Pages that are read alone are not cached either.
+    pub spares_cache: bool,
     /// The id of the first page in `piece`.
     first: u64,
     piece: Bytes,
@@ -178,6 +180,7 @@ impl ReadAhead {
             Some(page) => page,
             // Read the page alone. This also retries the failures that were ignored above, so that an error is reported
             // and recorded for the page that causes it.
+            None if self.spares_cache => shared.read_verified(link, high_water, &mut upcoming())?,
             None => shared.scan_page(link, high_water, &mut upcoming())?,
         };
 

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use disk::Disk;
+use disk::crc::Piece;
 
 use crate::bucket::{Root, Tree};
 use crate::error::Error;
@@ -31,7 +32,7 @@ pub trait Summary: Default {
     fn heap_bytes(&self) -> usize;
 }
 
-impl Summary for disk::crc::Piece {
+impl Summary for Piece {
     fn heap_bytes(&self) -> usize {
         0
     }
@@ -91,6 +92,41 @@ impl<'tx, D: Disk> Sweep<'tx, D> {
     pub fn run<S: Summary, E>(
         self,
         mut add: impl FnMut(&mut S, Bytes, Bytes) -> Result<(), E>,
+        consume: impl FnMut(S),
+    ) -> Result<Result<(), E>, Error> {
+        let summarize = |summary: &mut S, leaf: &Page| {
+            pairs(leaf).try_for_each(|index| add(summary, leaf.key_bytes(index), leaf.value_bytes(index)))
+        };
+        self.run_on_leaves(summarize, consume)
+    }
+
+    /// The CRC of the keys and values in key order, for the keys that `includes` accepts. Nested buckets are skipped.
+    /// The inner error is that of `includes`.
+    pub fn checksum<E>(self, mut includes: impl FnMut(&[u8]) -> Result<bool, E>) -> Result<Result<Piece, E>, Error> {
+        let summarize = |piece: &mut Piece, leaf: &Page| {
+            // Pairs are adjacent in their leaf, and one long CRC is several times faster than many short ones.
+            let mut run = 0..0;
+            for index in pairs(leaf) {
+                if includes(leaf.key(index))? {
+                    let pair = leaf.pair_range(index);
+                    if pair.start != run.end {
+                        piece.append(&leaf.data()[run.clone()]);
+                        run.start = pair.start;
+                    }
+                    run.end = pair.end;
+                }
+            }
+            piece.append(&leaf.data()[run]);
+            Ok(())
+        };
+        let mut whole = Piece::default();
+        let result = self.run_on_leaves(summarize, |piece| whole.append_piece(piece))?;
+        Ok(result.map(|()| whole))
+    }
+
+    fn run_on_leaves<S: Summary, E>(
+        self,
+        mut summarize: impl FnMut(&mut S, &Page) -> Result<(), E>,
         mut consume: impl FnMut(S),
     ) -> Result<Result<(), E>, Error> {
         let Tree { shared, high_water, .. } = self.tree;
@@ -106,15 +142,11 @@ impl<'tx, D: Disk> Sweep<'tx, D> {
             }
             let following = positions[turn + 1..].iter().map(|position| self.leaves[*position]);
             let leaf = ahead.page(shared, high_water, self.leaves[positions[turn]], following, order)?;
-            if leaf.kind != Kind::Leaf {
-                return Err(Error::corrupt(leaf.id, "its parent describes this branch as a leaf"));
-            }
+            leaf.ensure_leaf()?;
 
             let mut summary = S::default();
-            for index in (0..leaf.count()).filter(|index| !leaf.is_bucket(*index)) {
-                if let Err(error) = add(&mut summary, leaf.key_bytes(index), leaf.value_bytes(index)) {
-                    return Ok(Err(error));
-                }
+            if let Err(error) = summarize(&mut summary, &leaf) {
+                return Ok(Err(error));
             }
 
             waiting.insert(positions[turn], summary);
@@ -124,6 +156,11 @@ impl<'tx, D: Disk> Sweep<'tx, D> {
         }
         Ok(Ok(()))
     }
+}
+
+/// The elements of a leaf that are not nested buckets.
+fn pairs(leaf: &Page) -> impl Iterator<Item = usize> {
+    (0..leaf.count()).filter(|index| !leaf.is_bucket(*index))
 }
 
 /// The summaries that wait for one with a lower position.

@@ -78,7 +78,7 @@ impl<D: Disk> Shared<D> {
 
     /// Like [`Shared::page`], for a caller that knows its next reads.
     pub fn scan_page(&self, link: Link, high_water: u64, upcoming: Upcoming<'_>) -> Result<Page, Error> {
-        if let Some(page) = self.cache.get(link.id).filter(|page| page.digest == link.digest) {
+        if let Some(page) = self.cached_page(link) {
             return Ok(page);
         }
         let page = self.read_verified(link, high_water, upcoming)?;
@@ -89,12 +89,17 @@ impl<D: Disk> Shared<D> {
         Ok(page)
     }
 
+    pub fn cached_page(&self, link: Link) -> Option<Page> {
+        self.cache.get(link.id).filter(|page| page.digest == link.digest)
+    }
+
     /// Like [`Shared::page`], without the cache.
     pub fn load(&self, link: Link, high_water: u64) -> Result<Page, Error> {
         self.read_verified(link, high_water, &mut iter::empty())
     }
 
-    fn read_verified(&self, link: Link, high_water: u64, upcoming: Upcoming<'_>) -> Result<Page, Error> {
+    /// Like [`Shared::scan_page`], without the cache.
+    pub fn read_verified(&self, link: Link, high_water: u64, upcoming: Upcoming<'_>) -> Result<Page, Error> {
         let span = link.digest.map_or(1, |digest| digest.span.into());
         let page = self.run(link.id, high_water, span, upcoming).and_then(|(_, data)| {
             if link.digest.is_some_and(|digest| !digest.matches(&data)) {

@@ -129,6 +129,7 @@ pub fn compare<D: Disk>(tx: &ReadTx<D>, model: &Model, random: &mut Random, cont
     assert_eq!(&contents(tx), model, "{context}");
     for (name, entries) in model {
         let bucket = tx.bucket(name).unwrap().unwrap();
+        compare_sorted_lookups(&bucket, entries, context);
         for _ in 0..10 {
             let key = key(random);
             assert_eq!(bucket.get(&key).unwrap().as_ref(), entries.get(&key), "{context}: get");
@@ -199,4 +200,20 @@ pub fn remove_checksums(file: &mut [u8], page_size: usize) {
     for meta in [0, page_size] {
         file[meta + 80..meta + page_size].fill(0);
     }
+}
+
+/// Looks up every third key, and a missing key after it.
+fn compare_sorted_lookups<D: Disk>(bucket: &bolt::Bucket<'_, D>, entries: &BTreeMap<Bytes, Bytes>, context: &str) {
+    let some = entries.keys().step_by(3);
+    let mut keys: Vec<Vec<u8>> = some.flat_map(|key| [key.to_vec(), [key, &[0][..]].concat()]).collect();
+    keys.insert(0, Vec::new());
+
+    let mut found = Vec::new();
+    let visit = |position, value| {
+        found.push((position, value));
+        Ok::<_, ()>(())
+    };
+    bucket.get_sorted(keys.iter().enumerate(), visit).unwrap().unwrap();
+    let expected = keys.iter().map(|key| entries.get(&key[..]).cloned()).enumerate();
+    assert!(found.into_iter().eq(expected), "{context}: sorted lookups");
 }

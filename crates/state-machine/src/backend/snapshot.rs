@@ -7,6 +7,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use disk::Disk;
+use disk::crc::Piece;
 
 use super::table::Table;
 use super::{Pair, storage_error};
@@ -21,11 +22,6 @@ pub struct Snapshot<D: Disk> {
     file: bolt::ReadTx<D>,
 }
 
-/// Number of pairs that a cursor steps over before it seeks from the root instead.
-const STEPS_MAX: usize = 8;
-/// The same for the size of their values. Stepping reads every leaf on the way, and a leaf holds only a few large
-/// values.
-const SKIPPED_BYTES_MAX: usize = 4096;
 /// The number of pairs in a summary that does not come from a sweep of the file.
 const SUMMARY_PAIRS: usize = 64;
 
@@ -58,49 +54,29 @@ impl<D: Disk> Snapshot<D> {
         self.active.get(key).or_else(|| self.frozen.as_ref()?.get(key))
     }
 
-    /// Visits the positions and values of many keys, which must be sorted, in one pass over the file.
+    /// Looks up many keys, which must be sorted, in one pass over the file. Each key comes with a position. `visit` gets
+    /// the positions and values in any order.
     ///
     /// # Errors
-    /// [`Error::Storage`] if the file cannot be read.
+    /// [`Error::Storage`] if the file cannot be read, and any error returned by `visit`.
     pub fn get_sorted<K: AsRef<[u8]>>(
         &self,
-        keys: impl IntoIterator<Item = K, IntoIter: Clone>,
+        keys: impl Iterator<Item = (usize, K)>,
         mut visit: impl FnMut(usize, Option<Bytes>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let bucket = self.file.bucket(self.bucket.name()).map_err(storage_error)?;
-        let mut cursor = bucket.as_ref().map(|bucket| bucket.cursor());
-        let mut head: Option<Pair> = None;
-
-        let mut keys = keys.into_iter().enumerate();
-        while let Some((position, key)) = keys.next() {
-            let key = key.as_ref();
-            if let Some(found) = self.pending(key) {
-                visit(position, found.clone())?;
-                continue;
-            }
-            let Some(cursor) = &mut cursor else {
-                visit(position, None)?;
-                continue;
-            };
-
-            // The next key is usually close, so step forward before seeking from the root.
-            let (mut steps, mut skipped_bytes) = (0, 0);
-            while head.as_ref().is_some_and(|(at, _)| at.as_ref() < key)
-                && steps < STEPS_MAX
-                && skipped_bytes < SKIPPED_BYTES_MAX
-            {
-                head = cursor.next().map_err(storage_error)?;
-                steps += 1;
-                skipped_bytes += head.as_ref().map_or(0, |(_, value)| value.len());
-            }
-            if head.as_ref().is_none_or(|(at, _)| at.as_ref() < key) {
-                let following = keys.clone().map(|(_, key)| key);
-                head = cursor.seek_before(key, following).map_err(storage_error)?;
-            }
-            let found = head.as_ref().filter(|(at, _)| at.as_ref() == key);
-            visit(position, found.map(|(_, value)| value.clone()))?;
+        let mut pending = Vec::new();
+        let mut stored = keys.filter(|(position, key)| {
+            let change = self.pending(key.as_ref());
+            pending.extend(change.map(|value| (*position, value)));
+            change.is_none()
+        });
+        match self.file.bucket(self.bucket.name()).map_err(storage_error)? {
+            Some(bucket) => bucket.get_sorted(stored, &mut visit).map_err(storage_error)??,
+            None => stored.try_for_each(|(position, _)| visit(position, None))?,
         }
-        Ok(())
+        pending
+            .into_iter()
+            .try_for_each(|(position, value)| visit(position, value.clone()))
     }
 
     /// Returns up to `limit` pairs in `[from, to)`, in order. Without `to`, the range has no end; `limit` 0 means no
@@ -132,28 +108,17 @@ impl<D: Disk> Snapshot<D> {
         mut add: impl FnMut(&mut S, Bytes, Bytes) -> Result<(), Error>,
         mut consume: impl FnMut(S),
     ) -> Result<(), Error> {
-        // The sweep reads only the file and would miss uncommitted values, so it ends at the first one. New records are
-        // appended, so this still covers nearly all of them.
-        let tables = || self.frozen.iter().chain([&self.active]);
-        let first_puts = tables().filter_map(|table| table.iter_from(b"").find(|(_, value)| value.is_some()));
-        let end = first_puts.map(|(key, _)| &key[..]).chain(to).min();
-        let first_change = tables().filter_map(|table| Some(table.iter_from(b"").next()?.0)).min();
-        // Below `end`, every uncommitted change is a deletion. Keys before the first change need no lookup.
-        let is_deleted = |key: &Bytes| first_change.is_some_and(|first| key >= first) && self.pending(key).is_some();
-
-        let mut rest: Option<&[u8]> = Some(b"");
-        if let Some(bucket) = self.file.bucket(self.bucket.name()).map_err(storage_error)?
-            && let Some(sweep) = bucket.sweep(end).map_err(storage_error)?
-        {
+        let rest = self.sweep_file(to, |sweep, is_visible| {
             let add_visible = |summary: &mut S, key: Bytes, value| {
-                let is_visible = end.is_none_or(|end| key < end) && !is_deleted(&key);
-                if is_visible { add(summary, key, value) } else { Ok(()) }
+                if is_visible(&key) {
+                    add(summary, key, value)
+                } else {
+                    Ok(())
+                }
             };
-            sweep.run(add_visible, &mut consume).map_err(storage_error)??;
-            rest = end;
-        }
+            sweep.run(add_visible, &mut consume).map_err(storage_error)?
+        })?;
 
-        // A cursor reads what the sweep has left: the pairs from `end` on, or all if the bucket cannot be swept.
         let Some(from) = rest else { return Ok(()) };
         let (mut summary, mut pairs) = (S::default(), 0);
         self.for_each(from, to, |key, value| {
@@ -166,6 +131,62 @@ impl<D: Disk> Snapshot<D> {
         })?;
         consume(summary);
         Ok(())
+    }
+
+    /// The CRC of the keys and values below `to` in key order, for the keys that `includes` accepts. `includes` gets
+    /// the keys in any order.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the file cannot be read, and any error returned by `includes`.
+    pub fn checksum(
+        &self,
+        to: Option<&[u8]>,
+        mut includes: impl FnMut(&[u8]) -> Result<bool, Error>,
+    ) -> Result<Piece, Error> {
+        let mut whole = Piece::default();
+        let rest = self.sweep_file(to, |sweep, is_visible| {
+            whole = sweep
+                .checksum(|key| Ok::<_, Error>(is_visible(key) && includes(key)?))
+                .map_err(storage_error)??;
+            Ok(())
+        })?;
+
+        let Some(from) = rest else { return Ok(whole) };
+        self.for_each(from, to, |key, value| {
+            if includes(&key)? {
+                whole.append(&key);
+                whole.append(&value);
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(whole)
+    }
+
+    /// Passes a sweep of the file to `run`, with a filter for the keys that it must use. Returns the first key of what
+    /// is left for a cursor, which is everything if the bucket cannot be swept.
+    fn sweep_file<'a>(
+        &'a self,
+        to: Option<&'a [u8]>,
+        run: impl FnOnce(bolt::Sweep<'_, D>, &dyn Fn(&[u8]) -> bool) -> Result<(), Error>,
+    ) -> Result<Option<&'a [u8]>, Error> {
+        // The sweep reads only the file and would miss uncommitted values, so it ends at the first one. New records are
+        // appended, so this still covers nearly all of them.
+        let tables = || self.frozen.iter().chain([&self.active]);
+        let first_puts = tables().filter_map(|table| table.iter_from(b"").find(|(_, value)| value.is_some()));
+        let end = first_puts.map(|(key, _)| &key[..]).chain(to).min();
+        let first_change = tables()
+            .filter_map(|table| Some(&table.iter_from(b"").next()?.0[..]))
+            .min();
+        // Below `end`, every uncommitted change is a deletion. Keys before the first change need no lookup.
+        let is_deleted = |key: &[u8]| first_change.is_some_and(|first| key >= first) && self.pending(key).is_some();
+
+        if let Some(bucket) = self.file.bucket(self.bucket.name()).map_err(storage_error)?
+            && let Some(sweep) = bucket.sweep(end).map_err(storage_error)?
+        {
+            run(sweep, &|key| end.is_none_or(|end| key < end) && !is_deleted(key))?;
+            return Ok(end);
+        }
+        Ok(Some(b""))
     }
 
     /// Calls `visit` for each pair in `[from, to)`, in order, until it breaks. Holds one pair at a time.

@@ -57,6 +57,12 @@ fn check(read: &Reader<RealDisk>, model: &Model, rng: &mut Rng) {
         for end in [None, Some(&to[..])] {
             let expected = read.scan(bucket, b"", end, 0).unwrap();
             assert_eq!(swept(&read.snapshot(bucket), end), expected);
+
+            let includes = |key: &[u8]| !key.ends_with(b"c");
+            let included = expected.iter().filter(|(key, _)| includes(key));
+            let bytes: Vec<u8> = included.flat_map(|(key, value)| [&key[..], value].concat()).collect();
+            let checksum = read.snapshot(bucket).checksum(end, |key| Ok(includes(key))).unwrap();
+            assert_eq!(checksum.after(7), disk::crc::append(7, &bytes));
         }
         if limit > 0 {
             some.truncate(limit);
@@ -79,13 +85,13 @@ fn check(read: &Reader<RealDisk>, model: &Model, rng: &mut Rng) {
 }
 
 fn get_sorted(snapshot: &Snapshot<impl disk::Disk>, keys: &[impl AsRef<[u8]>]) -> Vec<Option<Bytes>> {
-    let mut values = Vec::new();
-    let visit = |_, value| {
-        values.push(value);
+    let mut values = vec![None; keys.len()];
+    let visit = |position: usize, value| {
+        assert_eq!(values[position].replace(value), None);
         Ok(())
     };
-    snapshot.get_sorted(keys, visit).unwrap();
-    values
+    snapshot.get_sorted(keys.iter().enumerate(), visit).unwrap();
+    values.into_iter().map(Option::unwrap).collect()
 }
 
 #[test]

@@ -5,11 +5,7 @@
 //! - Records that a compaction may already have removed are excluded, so members can compact at their own pace.
 //! - A deletion exactly at the compacted revision is excluded: older etcd versions remove it, newer ones keep it.
 
-use std::ops::ControlFlow;
-
-use bytes::Bytes;
 use disk::Disk;
-use disk::crc::Piece;
 
 use super::read::{KvReader, ReadView};
 use super::revision::Revision;
@@ -142,12 +138,8 @@ impl<D: Disk> KvReader<D> {
         let mut crc = 0;
         for bucket in buckets {
             crc = disk::crc::append(crc, bucket.name());
-            backend.snapshot(bucket).for_each(b"", None, |key, value| {
-                if !schema::excluded_from_hash(bucket, &key) {
-                    crc = disk::crc::append(disk::crc::append(crc, &key), &value);
-                }
-                Ok(ControlFlow::Continue(()))
-            })?;
+            let includes = |key: &[u8]| Ok(!schema::excluded_from_hash(bucket, key));
+            crc = backend.snapshot(bucket).checksum(None, includes)?.after(crc);
         }
         Ok((crc, revision))
     }
@@ -180,16 +172,8 @@ impl<D: Disk> ReadView<D> {
 
         let end = Revision::start_of(revision.saturating_add(1)).encode();
         let mut hash = hasher.hash();
-        let add = |piece: &mut Piece, key: Bytes, value: Bytes| {
-            let (at, tombstone) = Revision::decode(&key)?;
-            if hasher.covers(at, tombstone) {
-                piece.append(&key);
-                piece.append(&value);
-            }
-            Ok(())
-        };
-        self.records
-            .sweep(Some(&end), add, |piece| hash.hash = piece.after(hash.hash))?;
+        let includes = |key: &[u8]| Revision::decode(key).map(|(at, tombstone)| hasher.covers(at, tombstone));
+        hash.hash = self.records.checksum(Some(&end), includes)?.after(hash.hash);
         Ok(hash)
     }
 }

@@ -34,8 +34,10 @@ pub(crate) struct Modification {
     pub(crate) tombstone: bool,
     /// The size of the record. Known for the latest write of a key; 0 for deletions, and if it is unknown.
     pub(crate) bytes: u32,
-    /// Known if `bytes` is, and otherwise 0.
+    /// Known for the latest write of a key; 0 if it is unknown.
     pub(crate) lease: i64,
+    /// Always known. Most keys have no lease, so their records need not be read to find it.
+    pub(crate) has_lease: bool,
     /// The approximate size in the file, which is always known.
     pub(crate) size: StoredSize,
 }
@@ -43,7 +45,7 @@ pub(crate) struct Modification {
 impl Modification {
     /// Whether the index has everything of this write but its value.
     pub(crate) fn knows_lease(&self) -> bool {
-        self.bytes != 0
+        self.lease != 0 || !self.has_lease
     }
 }
 
@@ -569,6 +571,7 @@ mod tests {
             tombstone: false,
             bytes: 0,
             lease: 0,
+            has_lease: false,
             size: StoredSize::default(),
         }
     }
@@ -581,6 +584,7 @@ mod tests {
             tombstone: true,
             bytes: 0,
             lease: 0,
+            has_lease: false,
             size: StoredSize::default(),
         }
     }

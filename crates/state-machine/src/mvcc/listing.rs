@@ -238,6 +238,7 @@ mod tests {
 
     use super::*;
     use crate::backend::{Backend, Options};
+    use crate::mvcc::store::RECORDS_READ;
     use crate::mvcc::{CompactionStatus, KeyRange, Store};
 
     fn filled(value_bytes: usize) -> (Backend<MemoryDisk>, Store<MemoryDisk>) {
@@ -320,6 +321,24 @@ mod tests {
                 assert!(encoded(listing.into()) == expected.encode_to_vec());
             }
         }
+    }
+
+    #[test]
+    fn old_keys_only_range_reads_only_the_records_with_forgotten_leases() {
+        let reader = filled(100).1.reader();
+        let mut expected = reader.range(&all_keys(101, 0)).unwrap().kvs;
+        expected.iter_mut().for_each(|kv| kv.value.clear());
+        // The first 50 keys have changed since.
+        let forgotten = expected.iter().filter(|kv| kv.lease != 0 && kv.key < "k50").count();
+        assert!(forgotten > 10);
+
+        RECORDS_READ.set(0);
+        let request = RangeRequest {
+            keys_only: true,
+            ..all_keys(101, 0)
+        };
+        assert_eq!(reader.range(&request).unwrap().kvs, expected);
+        assert_eq!(RECORDS_READ.get(), forgotten);
     }
 
     #[test]

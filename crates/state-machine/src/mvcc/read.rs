@@ -12,13 +12,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use disk::Disk;
+use proto::etcdserverpb::compare::CompareTarget;
 use proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 
 use super::cost;
 use super::counts::Counts;
 use super::index::{Index, IndexEntry, KeyRange, Modification, Totals};
-use super::records::Rows;
+use super::records::{Rows, decode_each};
 use super::revision::Revision;
 use super::store::{Shared, decode_record};
 use crate::backend::Snapshot;
@@ -49,9 +50,12 @@ pub struct ReadView<D: Disk> {
     pub(super) records: Snapshot<D>,
 }
 
-/// See [`ReadView::page`].
+/// See [`ReadView::compare_page`].
+#[derive(Default)]
 pub(crate) struct Page {
-    pub kvs: Vec<KeyValue>,
+    pub keys: usize,
+    /// Whether the compare is false for one of these keys.
+    pub has_mismatch: bool,
     /// The next key in the range, if there is one.
     pub next: Option<Bytes>,
     pub work: usize,
@@ -210,11 +214,7 @@ impl<D: Disk> ReadView<D> {
 
     /// The revisions and the version of a key. The other fields are empty.
     pub(crate) fn revisions_of(&self, key: &[u8]) -> Option<KeyValue> {
-        let modification = self.index.get(key, self.current)?;
-        Some(key_only(IndexEntry {
-            key: Bytes::new(),
-            modification,
-        }))
+        self.index.get(key, self.current).map(numbers)
     }
 
     /// All keys in a range, in order.
@@ -226,23 +226,33 @@ impl<D: Disk> ReadView<D> {
         self.load_all(&found)
     }
 
-    /// The first keys of a range: at least one, and no more than `budget` allows.
-    pub(crate) fn page(&self, range: KeyRange<'_>, with_values: bool, budget: usize) -> Result<Page, Error> {
-        let (mut found, _) = self.index.select(range, self.current, budget.max(1) + 1, false);
-        let (mut len, mut work) = (0, 0);
-        while len < found.len() && work < budget.max(1) {
-            let bytes = if with_values { found[len].modification.bytes } else { 0 };
-            work += cost::work(1, bytes.into());
-            len += 1;
-        }
-        let next = found.get(len).map(|entry| entry.key.clone());
-        found.truncate(len);
-        let kvs = if with_values {
-            self.load_all(&found)?
-        } else {
-            found.into_iter().map(key_only).collect()
-        };
-        Ok(Page { kvs, next, work })
+    /// Evaluates a compare for the first keys of a range: at least one, and no more than `budget` allows. `holds` can
+    /// rely only on the field `target`.
+    pub(crate) fn compare_page(
+        &self,
+        range: KeyRange<'_>,
+        target: CompareTarget,
+        budget: usize,
+        holds: impl Fn(&KeyValue) -> bool,
+    ) -> Result<Page, Error> {
+        let (budget, mut page, mut records) = (budget.max(1), Page::default(), Vec::new());
+        self.index
+            .for_each(range, self.current, budget + 1, false, |key, modification| {
+                if page.work >= budget {
+                    page.next.get_or_insert_with(|| key.clone());
+                    return;
+                }
+                page.keys += 1;
+                if target == CompareTarget::Value || (target == CompareTarget::Lease && !modification.knows_lease()) {
+                    page.work += cost::work(1, modification.bytes.into());
+                    records.push(modification.into());
+                } else {
+                    page.work += cost::work(1, 0);
+                    page.has_mismatch |= !holds(&numbers(modification));
+                }
+            });
+        decode_each(&self.records, &records, |_, kv| page.has_mismatch |= !holds(&kv))?;
+        Ok(page)
     }
 
     /// Reads only the index.
@@ -299,6 +309,14 @@ pub(super) fn missing(revision: Revision) -> Error {
     Error::StorageCorrupt(format!(
         "the record of revision {main}/{sub} is missing: restore the member from a snapshot"
     ))
+}
+
+/// The fields that follow a key. The key is left out, because each clone of it costs two atomic operations.
+pub(super) fn numbers(modification: Modification) -> KeyValue {
+    key_only(IndexEntry {
+        key: Bytes::new(),
+        modification,
+    })
 }
 
 pub(super) fn key_only(found: IndexEntry) -> KeyValue {

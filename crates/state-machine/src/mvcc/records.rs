@@ -15,7 +15,7 @@ use proto::fields::{field_len, put_field_prefix};
 use proto::mvccpb::KeyValue;
 
 use super::index::{IndexEntry, Modification, StoredSize};
-use super::read::{KvReader, key_only, missing};
+use super::read::{KvReader, key_only, missing, numbers};
 use super::revision::Revision;
 use super::store::decode_record;
 use crate::backend::Snapshot;
@@ -79,19 +79,29 @@ impl Rows {
         };
 
         let mut kvs = vec![KeyValue::default(); records.len()];
-        source.read(&records, records.len() > 1, &mut |position, record| {
-            kvs[position] = decode_record(records[position].revision, record)?;
-            Ok(())
-        })?;
+        decode_each(source, &records, |position, kv| kvs[position] = kv)?;
         Ok(kvs)
     }
 
     fn encoded_len(&self, position: usize) -> usize {
         field_len(match self {
             Rows::Records(records) => records[position].bytes as usize,
-            Rows::Keys(keys) => field_len(keys[position].key.len()) + numbers(&keys[position]).encoded_len(),
+            Rows::Keys(keys) => {
+                field_len(keys[position].key.len()) + numbers(keys[position].modification).encoded_len()
+            }
         })
     }
+}
+
+/// Visits the positions and contents of records, in any order.
+pub(super) fn decode_each(
+    source: &dyn Source,
+    records: &[Record],
+    mut visit: impl FnMut(usize, KeyValue),
+) -> Result<(), Error> {
+    source.read(records, true, &mut |position, record| {
+        decode_record(records[position].revision, record).map(|kv| visit(position, kv))
+    })
 }
 
 /// Receives the position of a record in its list, and its content.
@@ -136,7 +146,7 @@ fn read<D: Disk>(
     };
     let key = |position: usize| records[position].revision.to_bytes();
 
-    if !in_file_order {
+    if !in_file_order || records.len() <= 1 {
         let mut lookup = stored.lookup();
         return (0..records.len()).try_for_each(|position| {
             let following = (position + 1..records.len()).map(key);
@@ -146,9 +156,7 @@ fn read<D: Disk>(
 
     let mut order: Vec<usize> = (0..records.len()).collect();
     order.sort_unstable_by_key(|position| records[*position].revision);
-    stored.get_sorted(order.iter().map(|position| key(*position)), |nth, record| {
-        found(order[nth], record)
-    })
+    stored.get_sorted(order.into_iter().map(|position| (position, key(position))), found)
 }
 
 /// Keys of a response that have not been encoded yet.
@@ -276,16 +284,8 @@ impl Records {
     }
 }
 
-/// The fields that follow a key. The key is left out, because each clone of it costs two atomic operations.
-fn numbers(entry: &IndexEntry) -> KeyValue {
-    key_only(IndexEntry {
-        key: Bytes::new(),
-        modification: entry.modification,
-    })
-}
-
 fn put_key(field: u32, entry: &IndexEntry, output: &mut Vec<u8>) {
-    let numbers = numbers(entry);
+    let numbers = numbers(entry.modification);
     put_field_prefix(field, field_len(entry.key.len()) + numbers.encoded_len(), output);
     put_field_prefix(KEY_FIELD, entry.key.len(), output);
     output.extend_from_slice(&entry.key);

@@ -1,7 +1,7 @@
 //! Finds the keys that a range returns: its filters, its order and its limit.
 //!
 //! Invariants:
-//! - Only an order by value reads records. Everything else is in the index.
+//! - Only an order by value and the leases of earlier writes need records. Everything else is in the index.
 //! - With a limit, the memory depends on that limit, and not on the number of keys in the range.
 
 use std::cmp::Ordering;
@@ -14,7 +14,7 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use super::index::{IndexEntry, KeyRange, Modification};
 use super::read::ReadView;
-use super::records::{Record, Rows};
+use super::records::{Record, Rows, decode_each};
 use crate::error::Error;
 
 /// A key that may be returned.
@@ -67,15 +67,22 @@ impl<D: Disk> ReadView<D> {
                 key: key.clone(),
                 modification,
             })?;
-            // The index forgets the lease of a write once its key is written again.
-            for entry in keys.iter_mut().filter(|entry| !entry.modification.knows_lease()) {
-                entry.modification.lease = self.load(&entry.modification)?.lease;
-            }
+            self.load_leases(&mut keys)?;
             Rows::Keys(keys)
         } else {
             Rows::Records(selection.rows(|_, modification| Record::from(modification))?)
         };
         Ok((selection.response, rows))
+    }
+
+    /// The index forgets the lease of a write once its key is written again.
+    fn load_leases(&self, keys: &mut [IndexEntry]) -> Result<(), Error> {
+        let writes = keys.iter_mut().map(|entry| &mut entry.modification);
+        let mut unknown: Vec<_> = writes.filter(|write| !write.knows_lease()).collect();
+        let records: Vec<Record> = unknown.iter().map(|write| Record::from(**write)).collect();
+        decode_each(&self.records, &records, |position, kv| {
+            unknown[position].lease = kv.lease
+        })
     }
 }
 

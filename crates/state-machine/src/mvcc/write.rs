@@ -152,6 +152,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 // The index treats 0 as an unknown size.
                 bytes: u32::try_from(bytes).unwrap_or(0),
                 lease,
+                has_lease: lease != 0,
                 size: StoredSize::of_record(bytes),
             }
         };
@@ -212,6 +213,7 @@ impl<'a, D: Disk> WriteTxn<'a, D> {
                 tombstone: true,
                 bytes: 0,
                 lease: 0,
+                has_lease: false,
                 size,
             };
             let added = self.shared.with_mut(|state| state.index.add(&kv.key, deletion));

@@ -12,7 +12,7 @@ use super::Budget;
 use crate::error::Error;
 use crate::mvcc::{KeyRange, Page, ReadView};
 
-/// Only the records contain leases and values; the index is sufficient for everything else.
+/// Only the records contain values and the leases of earlier writes; the index is sufficient for everything else.
 pub(super) fn needs_records(compare: &Compare) -> bool {
     matches!(compare.target(), CompareTarget::Value | CompareTarget::Lease)
 }
@@ -36,10 +36,10 @@ pub(super) fn evaluate<D: Disk>(
     let Some(page) = read_page(view, compare, budget)? else {
         return Ok(None);
     };
-    if page.kvs.is_empty() {
+    if page.keys == 0 {
         return Ok(Some(holds_without_keys(compare)));
     }
-    if !page.kvs.iter().all(|kv| holds_for(compare, kv)) {
+    if page.has_mismatch {
         return Ok(Some(false));
     }
     let Some(next) = page.next else {
@@ -53,15 +53,20 @@ pub(super) fn evaluate<D: Disk>(
 /// the compare is retried after a prefetch.
 fn read_page<D: Disk>(view: &ReadView<D>, compare: &Compare, budget: &mut Budget) -> Result<Option<Page>, Error> {
     let page = if needs_records(compare) {
-        let (key, end) = (compare.key.clone(), compare.range_end.clone());
-        budget.read(view, move |view, work| view.page(KeyRange::new(&key, &end), true, work))?
+        let compare = compare.clone();
+        budget.read(view, move |view, work| compare_page(view, &compare, work))?
     } else {
-        Some(view.page(KeyRange::new(&compare.key, &compare.range_end), false, budget.left())?)
+        Some(compare_page(view, compare, budget.left())?)
     };
     if let Some(page) = &page {
         budget.spend(page.work.max(1));
     }
     Ok(page)
+}
+
+fn compare_page<D: Disk>(view: &ReadView<D>, compare: &Compare, work: usize) -> Result<Page, Error> {
+    let range = KeyRange::new(&compare.key, &compare.range_end);
+    view.compare_page(range, compare.target(), work, |kv| holds_for(compare, kv))
 }
 
 /// As in etcd, a compare of values is then false, and the others see a key with zero values.

@@ -1,7 +1,7 @@
 //! The changes of one key. They take most of a member's memory between two compactions.
 //!
 //! Invariant: a history is never empty, and returns exactly the changes that it was given, however it stores them.
-//! Only the exact sizes and the leases of earlier writes may be forgotten.
+//! Only the exact sizes and the lease IDs of earlier writes may be forgotten.
 
 use std::sync::Arc;
 
@@ -72,33 +72,37 @@ impl Deletion {
             tombstone: true,
             bytes: 0,
             lease: 0,
+            has_lease: false,
             size: self.size,
         }
     }
 }
 
-/// A [`Revision`] and a [`StoredSize`] in eight bytes. The revisions of all but huge transactions fit.
+/// The revision, `has_lease` and size of a write in eight bytes. The revisions of all but huge transactions fit.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PackedRevision(i64);
+pub(crate) struct PackedRevision(u64);
 
 impl PackedRevision {
     const SUB_BITS: u32 = 10;
+    const HAS_LEASE: u64 = 1 << StoredSize::BITS;
+    const REVISION_SHIFT: u32 = StoredSize::BITS + 1;
 
-    fn new(revision: Revision, size: StoredSize) -> Option<PackedRevision> {
-        let bits = revision.main << Self::SUB_BITS | revision.sub;
-        let packed = PackedRevision(bits << StoredSize::BITS | i64::from(size.0));
-        (packed.unpack() == revision).then_some(packed)
+    fn new(write: Modification) -> Option<PackedRevision> {
+        let revision = (write.revision.main << Self::SUB_BITS | write.revision.sub) as u64;
+        let lease = if write.has_lease { Self::HAS_LEASE } else { 0 };
+        let packed = PackedRevision(revision << Self::REVISION_SHIFT | lease | u64::from(write.size.0));
+        (packed.unpack() == write.revision).then_some(packed)
     }
 
     fn unpack(self) -> Revision {
-        let bits = self.0 >> StoredSize::BITS;
+        let bits = (self.0 >> Self::REVISION_SHIFT) as i64;
         Revision {
             main: bits >> Self::SUB_BITS,
             sub: bits & ((1 << Self::SUB_BITS) - 1),
         }
     }
 
-    /// The write at this revision, without its exact size and its lease.
+    /// The write at this revision, without its exact size and its lease ID.
     fn write(self, created: i64, version: i64) -> Modification {
         Modification {
             revision: self.unpack(),
@@ -107,6 +111,7 @@ impl PackedRevision {
             tombstone: false,
             bytes: 0,
             lease: 0,
+            has_lease: self.0 & Self::HAS_LEASE != 0,
             size: self.size(),
         }
     }
@@ -128,12 +133,7 @@ impl Revisions {
 
     fn new(first: PackedRevision, second: PackedRevision) -> Revisions {
         let bytes = first.size().bytes() + second.size().bytes();
-        Revisions(Arc::new([
-            PackedRevision(2),
-            PackedRevision(bytes as i64),
-            first,
-            second,
-        ]))
+        Revisions(Arc::new([PackedRevision(2), PackedRevision(bytes), first, second]))
     }
 
     fn all(&self) -> &[PackedRevision] {
@@ -141,7 +141,7 @@ impl Revisions {
     }
 
     fn bytes(&self) -> u64 {
-        self.0[Self::BYTES].0 as u64
+        self.0[Self::BYTES].0
     }
 
     fn count_until(&self, at: i64) -> usize {
@@ -156,7 +156,7 @@ impl Revisions {
         }
         let slots = Arc::make_mut(&mut self.0);
         slots[Self::LEN].0 += 1;
-        slots[Self::BYTES].0 += revision.size().bytes() as i64;
+        slots[Self::BYTES].0 += revision.size().bytes();
         slots[Self::FIRST + len] = revision;
     }
 }
@@ -249,7 +249,7 @@ impl History {
             History::One(only) if !only.tombstone => Some(History::OneDeleted {
                 created: only.created,
                 version: only.version,
-                write: PackedRevision::new(only.revision, only.size)?,
+                write: PackedRevision::new(*only)?,
                 deletion,
             }),
             History::Writes {
@@ -282,8 +282,7 @@ impl History {
             && !next.tombstone
             && newest.created == next.created
             && newest.version.checked_add(1) == Some(next.version);
-        let packed =
-            PackedRevision::new(newest.revision, newest.size).zip(PackedRevision::new(next.revision, next.size));
+        let packed = PackedRevision::new(newest).zip(PackedRevision::new(next));
 
         match (&mut *self, packed.filter(|_| is_next_write)) {
             (History::One(_), Some((first, second))) => {
@@ -356,7 +355,13 @@ mod tests {
 
     #[test]
     fn packs_only_revisions_that_fit() {
-        let fits = |main, sub| PackedRevision::new(Revision { main, sub }, StoredSize::default()).is_some();
+        let fits = |main, sub| {
+            let write = Modification {
+                revision: Revision { main, sub },
+                ..PackedRevision(0).write(1, 1)
+            };
+            PackedRevision::new(write).is_some()
+        };
         assert!(fits(2, 0) && fits((1 << 43) - 1, 1023));
         assert!(!fits(3, 1024) && !fits(1 << 43, 0) && !fits(i64::MAX, i64::MAX));
     }
@@ -364,10 +369,11 @@ mod tests {
     #[test]
     fn a_deletion_after_writes_has_a_compact_form() {
         for writes in 1..4 {
-            let write = |n| {
-                PackedRevision::new(Revision::start_of(n), StoredSize::of_record(5))
-                    .unwrap()
-                    .write(1, n)
+            let write = |n| Modification {
+                revision: Revision::start_of(n),
+                has_lease: n % 2 == 1,
+                size: StoredSize::of_record(5),
+                ..PackedRevision(0).write(1, n)
             };
             let deletion = Deletion {
                 main: writes + 1,
@@ -411,6 +417,7 @@ mod tests {
                 version: 7,
                 bytes: 0,
                 lease: 0,
+                has_lease: true,
                 size: StoredSize::of_record(5),
                 tombstone: false,
             }];
@@ -426,6 +433,7 @@ mod tests {
                     tombstone: choice == 1,
                     bytes: if n + 1 == LEN { 9 } else { 0 },
                     lease: if n + 1 == LEN { 4 } else { 0 },
+                    has_lease: n % 2 == 0,
                     size: StoredSize::of_record(1000 * n),
                 });
                 history.push(all[n + 1]);

@@ -87,6 +87,7 @@ impl Changes {
                 tombstone,
                 bytes: if tombstone { 0 } else { u32::try_from(len).unwrap_or(0) },
                 lease,
+                has_lease: lease != 0,
                 size: StoredSize::of_record(len as usize),
             };
             visit(key, modification);
