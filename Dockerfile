@@ -1,4 +1,4 @@
-# Three images without a shell, a package manager or a C library (docs/decisions/0008).
+# Three images without a shell, a package manager or a C library (see images/rustc-static).
 #   docker build -t quorate .                                   the operator
 #   docker build -t quorate-server --target quorate-server .    a member; reuses the builder stage of the first command
 #   docker build -t etcd:TAG --target etcd .                    the same server in place of etcd's image; images/etcd-tag.sh prints TAG

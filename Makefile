@@ -84,7 +84,7 @@ site: ## build the manual, with search, into target/site/book (needs mdbook)
 dist: ## build the files of a release into target/release-files (needs helm and jq)
 	release/build.sh
 
-# A package has no [patch] section. Without it, etcd-client needs protoc (docs/decisions/0001).
+# A package has no [patch] section. Without it, etcd-client needs protoc (crates/tonic-prost-build).
 package: ## package the programs and their crates into target/package, and build them from there
 	cargo package --workspace --exclude 'simulator*' --exclude power-cut-writer --exclude e2e --exclude test-support --exclude tonic-prost-build \
 	  --config 'patch.crates-io.tonic-prost-build.path="crates/tonic-prost-build"'

@@ -13,7 +13,7 @@ install_git() {
   cargo install --locked --root "$work/git" --git "file://$root" quorate
 }
 
-# The packages are not published, so each is patched in. So is the replacement for protoc (docs/decisions/0001).
+# The packages are not published, so each is patched in. So is the replacement for protoc (crates/tonic-prost-build).
 install_package() {
   local file name version
   version=$(cargo pkgid --manifest-path "$root/Cargo.toml" quorate | sed 's/.*[#@]//')

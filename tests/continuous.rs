@@ -1,6 +1,9 @@
 //! Continuous backups on the local platform, with real members: restores, faults, history and undelete.
 //!
 //! `QUORATE_RESTORES` sets how many random revisions are restored and compared with the live hash.
+//!
+//! Invariant: a replay has the HashKV that the cluster had at that revision, and a window in the status can be
+//! replayed.
 
 use etcd_client::{Client, Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
 use nix::fcntl::{AT_FDCWD, RenameFlags};

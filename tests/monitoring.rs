@@ -1,5 +1,7 @@
 //! Alert rules and dashboard: all metrics that they use are exposed by real members or by the operator, and promtool
 //! tests the rules.
+//!
+//! Invariant: an outage gives one page, and an ordinary operation none.
 
 use prometheus_client::encoding::text::encode;
 use quorate::api::{EtcdBackup, EtcdCluster};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Allowed dependencies (ARCHITECTURE.md, "Dependencies between crates"). Only the binary of `quorate` may use the server's crates, see below.
+/// Allowed dependencies. Only the binary of `quorate` may use the server's crates, see below.
 const ARROWS: &[(&str, &[&str])] = &[
     ("disk", &[]),
     ("heap", &[]),

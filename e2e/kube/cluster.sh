@@ -15,6 +15,7 @@
 #   cluster.sh machines COUNT    instead of `up`: start machines for kubeadm, without Kubernetes. machines.sh describes them
 #   cluster.sh on N CMD...       run CMD on machine N
 #   cluster.sh halt N | boot N   kill all processes of machine N, and start it again
+# Members on odd nodes use the thread layout `dedicated`. The volumes of the StorageClass `limited` have an enforced size.
 # Environment:
 #   STATE            directory of all state (/tmp/quorate-kube)
 #   BIN              directory of the programs, built by e2e/tools/build.sh DIR etcd kube in DIR/bin

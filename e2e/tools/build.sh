@@ -53,6 +53,7 @@ NEXT=v3.8.0-alpha.0
 BENCHMARK=$PREVIOUS # the module of the benchmark tool has no installable 3.7 release
 KUBE_OLDEST=1.30.3
 KUBE_NEWEST=1.37.2
+# When you raise it, check whether its storage tests change further settings of their server: storage-tests/server.go must pass them on.
 KUBE_TESTS=1.38.0-rc.0
 KUBE_TESTS_TOOLCHAIN=go1.27.3
 STACKED=1.34.3

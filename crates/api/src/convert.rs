@@ -2,6 +2,10 @@
 //!
 //! Invariant: every CEL rule of the schema is repeated here, with the same message after the field's path, and has a
 //! test that breaks it. What the API server rejects is rejected by the local runtime, too.
+//!
+//! The rules are written twice, because kube-cel differs from the API server: it evaluates patterns with Rust's syntax
+//! instead of Go's. The operator stops applying a spec that it rejects, so any such difference would block a running
+//! cluster. Share the message of a new rule as a constant.
 
 mod accepted;
 mod backup;

@@ -1,5 +1,7 @@
 //! Recorders on a simulated cluster, watch and store. They are killed and overlap, the store is down for minutes, the history is
 //! compacted, and segments are lost. Whatever the windows claim must replay to exactly what was committed.
+//!
+//! Invariant: merges and retention never break a chain, with any number of recorders.
 
 use archive::recorder::{Break, Cut, Probe, Recorder, TOLERANCE};
 use archive::replay::{self, Cursor, RevisionAt};

@@ -5,6 +5,9 @@
 //!
 //! Invariant: without the feature `failpoints`, which no default and no release build enables, nothing can be set, and
 //! [`reach`] does nothing.
+//!
+//! A build with that feature serves the failpoints at `GOFAIL_HTTP`. It also keeps fewer raft messages in flight, so
+//! that a partitioned member does not catch up from the buffers of the suite's proxy.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

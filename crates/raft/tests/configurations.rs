@@ -1,4 +1,8 @@
 //! The configuration of a node whose commit index or applied index is behind its log.
+//!
+//! Invariants:
+//! - A candidate's configuration is at most one change behind its log, even if a torn write has lost the commit index.
+//! - A snapshot's configuration is not changed by older entries that still wait to be applied.
 
 use crate::network::{Network, storage};
 use prost::Message as _;

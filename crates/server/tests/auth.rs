@@ -1,4 +1,6 @@
 //! Users, roles, tokens and the permissions of every call over gRPC.
+//!
+//! Invariant: no event that is written after a revocation of access reaches the watcher.
 
 use std::path::Path;
 use std::time::Duration;

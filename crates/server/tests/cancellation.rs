@@ -1,4 +1,6 @@
 //! Writes whose clients give up while the member has no leader, on every path, and the error of those that time out.
+//!
+//! Invariant: a write is not sent or retried after its client has given up.
 
 use crate::fixture;
 use std::path::PathBuf;

@@ -1,4 +1,8 @@
 //! Statistics, limits and the audit log. Without TLS and users, all clients of a test have the name of their address.
+//!
+//! Invariants:
+//! - A client's limit raises no alarm and fails no health check, and a client beyond it can still delete.
+//! - The audit log has no value, and delays no request.
 
 use std::time::{Duration, Instant};
 

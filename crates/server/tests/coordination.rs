@@ -1,4 +1,6 @@
 //! Locks, elections and downgrades over gRPC.
+//!
+//! Invariant: a lease is not renewed after a confirmed revocation, and a candidate without its key does not win.
 
 use crate::fixture::cluster::Cluster;
 use crate::fixture::member::{TestMember, assert_status};

@@ -1,4 +1,8 @@
 //! A member whose database cannot grow, while its log has room.
+//!
+//! Invariants:
+//! - Whatever waits for a database commit starts one, and fails if the disk is full.
+//! - A stop commits every applied write, or exits with an error.
 
 use std::fs;
 use std::process::Command;

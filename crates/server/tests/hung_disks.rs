@@ -1,4 +1,6 @@
 //! Members whose syncs never return.
+//!
+//! Invariant: a member whose disk or quorum is stalled fails `/health` and `/readyz`, but not `/livez`.
 
 use std::process::Command;
 

@@ -1,5 +1,7 @@
 //! A member that starts from other data than the majority gets a snapshot. Without a majority, the CORRUPT alarm is
 //! raised.
+//!
+//! Invariant: such a member gets the snapshot before it serves, and never replaces the majority's data.
 
 use std::path::{Path, PathBuf};
 

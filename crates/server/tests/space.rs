@@ -1,4 +1,7 @@
 //! Real members whose quota only live data fills. `crates/replica/tests/space.rs` has the rules in detail.
+//!
+//! Invariant: a member compacts by itself only if it is short of room and the history is disposable. It disarms no
+//! alarm of another present member, and none that was raised by hand.
 
 use prost::Message;
 use proto::etcdserverpb::kv_client::KvClient;

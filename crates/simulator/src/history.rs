@@ -5,6 +5,8 @@
 //!   log or have no effect.
 //! - *By search*: for the puts, deletes and reads of each key, without revisions and without the log, some order must
 //!   explain all replies (Wing, Gong, Lowe). Requests without a reply may take effect late or never.
+//!
+//! Invariant: a write that is refused for space has had no effect.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -6,6 +6,10 @@
 //! contains only the functions that `etcd-client` and our own `proto` crate call. It must not depend on the original
 //! crate: with two versions of the same name below 0.15, the resolver's result depends on the order of its search
 //! (`cargo check -p quorate` failed while `cargo check` succeeded).
+//!
+//! The demo and the tests must build on a machine that has only Rust. Remove this crate once `etcd-client` ships
+//! generated code. Cargo drops `[patch]` from a package, so the operator's `.crate` file needs `protoc`, or the patch
+//! as `make package` passes it. `cargo install --git` needs neither.
 
 use proc_macro2::TokenStream;
 use prost_types::FileDescriptorSet;

@@ -3,6 +3,13 @@
 //! Invariants:
 //! 1. The operator uses no other clock, so that hours pass in milliseconds in a simulation, and reproducibly.
 //! 2. A thread without a [`Manual`] clock uses the system clock.
+//!
+//! tokio's paused clock needs the feature `test-util`. Cargo unifies features, so it would reach released binaries, or
+//! every dependency would be built twice.
+//!
+//! Code that the simulator runs must not use `tokio::time`, which `tests/tidy.rs` checks. Its `select!` must be
+//! `biased` if several branches can be ready at once, because no seed controls the default order. kube's watcher drops
+//! a silent watch by the real clock, so that case is not simulated.
 
 use parking_lot::{Mutex, MutexGuard};
 use std::cell::RefCell;

@@ -11,6 +11,10 @@
 //! - No content is returned before its tag was verified, and [`Opener::finish`] fails if the end is missing.
 //! - Only one chunk is in memory at a time.
 //! - Keys never appear in errors, logs or `Debug` output. A key is identified by its id, which does not reveal it.
+//!
+//! The format is our own, because the crate `age` brings about a hundred crates and a second crypto provider beside
+//! ring. `age -d` therefore cannot decrypt a backup, but `quorate download` can. A snapshot is compressed before it is
+//! encrypted. Its manifest names the scheme and the key id, so that a wrong key is distinguished from damage.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

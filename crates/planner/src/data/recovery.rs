@@ -24,6 +24,8 @@
 //! - A changed survivor stays usable until another source serves ([`changed_survivors`]).
 //! - Survivors are compared by the term, then the index of their last log entry, as Raft compares candidates.
 //! - Only one survivor is changed, and only after the logs and databases of all survivors were read.
+//!
+//! A partially recovered data directory is used only by the recovery that started it (`recovery-interrupted.txt`).
 
 mod archived;
 pub(crate) mod changed_survivors;

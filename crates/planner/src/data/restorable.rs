@@ -2,6 +2,8 @@
 //! stores know of its last restore.
 //!
 //! Invariant: once a store has been read, only its content counts, and not what the status of its backups claims.
+//!
+//! A restore is recorded in every store, or the status reports that it is not. `tests/life_model` checks that.
 
 use super::survey::Schedule;
 use crate::backups::resolver::{

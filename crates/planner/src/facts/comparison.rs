@@ -5,6 +5,9 @@
 //!   cluster with one intact voter has only that one.
 //! - While it is unknown whose data is correct, no member is added, promoted or removed.
 //! - While members differ, no live intact voter is removed, and no retired volume is deleted.
+//!
+//! A live voter is removed only after a comparison too, and a copy never outvotes an independent member.
+//! `model/damage.rs` and `tests/comparison.rs` check these rules.
 
 use core::time::Duration;
 

@@ -17,6 +17,9 @@
 //! - While both sides are members, no recovery starts without approval: the other side may still run.
 //! - Services select the side that stays before a member of the other side is removed.
 //! - An adopted cluster keeps its history unless the spec sets a retention.
+//!
+//! An adoption rotates no client CA unless the spec requests it, and `Leave` restores members, alarms and Services. The
+//! scripts `adopt*.txt` and `e2e adoption` check these rules.
 
 mod alarms;
 mod checks;

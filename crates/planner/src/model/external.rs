@@ -1,4 +1,6 @@
 //! An external cluster: its members fail and return without the operator, which may only use etcd's API.
+//!
+//! Invariant: no pod or volume is created for it, and no member is changed.
 
 use super::{Database, Disk, Faults, World};
 use crate::prelude::*;

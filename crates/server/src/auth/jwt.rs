@@ -3,8 +3,12 @@
 //!
 //! Invariants:
 //! - A token must name the configured algorithm; the token never chooses how it is verified.
-//! - All cryptography is done by ring, this server's only crypto provider (docs/decisions/0005).
+//! - All cryptography is done by ring, this server's only crypto provider.
 //! - With only a public key, tokens can be verified but not issued.
+//!
+//! The crate `jsonwebtoken` would add a second provider to audit, or leave the signers to us anyway. ring supports
+//! neither ES512 nor RSA keys below 2048 bits, so those are rejected. As in golang-jwt, `exp` and `nbf` are checked
+//! without leeway. Passwords use the crate `bcrypt`, because their hashes must be those of Go.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

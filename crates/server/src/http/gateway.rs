@@ -4,7 +4,11 @@
 //! - Every route is a gRPC method: JSON is converted to the request message, the call passes through the same services
 //!   and checks as one from the network, and the response is converted back. There is no other path to the data.
 //! - Callers authenticate by token only, never by certificate: the connection may belong to a proxy.
-//! - The JSON format is derived from the `.proto` files alone (docs/decisions/0006).
+//! - The JSON format is derived from the `.proto` files alone.
+//!
+//! Requests are converted by reflection, because pbjson would need a handler for each route. That costs one more
+//! encoding, which etcd's gateway has too. Responses are written from tables that are made of the descriptors, because
+//! reflection takes several times the CPU time.
 
 mod body;
 mod frames;

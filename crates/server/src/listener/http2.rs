@@ -9,6 +9,9 @@
 //! - Requests that may wait for long, and streams, have a task of their own. It ends with its stream.
 //! - A connection has one timer, for the keepalive, the oldest call, a delayed acknowledgement, the end of a pause and
 //!   the check for stalled streams.
+//!
+//! Up to three of the 145 tests of `h2spec` fail in a run. An invalid preface gets an HTTP/1.1 error, as from etcd, and
+//! a response may end before the invalid frame of a test arrives.
 
 mod calls;
 mod keepalive;

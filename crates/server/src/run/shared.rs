@@ -6,6 +6,9 @@
 //!   work.
 //! - A panic may leave a round half done, so no other one follows. The lock is that of the standard library, which a
 //!   panic poisons.
+//!
+//! Larger batches would save 5 to 20 % of the CPU time, but requests would wait longer. Holding proposals until the
+//! previous ones are committed is slow with distant peers, and the policy `SCHED_BATCH` is slow on a busy node.
 
 use std::sync::{Arc, Mutex, TryLockError};
 use std::thread::{self, Thread};

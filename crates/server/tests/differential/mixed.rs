@@ -2,6 +2,9 @@
 //!
 //! QUORATE_MIXED_OPS and QUORATE_DIFF_SEED set the number of operations and the seed. With QUORATE_PREVIOUS_SERVER, the
 //! third member runs that binary, and requests go only to the second, which must keep disputed ones out of the log.
+//!
+//! Invariant: every member applies an entry as etcd does. Deliberate differences are decided before a request is
+//! proposed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,7 @@
 //! `etcdutl snapshot restore` on the database of a killed member, whose last writes are only in its log.
+//!
+//! Invariant: members that are restored from one file have the same data. A single member also gets the entries of the
+//! log beside it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! Checks that a member's memory does not grow while it waits for a disk or a peer.
+//!
+//! Invariant: a transfer without progress ends, and is retried with backoff. `checks.rs` and the server's
+//! `peer/tests.rs` check that.
 
 use super::World;
 

@@ -8,6 +8,8 @@
 //!    worth a write.
 //! 3. A volume belongs to the cluster if the record contains its uid. An unrecorded volume is adopted if it carries the
 //!    cluster's uid and the journal says that it was being created, or if there is no record at all.
+//!
+//! The highest revision is written at a low rate, well within the margin of a recovery.
 
 pub mod unreadable;
 

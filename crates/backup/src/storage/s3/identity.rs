@@ -5,6 +5,9 @@
 //! - The receiver of the token comes from the pod's environment, which the cloud sets, never from an `EtcdBackup`.
 //! - Tokens are read on every use, because the kubelet renews them.
 //! - Neither tokens nor credentials appear in errors or `Debug` output.
+//!
+//! The request to an agent does not use aws-config, which accepts plain HTTP only for loopback and the addresses of ECS
+//! and EKS. A pod's environment may name any agent.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! The output of the resolver: a plan, or a refusal with the choices.
+//!
+//! A plan names the store, the snapshot, the timeline and the final revision. It does not list segments, because merges
+//! rename them.
 
 use super::inventory::Route;
 use crate::backups::continuous::Target;

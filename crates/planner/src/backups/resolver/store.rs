@@ -1,4 +1,6 @@
 //! The stores of a cluster, and what the status of its `EtcdBackup`s claims about their content.
+//!
+//! Previews use those claims in place of a survey, and restore nothing.
 
 use super::inventory::{BackupRef, Branch, Defect, Inventory, Request, Route, Scope, Snapshot};
 use crate::backups::continuous::{Target, Window};

@@ -4,6 +4,8 @@
 //! - The verdict does not depend on why a member fails. Only a node that is down or drained excuses it, and a learner
 //!   that would lack a node with the working settings too.
 //! - Settings that have failed reach no further member until [`super::fallback`] retries them.
+//!
+//! A member whose new pod has not started goes back as soon as the quorum needs it (`pending-edit-in-outage.txt`).
 
 use core::time::Duration;
 use mutant::Bug;

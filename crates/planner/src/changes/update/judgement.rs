@@ -1,4 +1,7 @@
 //! Judges the change that has started: [`record_evidence`] stores what an observation shows, and [`judge`] reads it.
+//!
+//! The errors of a member that does not serve with new settings are no evidence about its data. The operator simulator
+//! checks as `ServesAgain` that the member returns to the settings that worked.
 
 use mutant::Bug;
 

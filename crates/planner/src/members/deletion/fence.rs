@@ -8,6 +8,9 @@
 //!   only while all members that were fenced before it have returned.
 //! - The last revision is read after every member that clients can reach has stopped, and again if one returns.
 //! - The fence is lifted only if it cannot be completed, or if the members behind it cannot be reached. It stays lifted.
+//!
+//! A fence that does not work delays a deletion by at most five minutes, and so does a kept pod a recovery. The
+//! operator simulator checks that as `PrecautionIsHarmless`.
 
 use core::time::Duration;
 use mutant::Bug;

@@ -6,6 +6,14 @@
 //!    members all require that.
 //! 2. After a confirmation, observations read from the API server until the caches have caught up with it. So a cluster
 //!    always sees its own writes, and a lost event costs requests but no progress.
+//!
+//! Live reads cost five requests for each cluster, which is too much with a thousand clusters. But a missing claim or
+//! node proves that data is lost, so a stale cache may delay a decision and must never change it. After a lost event,
+//! the next full list corrects the cache within eleven minutes.
+//!
+//! Of Secrets, ConfigMaps, Services, PodDisruptionBudgets and NetworkPolicies, only the resource versions are cached,
+//! so that watches never carry private keys. A cluster reads such an object again when its version differs. Objects
+//! that are not watched, such as users' Secrets, are read periodically.
 
 use super::observer::KubernetesObserver;
 use crate::operator::runtime::kubernetes::api_client::cache::Key;
