@@ -132,8 +132,8 @@ pub fn migration_notes(spec: &ClusterSpec, state: &ClusterState, replaces: bool)
         && !client.rotates_first_ca
     {
         notes.push(
-            "clients and peers share a CA, so client certificates are valid on the peer port: add Peer to \
-             bootstrap.adopt.rotateCAs"
+            "clients and peers share a CA, so client certificates are valid on the peer port until the operator \
+             replaces the peer CA after the adoption"
                 .into(),
         );
     }
