@@ -8,7 +8,9 @@
 //!   a request is one write, the same number of revisions is created.
 //! - Both sides are durable, or the check fails: a write of a single client needs a sync of the log on a majority of the members.
 
+pub mod api_load;
 pub mod backup;
+pub mod calls;
 pub mod control_plane;
 pub mod disruption;
 pub mod history;
@@ -18,10 +20,10 @@ pub mod size;
 pub mod volumes;
 
 use crate::harness::process::{CpuTimer, Programs, command_on, rss_mib, run};
-use crate::harness::report::Report;
-use crate::harness::servers::{Servers, Tls};
+use crate::harness::report::{Report, median};
+use crate::harness::servers::Servers;
 use anyhow::{Context, bail};
-use serde::Serialize;
+use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -30,10 +32,10 @@ const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count";
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
-    /// Few requests, 1 and 100 clients, one round
+    /// Few requests, 1 and 100 clients, one round; only the small size of `calls`
     #[arg(long)]
     pub quick: bool,
-    /// Only workloads whose name contains this. `apiserver` (a real one), `tenant` (a small control plane at rest), `kubernetes`, `volumes` and `endurance` (on models of cloud volumes; need root), `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
+    /// Only workloads whose name contains this. `apiserver` (a real one), `calls` (every other call and tool), `tenant` (a small control plane at rest), `kubernetes`, `volumes` and `endurance` (on models of cloud volumes; need root), `disruption` (failed and removed members), `operations` (by the operator), `overhead` (of statistics and the audit log), `backup` (needs zstd) and `continuous` (backup) select those parts
     #[arg(long)]
     pub only: Option<String>,
     /// Comma-separated numbers of clients [default: 1,100,1000]
@@ -66,6 +68,9 @@ pub struct Options {
     /// Cases or servers that `volumes` leaves out, by their names in its table
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     pub skip: Vec<String>,
+    /// Cases of `calls` whose names contain one of these texts, such as `keys:,Hash` [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "TEXTS")]
+    pub cases: Vec<String>,
     /// Print a table, or a JSON document; checks then go to standard error
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Output,
@@ -90,26 +95,12 @@ impl Output {
     }
 }
 
-pub fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    match values.len() {
-        0 => 0.0,
-        n if n % 2 == 0 => f64::midpoint(values[middle - 1], values[middle]),
-        _ => values[middle],
-    }
-}
-
 struct Workload {
     name: &'static str,
-    arguments: &'static [&'static str],
-    /// Number of requests with one client.
-    requests_single: usize,
-    /// Number of requests with many clients.
-    requests: usize,
-    /// Flag of `benchmark` for the number of requests.
-    total_flag: &'static str,
+    /// The arguments of `benchmark`. The last one takes the number of requests.
+    arguments: &'static str,
+    /// The number of requests with one client, and with many.
+    requests: [usize; 2],
     /// Revisions that each request creates, where that is fixed.
     writes: Option<usize>,
 }
@@ -117,147 +108,65 @@ struct Workload {
 const WORKLOADS: &[Workload] = &[
     Workload {
         name: "put",
-        arguments: &[
-            "put",
-            "--key-size=16",
-            "--val-size=256",
-            "--key-space-size=100000",
-            "--sequential-keys",
-        ],
-        requests_single: 1000,
-        requests: 30_000,
-        total_flag: "--total",
+        arguments: "put --key-size=16 --val-size=256 --key-space-size=100000 --sequential-keys --total",
+        requests: [1000, 30_000],
         writes: Some(1),
     },
     Workload {
         name: "range l",
-        arguments: &["range", "probe", "--consistency=l"],
-        requests_single: 2000,
-        requests: 40_000,
-        total_flag: "--total",
+        arguments: "range probe --consistency=l --total",
+        requests: [2000, 40_000],
         writes: Some(0),
     },
     Workload {
         name: "range s",
-        arguments: &["range", "probe", "--consistency=s"],
-        requests_single: 4000,
-        requests: 60_000,
-        total_flag: "--total",
+        arguments: "range probe --consistency=s --total",
+        requests: [4000, 60_000],
         writes: Some(0),
     },
     Workload {
         name: "txn-mixed",
-        arguments: &[
-            "txn-mixed",
-            "probe",
-            "--end-key=probf",
-            "--key-size=16",
-            "--val-size=256",
-            "--key-space-size=10000",
-            "--limit=10",
-        ],
-        requests_single: 1000,
-        requests: 20_000,
-        total_flag: "--total",
+        arguments: "txn-mixed probe --end-key=probf --key-size=16 --val-size=256 --key-space-size=10000 --limit=10 --total",
+        requests: [1000, 20_000],
         writes: None,
     },
     Workload {
         name: "watch-latency",
-        arguments: &[
-            "watch-latency",
-            "--put-rate=200",
-            "--streams=10",
-            "--watchers-per-stream=10",
-        ],
-        requests_single: 1000,
-        requests: 1000,
-        total_flag: "--put-total",
+        arguments: "watch-latency --put-rate=200 --streams=10 --watchers-per-stream=10 --put-total",
+        requests: [1000, 1000],
         writes: Some(1),
     },
     Workload {
         name: "lease-keepalive",
-        arguments: &["lease-keepalive"],
-        requests_single: 2000,
-        requests: 40_000,
-        total_flag: "--total",
+        arguments: "lease-keepalive --total",
+        requests: [2000, 40_000],
         writes: Some(0),
     },
 ];
 
+/// The name in JSON, the title in the table, and the decimal places. Memory and syncs are the sums of all members.
+const COLUMNS: [(&str, &str, usize); 6] = [
+    ("per_second", "requests/s", 0),
+    ("p50_ms", "p50 ms", 2),
+    ("p99_ms", "p99 ms", 2),
+    ("cpu_us_per_request", "CPU us per request", 0),
+    ("rss_mib", "RSS MiB (sum)", 0),
+    ("fsyncs_per_request", "fsyncs per request", 3),
+];
+
 /// Results of one measurement, or medians of several.
-#[derive(Debug, Clone, Copy, Serialize)]
-struct Figures {
-    per_second: f64,
-    p50_ms: f64,
-    p99_ms: f64,
-    cpu_us_per_request: f64,
-    /// Sum of all members after the load.
-    rss_mib: f64,
-    /// Syncs of the log, of all members.
-    fsyncs_per_request: f64,
+type Figures = [f64; COLUMNS.len()];
+
+/// The median of each column for etcd and for us, and their ratio.
+fn compare(rounds: &[[Figures; 2]]) -> [Figures; 3] {
+    let medians = |side: usize| std::array::from_fn(|n| median(rounds.iter().map(|round| round[side][n])));
+    let [theirs, ours]: [Figures; 2] = [0, 1].map(medians);
+    let ratio = std::array::from_fn(|n| ours[n] / theirs[n].max(f64::MIN_POSITIVE));
+    [theirs, ours, ratio]
 }
 
-impl Figures {
-    fn values(&self) -> [f64; 6] {
-        [
-            self.per_second,
-            self.p50_ms,
-            self.p99_ms,
-            self.cpu_us_per_request,
-            self.rss_mib,
-            self.fsyncs_per_request,
-        ]
-    }
-
-    fn from(values: [f64; 6]) -> Figures {
-        let [
-            per_second,
-            p50_ms,
-            p99_ms,
-            cpu_us_per_request,
-            rss_mib,
-            fsyncs_per_request,
-        ] = values;
-        Figures {
-            per_second,
-            p50_ms,
-            p99_ms,
-            cpu_us_per_request,
-            rss_mib,
-            fsyncs_per_request,
-        }
-    }
-
-    /// The median of each field.
-    fn medians(all: &[Figures]) -> Figures {
-        Figures::from(std::array::from_fn(|column| {
-            median(all.iter().map(|figures| figures.values()[column]))
-        }))
-    }
-
-    fn ratio(ours: &Figures, theirs: &Figures) -> Figures {
-        let (ours, theirs) = (ours.values(), theirs.values());
-        Figures::from(std::array::from_fn(|n| ours[n] / theirs[n].max(f64::MIN_POSITIVE)))
-    }
-}
-
-#[derive(Debug, Clone, Serialize)]
-struct Row {
-    workload: &'static str,
-    clients: usize,
-    rounds: usize,
-    etcd: Figures,
-    quorate: Figures,
-    /// Quorate's median divided by etcd's.
-    ratio: Figures,
-    measurements: Vec<Pair>,
-}
-
-/// The results of one round.
-#[derive(Debug, Clone, Copy, Serialize)]
-struct Pair {
-    etcd: Figures,
-    quorate: Figures,
+fn to_json(figures: &Figures) -> Value {
+    COLUMNS.iter().map(|(name, ..)| *name).zip(*figures).collect()
 }
 
 struct Measurement {
@@ -271,26 +180,18 @@ struct Measurement {
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     let benchmark = programs.upstream("benchmark")?;
     let etcd = programs.upstream("etcd")?;
-    let temp = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
     let table = options.output == Output::Table;
     let mut report = options.output.report("bench");
     let mut sides = Vec::new();
     for (name, program) in [("etcd", &etcd), ("quorate", &programs.server)] {
-        let directory = temp.path().join(name);
-        let tls = options.tls.then(|| Tls::generate(&directory)).transpose()?;
-        let mut servers = Servers::with_tls(&directory, &vec![program.clone(); 3], &[], tls)?;
+        let mut servers = Servers::temporary(program, 3, &[], options.tls)?;
         servers.cores = options.member_cores.clone();
         servers.mixes_thread_layouts = false;
         if let Err(error) = servers.start_all().await {
             report.check::<String>(&format!("three members of {name}"), Err(error));
             return Ok(report.finish());
         }
-        servers
-            .access()
-            .client()
-            .await?
-            .put("probe", vec![b'p'; 256], None)
-            .await?;
+        servers.access().put("probe", [b'p'; 256]).await?;
         sides.push(servers);
     }
     let [theirs, ours] = sides.as_slice() else {
@@ -304,7 +205,11 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let rounds = if options.quick { 1 } else { options.rounds.max(1) };
     let end = Instant::now() + Duration::from_secs(options.seconds);
     if table {
-        print_header(rounds, options.tls);
+        let tls = if options.tls { ", TLS" } else { "" };
+        println!(
+            "  three members each{tls}; medians of {rounds} alternating rounds: etcd, quorate, ratio quorate / etcd"
+        );
+        print_row("workload", "conc.", |n| COLUMNS[n].1.to_owned());
     }
     let mut rows = Vec::new();
     let is_selected = |workload: &&Workload| {
@@ -338,10 +243,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                                 theirs.answered, theirs.revisions, ours.answered, ours.revisions
                             ));
                         }
-                        pairs.push(Pair {
-                            etcd: theirs.figures,
-                            quorate: ours.figures,
-                        });
+                        pairs.push([theirs.figures, ours.figures]);
                     }
                     // If etcd cannot serve the load on this machine, that is not our failure.
                     (Err(error), _) => report.figure(&format!("etcd failed: {title}"), format!("{error:#}")),
@@ -354,21 +256,17 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
                 report.figure(&title, "not measured");
                 continue;
             }
-            let (etcd, quorate): (Vec<_>, Vec<_>) = pairs.iter().map(|pair| (pair.etcd, pair.quorate)).unzip();
-            let (etcd, quorate) = (Figures::medians(&etcd), Figures::medians(&quorate));
-            let row = Row {
-                workload: workload.name,
-                clients,
-                rounds: pairs.len(),
-                etcd,
-                quorate,
-                ratio: Figures::ratio(&quorate, &etcd),
-                measurements: pairs,
-            };
+            let [etcd, quorate, ratio] = compare(&pairs);
+            let cell = |n: usize, digits| format!("{:.digits$} {:.digits$} {:.2}x", etcd[n], quorate[n], ratio[n]);
             if table {
-                print_row(&row);
+                print_row(workload.name, clients, |n| cell(n, COLUMNS[n].2));
             }
-            rows.push(row);
+            let pair = |[etcd, quorate]: &[Figures; 2]| json!({ "etcd": to_json(etcd), "quorate": to_json(quorate) });
+            rows.push(json!({
+                "workload": workload.name, "clients": clients, "rounds": pairs.len(),
+                "etcd": to_json(&etcd), "quorate": to_json(&quorate), "ratio": to_json(&ratio),
+                "measurements": Vec::from_iter(pairs.iter().map(pair)),
+            }));
             let result = match difference {
                 None => Ok("same work on both sides, no errors"),
                 Some(difference) => Err(anyhow::anyhow!(difference)),
@@ -386,7 +284,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         side.stop_all().await?;
     }
     if !table {
-        let document = serde_json::json!({
+        let document = json!({
             "tls": options.tls,
             "rounds": rounds,
             "ratio": "quorate / etcd, of the medians",
@@ -397,38 +295,9 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     Ok(report.finish())
 }
 
-fn print_header(rounds: usize, tls: bool) {
-    println!(
-        "  three members each{}; medians of {rounds} alternating rounds: etcd, quorate, ratio quorate / etcd",
-        if tls { ", TLS" } else { "" }
-    );
-    println!(
-        "  {:<16} {:>5}  {:>22}  {:>21}  {:>21}  {:>21}  {:>19}  {:>18}",
-        "workload",
-        "conc.",
-        "requests/s",
-        "p50 ms",
-        "p99 ms",
-        "CPU us per request",
-        "RSS MiB (sum)",
-        "fsyncs per request"
-    );
-}
-
-fn print_row(row: &Row) {
-    let (theirs, ours, ratio) = (row.etcd.values(), row.quorate.values(), row.ratio.values());
-    let three = |n: usize, digits: usize| format!("{:.digits$} {:.digits$} {:.2}x", theirs[n], ours[n], ratio[n]);
-    println!(
-        "  {:<16} {:>5}  {:>22}  {:>21}  {:>21}  {:>21}  {:>19}  {:>18}",
-        row.workload,
-        row.clients,
-        three(0, 0),
-        three(1, 2),
-        three(2, 2),
-        three(3, 0),
-        three(4, 0),
-        format!("{:.3} {:.3}", theirs[5], ours[5]),
-    );
+fn print_row(workload: &str, clients: impl std::fmt::Display, cell: impl Fn(usize) -> String) {
+    let cells = (0..COLUMNS.len()).map(|n| format!("{:>23}", cell(n)));
+    println!("  {workload:<16} {clients:>5}{}", String::from_iter(cells));
 }
 
 async fn measure(
@@ -438,18 +307,14 @@ async fn measure(
     clients: usize,
     options: &Options,
 ) -> anyhow::Result<Measurement> {
-    let mut requests = match clients {
-        1 => workload.requests_single,
-        _ => workload.requests,
-    };
+    let mut requests = workload.requests[usize::from(clients > 1)];
     if options.quick {
         requests /= 5;
     }
     let endpoints: Vec<&str> = side.members.iter().map(|member| member.client_url.as_str()).collect();
     let mut command = command_on(options.client_cores.as_deref(), benchmark);
     command
-        .args(workload.arguments)
-        .arg(format!("{}={requests}", workload.total_flag))
+        .args(format!("{}={requests}", workload.arguments).split(' '))
         .arg(format!("--endpoints={}", endpoints.join(",")))
         .arg(format!("--clients={clients}"))
         .arg(format!("--conns={}", clients.min(100).max(clients / 10).min(100)))
@@ -486,14 +351,14 @@ async fn measure(
         );
     }
     Ok(Measurement {
-        figures: Figures {
+        figures: [
             per_second,
-            p50_ms: last.p50 * 1e3,
-            p99_ms: last.p99 * 1e3,
-            cpu_us_per_request: cpu_seconds * 1e6 / requests as f64,
-            rss_mib: pids.iter().filter_map(|pid| rss_mib(*pid)).sum(),
-            fsyncs_per_request: syncs / requests as f64,
-        },
+            last.p50 * 1e3,
+            last.p99 * 1e3,
+            cpu_seconds * 1e6 / requests as f64,
+            pids.iter().filter_map(|pid| rss_mib(*pid)).sum(),
+            syncs / requests as f64,
+        ],
         answered: summaries.iter().map(|summary| summary.answered).sum(),
         revisions,
     })
@@ -587,9 +452,9 @@ mod tests {
             [3.0, 1.0, 5.0, 0.0, 4.0, 1.0],
             [2.0, 5.0, 6.0, 0.0, 3.0, 1.0],
         ]
-        .map(Figures::from);
-        assert_eq!(Figures::medians(&all).values(), [2.0, 5.0, 5.0, 0.0, 3.0, 1.0]);
-        assert_eq!(Figures::medians(&all[..2]).values(), [2.0, 5.0, 5.0, 0.0, 3.0, 1.0]);
-        assert_eq!(Figures::ratio(&all[1], &all[0]).per_second, 3.0);
+        .map(|ours| [[1.0; 6], ours]);
+        assert_eq!(compare(&all)[1], [2.0, 5.0, 5.0, 0.0, 3.0, 1.0]);
+        assert_eq!(compare(&all[..2])[1], [2.0, 5.0, 5.0, 0.0, 3.0, 1.0]);
+        assert_eq!(compare(&[[all[1][1], all[0][1]]])[2][0], 1.0 / 3.0);
     }
 }

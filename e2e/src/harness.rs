@@ -2,6 +2,8 @@
 
 pub mod access;
 pub mod api_server;
+pub mod gateway;
+pub mod generator;
 pub mod hanging_disk;
 pub mod history;
 pub mod isolation;
@@ -17,4 +19,11 @@ pub mod servers;
 pub mod slow_link;
 pub mod tmpfs;
 pub mod usage;
+pub mod wait;
 pub mod watcher;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -331,13 +331,9 @@ impl Suite {
         if self.main.is_none() {
             let cluster = Cluster::quick_start(&self.k8s, MAIN).await?;
             let access = cluster.access().await?;
-            let load = Load::start(
-                Target::Fixed(access),
-                // An earlier run may have written to the same cluster.
-                &format!("e2e/{}/", std::process::id()),
-                Duration::from_millis(50),
-                Duration::from_secs(3),
-            )?;
+            // An earlier run may have written to the same cluster.
+            let prefix = format!("e2e/{}/", std::process::id());
+            let load = Load::start(Target::Fixed(access), &prefix, Duration::from_millis(50))?;
             load.wait_for_write(Duration::from_secs(30))
                 .await
                 .context("the writer cannot start")?;

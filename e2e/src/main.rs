@@ -212,6 +212,7 @@ async fn run(cli: Cli) -> anyhow::Result<bool> {
 async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Result<bool> {
     match options.only.as_deref() {
         Some("apiserver") => bench::control_plane::api_server(programs, options).await,
+        Some("calls") => bench::calls::suite(programs, options).await,
         Some("tenant") => bench::control_plane::tenant(programs, options).await,
         Some("kubernetes") => bench::kubernetes::suite(programs, options).await,
         Some("volumes") => bench::volumes::suite(programs, options).await,
@@ -226,6 +227,7 @@ async fn benchmarks(programs: &Programs, options: &bench::Options) -> anyhow::Re
                 && bench::control_plane::tenant(programs, options).await?
                 && bench::kubernetes::suite(programs, options).await?
                 && bench::suite(programs, options).await?
+                && bench::calls::suite(programs, options).await?
                 && bench::disruption::members(programs, options).await?
                 && bench::disruption::operator(programs, options).await?
                 && bench::kubernetes::overhead(programs, options).await?

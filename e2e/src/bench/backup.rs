@@ -2,10 +2,9 @@
 //!
 //! Invariants: times are printed, never asserted. Asserted are the bytes read, the memory, and the hash of the restored data.
 
-use crate::bench::median;
 use crate::bench::size::{VALUE_BYTES, fill};
 use crate::harness::process::{Programs, run};
-use crate::harness::report::Report;
+use crate::harness::report::{Report, median};
 use crate::harness::servers::Servers;
 use crate::harness::usage::{Usage, measure};
 use anyhow::Context;
@@ -96,9 +95,8 @@ async fn round(programs: &Programs, endpoint: &str, hash: u32) -> anyhow::Result
 }
 
 async fn compare(programs: &Programs, report: &mut Report, mib: usize, rounds: usize) -> anyhow::Result<()> {
-    let temp = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
     let quota = format!("--quota-backend-bytes={}", (2 * mib) << 20);
-    let mut servers = Servers::new(temp.path(), std::slice::from_ref(&programs.server), &[&quota])?;
+    let mut servers = Servers::temporary(&programs.server, 1, &[&quota], false)?;
     servers.start_all().await?;
     let access = servers.access();
     fill(&access, (mib << 20) / VALUE_BYTES).await?;

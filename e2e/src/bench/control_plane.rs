@@ -9,6 +9,7 @@ mod busy;
 mod cost;
 mod histogram;
 mod ledger;
+mod lists;
 mod load;
 mod objects;
 mod small;
@@ -19,20 +20,20 @@ pub use self::small::suite as tenant;
 
 use self::api_server::ApiServer;
 use self::load::Load;
-use crate::bench::kubernetes::cluster::Cluster;
-use crate::bench::kubernetes::ratio;
-use crate::bench::{Options, Output, median};
+use crate::bench::kubernetes::{self, ratio};
+use crate::bench::{Options, Output};
 use crate::harness::process::Programs;
+use crate::harness::report::median;
+use crate::harness::servers::Servers;
 use anyhow::{Context, ensure};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// One of the two servers, with its objects.
 struct Side {
     name: &'static str,
-    cluster: Cluster,
-    load: Arc<Load>,
+    servers: Servers,
+    load: Load,
 }
 
 impl Side {
@@ -41,8 +42,8 @@ impl Side {
         let start = async |name, program: &Path| {
             anyhow::Ok(Side {
                 name,
-                cluster: Cluster::start(program, &[], false, options).await?,
-                load: Arc::new(Load::new(nodes)),
+                servers: kubernetes::start(program, &[], false, options).await?,
+                load: Load::new(nodes),
             })
         };
         let theirs = start("etcd", &programs.upstream("etcd")?).await?;
@@ -50,7 +51,7 @@ impl Side {
     }
 
     async fn start_api_server(&self, program: &Path) -> anyhow::Result<ApiServer> {
-        ApiServer::start(program, &self.cluster).await.context(self.name)
+        ApiServer::start(program, &self.servers).await.context(self.name)
     }
 }
 

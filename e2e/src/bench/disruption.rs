@@ -9,9 +9,9 @@ mod members;
 mod operator;
 
 use self::client::Outcome;
-use crate::bench::{Options, Output, median};
+use crate::bench::{Options, Output};
 use crate::harness::process::Programs;
-use crate::harness::report::Report;
+use crate::harness::report::{Report, median};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -2,10 +2,9 @@
 //!
 //! Invariant: times are printed, never asserted.
 
-use crate::bench::median;
 use crate::harness::local::{self, LocalCluster};
 use crate::harness::process::{Programs, cpu_seconds, run};
-use crate::harness::report::Report;
+use crate::harness::report::{Report, median};
 use crate::harness::servers::Servers;
 use crate::harness::usage::{Usage, measure};
 use anyhow::ensure;
@@ -90,8 +89,7 @@ impl<'a> Bench<'a> {
 
 /// Revisions per second of one transaction after the other, on a single member of upstream etcd.
 async fn api_rate(programs: &Programs) -> anyhow::Result<f64> {
-    let directory = tempfile::tempdir()?;
-    let mut servers = Servers::new(directory.path(), &[programs.upstream("etcd")?], &[])?;
+    let mut servers = Servers::temporary(&programs.upstream("etcd")?, 1, &[], false)?;
     servers.start_all().await?;
     let (mut client, start) = (servers.access().client().await?, Instant::now());
     for number in 0..API_REVISIONS {

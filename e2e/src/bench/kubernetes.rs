@@ -2,47 +2,29 @@
 //!
 //! Invariant: times are printed, never asserted. A ratio is that of the medians of the rounds.
 
-pub mod cluster;
-pub mod load;
-
-use self::cluster::Cluster;
-use self::load::Figures;
-use crate::bench::{Options, Output, median};
-use crate::harness::process::Programs;
-use crate::harness::report::Report;
+use super::api_load::{ApiLoad, Figures, KUBERNETES, TIMEOUT};
+use crate::bench::{Options, Output};
+use crate::harness::process::{CpuTimer, Programs};
+use crate::harness::report::{Report, median};
+use crate::harness::servers::{Servers, Tls};
+use anyhow::ensure;
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use std::path::Path;
 use std::time::Duration;
 
 const TIME: Duration = Duration::from_secs(9);
 
-/// A configuration of our server.
-struct Variant {
-    name: &'static str,
-    layout: &'static str,
-    has_auth: bool,
-}
+const QUOTA: &str = "--quota-backend-bytes=8589934592";
+const SHARED: &str = "--thread-layout=shared";
+const DEDICATED: &str = "--thread-layout=dedicated";
 
-const VARIANTS: [Variant; 4] = [
-    Variant {
-        name: "shared",
-        layout: "--thread-layout=shared",
-        has_auth: false,
-    },
-    Variant {
-        name: "dedicated",
-        layout: "--thread-layout=dedicated",
-        has_auth: false,
-    },
-    Variant {
-        name: "shared, auth",
-        layout: "--thread-layout=shared",
-        has_auth: true,
-    },
-    Variant {
-        name: "dedicated, auth",
-        layout: "--thread-layout=dedicated",
-        has_auth: true,
-    },
+/// The configurations of our server: a name, the layout, and whether authentication is enabled.
+const VARIANTS: [(&str, &str, bool); 4] = [
+    ("shared", SHARED, false),
+    ("dedicated", DEDICATED, false),
+    ("shared, auth", SHARED, true),
+    ("dedicated, auth", DEDICATED, true),
 ];
 
 type Column = (&'static str, fn(&Figures) -> f64);
@@ -54,9 +36,47 @@ const COLUMNS: [Column; 5] = [
     ("CPU ms of a list", |figures| figures.list_cpu_ms),
 ];
 
-async fn measure(program: &Path, flags: &[&str], has_auth: bool, options: &Options) -> anyhow::Result<Figures> {
-    let cluster = Cluster::start(program, flags, has_auth, options).await?;
-    load::measure(&cluster.servers, TIME, true).await
+/// Three members with mutual TLS, as API servers use them.
+pub async fn start(program: &Path, flags: &[&str], has_auth: bool, options: &Options) -> anyhow::Result<Servers> {
+    // The disk may still be writing for the previous cluster.
+    nix::unistd::sync();
+    let mut servers = Servers::temporary(program, 3, &[flags, &[QUOTA]].concat(), true)?;
+    servers.cores.clone_from(&options.member_cores);
+    servers.mixes_thread_layouts = false;
+    if options.memory {
+        servers.add_memory_groups()?;
+    }
+    servers.start_all().await?;
+    if has_auth {
+        // As for an API server, the user is the name in the certificate. Compactions need the role root.
+        let mut client = servers.access().client().await?;
+        for user in ["root", Tls::COMMON_NAME] {
+            client.user_add(user, "unused", None).await?;
+            client.user_grant_role(user, "root").await?;
+        }
+        client.auth_enable().await?;
+    }
+    Ok(servers)
+}
+
+/// Creates the objects in a new cluster, and then changes them for some time. No write may fail.
+async fn measure(servers: Servers, compacts: bool) -> anyhow::Result<Figures> {
+    let leader = servers.pid(servers.leader(TIMEOUT).await?);
+    let load = ApiLoad::create(&servers.access(), KUBERNETES).await?;
+    let work = if compacts {
+        load.compact_for(TIME).left_future()
+    } else {
+        async { tokio::time::sleep(TIME).map(Ok).await }.right_future()
+    };
+    let mut figures = load.write_during(servers.pids(), leader, None, work).await?;
+    ensure!(figures.failed_writes == 0, "{} writes failed", figures.failed_writes);
+
+    // Commits and compactions that are still running would count as the cost of the list.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let timer = CpuTimer::start(servers.pid(0).into_iter().collect());
+    load.list_pods().await?;
+    figures.list_cpu_ms = timer.seconds() * 1e3;
+    Ok(figures)
 }
 
 /// A round whose measurements have returned has passed their checks.
@@ -85,24 +105,23 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let mut uncompacted = Vec::new();
     for round in 1..=options.rounds.max(1) {
         for has_auth in [false, true] {
-            theirs[usize::from(has_auth)].push(measure(&etcd, &[], has_auth, options).await?);
-            for (variant, results) in VARIANTS
+            theirs[usize::from(has_auth)].push(measure(start(&etcd, &[], has_auth, options).await?, true).await?);
+            for ((_, layout, _), results) in VARIANTS
                 .iter()
                 .zip(&mut ours)
-                .filter(|(variant, _)| variant.has_auth == has_auth)
+                .filter(|((.., auth), _)| *auth == has_auth)
             {
-                results.push(measure(server, &[variant.layout], has_auth, options).await?);
+                results.push(measure(start(server, &[layout], has_auth, options).await?, true).await?);
             }
         }
-        let cluster = Cluster::start(server, &[VARIANTS[0].layout], false, options).await?;
-        uncompacted.push(load::measure(&cluster.servers, TIME, false).await?);
+        uncompacted.push(measure(start(server, &[SHARED], false, options).await?, false).await?);
         report_round(&mut report, round);
     }
     if options.output == Output::Json {
         let variants: serde_json::Map<_, _> = VARIANTS
             .iter()
             .zip(&ours)
-            .map(|(variant, rounds)| (variant.name.to_owned(), serde_json::json!(rounds)))
+            .map(|((name, ..), rounds)| (name.to_string(), serde_json::json!(rounds)))
             .collect();
         let document = serde_json::json!({
             "etcd": { "plain": theirs[0], "auth": theirs[1] },
@@ -118,14 +137,10 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         "layout",
         COLUMNS.map(|(name, _)| format!("{name:>22}")).concat()
     );
-    for (variant, ours) in VARIANTS.iter().zip(&ours) {
-        let cells = COLUMNS.map(|(_, figure)| {
-            format!(
-                "{:>22}",
-                comparison(ours, &theirs[usize::from(variant.has_auth)], figure)
-            )
-        });
-        println!("  {:<16}{}", variant.name, cells.concat());
+    for ((name, _, has_auth), ours) in VARIANTS.into_iter().zip(&ours) {
+        let theirs = &theirs[usize::from(has_auth)];
+        let cells = COLUMNS.map(|(_, figure)| format!("{:>22}", comparison(ours, theirs, figure)));
+        println!("  {name:<16}{}", cells.concat());
     }
     let compacting = ratio(&ours[0], &uncompacted, |figures| figures.writes_per_second);
     report.figure(
@@ -152,16 +167,12 @@ pub async fn overhead(programs: &Programs, options: &Options) -> anyhow::Result<
     let mut report = options.output.report("bench, statistics and audit log");
     let mut results: [Vec<f64>; 3] = Default::default();
     for round in 1..=options.rounds.max(1) {
-        let start = |flags| Cluster::start(&programs.server, flags, false, options);
-        let clusters = [
-            start(&["--client-statistics=false"]).await?,
-            start(&[]).await?,
-            start(&["--audit-log-output=stdout"]).await?,
-        ];
-        let run = |n: usize| load::measure(&clusters[n].servers, TIME, true);
-        let figures = tokio::try_join!(run(0), run(1), run(2))?;
-        for (results, figures) in results.iter_mut().zip(<[Figures; 3]>::from(figures)) {
-            results.push(figures.cpu_us_per_write);
+        let start = |flags| start(&programs.server, flags, false, options);
+        let neither = start(&["--client-statistics=false"]).await?;
+        let (statistics, both) = (start(&[]).await?, start(&["--audit-log-output=stdout"]).await?);
+        let loads = try_join_all([neither, statistics, both].map(|servers| measure(servers, true))).await?;
+        for (results, load) in results.iter_mut().zip(loads) {
+            results.push(load.cpu_us_per_write);
         }
         report_round(&mut report, round);
     }

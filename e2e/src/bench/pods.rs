@@ -7,9 +7,9 @@
 mod member;
 
 use self::member::Member;
-use crate::bench::{Output, median};
+use crate::bench::Output;
 use crate::harness::process::Programs;
-use crate::harness::report::Report;
+use crate::harness::report::{Report, median};
 use std::path::Path;
 
 /// The factor between the two sizes.
@@ -129,7 +129,7 @@ async fn measure(program: &Path, options: &Options, mut rows: Rows<'_>) -> anyho
     rows.add("database, MB", member.database_bytes().await? as f64 / 1e6, true);
     rows.add("anonymous memory, MiB", member.own_memory_mib()?, true);
 
-    // Both sizes read the same number of bytes, because the kernel reports CPU time in steps of 10 ms.
+    // Both sizes read the same number of bytes, so that their figures are equally precise.
     let passes = options.mb / rows.mb.max(1);
     rows.add_cost("paged list", member.read(passes, Member::list).await?);
     rows.add_cost("snapshot", member.read(passes, Member::snapshot).await?);

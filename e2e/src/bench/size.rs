@@ -3,19 +3,23 @@
 //!
 //! Invariants: times are printed, never asserted. Asserted is that all data is there afterwards.
 
-use crate::bench::kubernetes::load::{Values, quantile};
-use crate::bench::{Output, median};
+use crate::bench::Output;
+use crate::bench::api_load::Values;
 use crate::harness::access::Access;
+use crate::harness::generator::{Pace, generate, repeat};
 use crate::harness::process::{CpuTimer, Programs, peak_memory_mib, reset_peak_memory, rss_mib, run};
+use crate::harness::report::{median, quantile};
 use crate::harness::servers::Servers;
-use anyhow::{Context, bail, ensure};
+use crate::harness::wait::retry;
+use crate::harness::watcher::Stream;
+use anyhow::{Context, ensure};
 use etcd_client::{Client, CompactionOptions, DeleteOptions, GetOptions, MemberAddOptions, WatchOptions};
+use futures_util::FutureExt as _;
+use futures_util::future::try_join_all;
 use nix::sys::signal::Signal;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
-use tokio::task::JoinSet;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
@@ -123,12 +127,10 @@ async fn measure(
     mib: usize,
     watchers: usize,
 ) -> anyhow::Result<[f64; FIGURES.len()]> {
-    let temp = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
-    let programs: Vec<PathBuf> = vec![program.to_owned(); members];
     // A member that was restarted counts as unhealthy for some seconds.
     let quota = format!("--quota-backend-bytes={}", (2 * mib).max(8192) << 20);
     let flags = [&quota, "--strict-reconfig-check=false"];
-    let mut servers = Servers::new(temp.path(), &programs, &flags)?;
+    let mut servers = Servers::temporary(program, members, &flags, false)?;
     servers.mixes_thread_layouts = false;
     servers.start_all().await?;
     let access = servers.access();
@@ -146,7 +148,7 @@ async fn measure(
         .await?;
     let hash = started.elapsed().as_secs_f64();
     let event = watch(&access, watchers).await?;
-    let restart = restart(&mut servers).await?;
+    let restart = servers.restart(members / 2, TIMEOUT).await?.as_secs_f64();
     let (join, sent) = match members {
         3 => replace_member(&mut servers).await?,
         _ => (0.0, 0.0),
@@ -158,12 +160,12 @@ async fn measure(
     client
         .delete(key(0), Some(DeleteOptions::new().with_range(middle.as_str())))
         .await?;
-    let (mut during, mut afterwards, defragmentation) = maintain(client, access.revision().await?).await?;
+    let (during, afterwards, defragmentation) = maintain(&client, access.revision().await?).await?;
     let count = GetOptions::new().with_prefix().with_count_only();
     let left = access.client().await?.get("data/", Some(count)).await?.count();
     ensure!(left as usize == keys - keys / 2, "{left} of {keys} keys are left");
     servers.stop_all().await?;
-    let (stall, control) = (quantile(&mut during, 1.0), quantile(&mut afterwards, 1.0));
+    let (stall, control) = (quantile(&during, 1.0), quantile(&afterwards, 1.0));
     Ok([
         list,
         memory,
@@ -177,8 +179,8 @@ async fn measure(
         sent,
         rss,
         hash,
-        quantile(&mut during, 0.999),
-        quantile(&mut afterwards, 0.999),
+        quantile(&during, 0.999),
+        quantile(&afterwards, 0.999),
     ])
 }
 
@@ -187,31 +189,23 @@ pub fn key(n: usize) -> String {
 }
 
 /// Repeats a write that times out, as those of etcd do while it is defragmented.
-async fn put(client: &mut Client, key: &str, value: &[u8]) -> Result<(), etcd_client::Error> {
+async fn put(client: &Client, key: String, value: &[u8]) -> anyhow::Result<()> {
     let end = Instant::now() + TIMEOUT;
     loop {
-        match client.put(key, value, None).await {
+        match client.kv_client().put(&*key, value, None).await {
             Err(error) if error.to_string().contains("request timed out") && Instant::now() < end => {}
-            result => return result.map(drop),
+            result => return Ok(result.map(drop)?),
         }
     }
 }
 
 pub async fn fill(access: &Access, keys: usize) -> anyhow::Result<()> {
-    let (mut writers, values) = (JoinSet::new(), Arc::new(Values::new()));
-    for writer in 0..WRITERS {
-        let (mut client, values) = (access.client().await?, values.clone());
-        writers.spawn(async move {
-            for n in (writer..keys).step_by(WRITERS) {
-                put(&mut client, &key(n), values.get(n, VALUE_BYTES)).await?;
-            }
-            Ok::<(), etcd_client::Error>(())
-        });
-    }
-    while let Some(result) = writers.join_next().await {
-        result??;
-    }
-    Ok(())
+    let (clients, values) = (
+        try_join_all((0..WRITERS).map(|_| access.client())).await?,
+        Values::new(),
+    );
+    let write = |n| put(&clients[n % WRITERS], key(n), values.get(n, VALUE_BYTES));
+    repeat(keys, WRITERS, write).await
 }
 
 /// Seconds, and the additional memory of the member that serves it. The client is the same for both servers.
@@ -237,97 +231,41 @@ async fn list(servers: &Servers, etcdctl: &Path, keys: usize) -> anyhow::Result<
 
 /// Milliseconds from a write until all watchers have its event: the mean of several.
 async fn watch(access: &Access, watchers: usize) -> anyhow::Result<f64> {
-    let mut streams = JoinSet::new();
-    let (ready, mut started) = tokio::sync::mpsc::channel(1);
-    for first in (0..watchers).step_by(WATCHES_PER_STREAM) {
+    let (mut readers, options) = (tokio::task::JoinSet::new(), WatchOptions::new().with_prefix());
+    for (first, endpoint) in (0..watchers)
+        .step_by(WATCHES_PER_STREAM)
+        .zip(access.endpoints.iter().cycle())
+    {
         let count = WATCHES_PER_STREAM.min(watchers - first);
-        let (endpoint, ready) = (
-            access.endpoints[first / WATCHES_PER_STREAM % access.endpoints.len()].clone(),
-            ready.clone(),
-        );
-        let mut client = access.client_at(&endpoint).await?;
-        streams.spawn(async move {
-            let options = || Some(WatchOptions::new().with_prefix());
-            let mut stream = client.watch("event/", options()).await?;
-            for _ in 1..count {
-                stream.watch("event/", options()).await?;
-            }
-            let (mut created, mut events) = (1, 0);
-            while events < count * EVENTS {
-                let message = stream.message().await?.context("the stream has ended")?;
-                created += usize::from(message.created());
-                events += message.events().len();
-                if message.created() && created == count {
-                    ready.send(()).await.ok();
-                }
-            }
-            anyhow::Ok(Instant::now())
-        });
+        let mut stream = Stream::open(&access.client_at(endpoint).await?, "event/", options.clone()).await?;
+        for _ in 1..count {
+            stream.add("event/", options.clone()).await?;
+        }
+        readers.spawn(async move { stream.receive(count * EVENTS).await });
     }
-    drop(ready);
-    for _ in 0..streams.len() {
-        tokio::time::timeout(TIMEOUT, started.recv()).await?;
+    let (client, started) = (access.client().await?, Instant::now());
+    repeat(EVENTS, 1, |n| put(&client, format!("event/{n}"), b"x")).await?;
+    while let Some(result) = tokio::time::timeout(TIMEOUT, readers.join_next()).await? {
+        result??;
     }
-    let mut client = access.client().await?;
-    let first_write = Instant::now();
-    for n in 0..EVENTS {
-        client.put(format!("event/{n}"), "x", None).await?;
-    }
-    let mut last = first_write;
-    while let Some(result) = tokio::time::timeout(TIMEOUT, streams.join_next()).await? {
-        last = last.max(result??);
-    }
-    Ok(last.duration_since(first_write).as_secs_f64() * 1e3 / EVENTS as f64)
+    Ok(started.elapsed().as_secs_f64() * 1e3 / EVENTS as f64)
 }
 
 /// The times of writes during a compaction and a defragmentation, those without them, and the seconds of the defragmentation.
-async fn maintain(mut leader: Client, revision: i64) -> anyhow::Result<(Vec<Duration>, Vec<Duration>, f64)> {
-    let (mut writer, started) = (leader.clone(), Instant::now());
-    let maintenance = tokio::spawn(async move {
-        leader
-            .compact(revision, Some(CompactionOptions::new().with_physical()))
-            .await?;
+async fn maintain(leader: &Client, revision: i64) -> anyhow::Result<(Vec<Duration>, Vec<Duration>, f64)> {
+    let (started, mut defragmentation) = (Instant::now(), Ok(Duration::ZERO));
+    let maintenance = async {
+        let physical = CompactionOptions::new().with_physical();
+        leader.clone().compact(revision, Some(physical)).await?;
         tokio::time::sleep(COMPACTION_LAG).await;
         let started = Instant::now();
-        leader.defragment().await.map(|_| started.elapsed())
-    });
-    let during = write_steadily(&mut writer, || maintenance.is_finished()).await?;
-    let defragmentation = maintenance.await??;
-    let end = Instant::now() + started.elapsed();
-    let afterwards = write_steadily(&mut writer, || Instant::now() > end).await?;
-    Ok((during, afterwards, defragmentation.as_secs_f64()))
-}
-
-async fn write_steadily(writer: &mut Client, is_over: impl Fn() -> bool) -> anyhow::Result<Vec<Duration>> {
-    let mut times = Vec::new();
-    while !is_over() {
-        let started = Instant::now();
-        put(writer, "writer", b"x").await?;
-        times.push(started.elapsed());
-        tokio::time::sleep(WRITE_INTERVAL.saturating_sub(started.elapsed())).await;
-    }
-    Ok(times)
-}
-
-/// Seconds from the start of the process until the member serves a linearizable read.
-async fn restart(servers: &mut Servers) -> anyhow::Result<f64> {
-    let n = servers.members.len() / 2;
-    servers.stop(n, Signal::SIGTERM).await?;
-    let started = Instant::now();
-    servers.start(n)?;
-    wait_until_served(servers, n, started).await
-}
-
-async fn wait_until_served(servers: &Servers, n: usize, started: Instant) -> anyhow::Result<f64> {
-    let endpoint = &servers.members[n].client_url;
-    while started.elapsed() < TIMEOUT {
-        let mut client = servers.access().client_at(endpoint).await?;
-        if client.get("writer", None).await.is_ok() {
-            return Ok(started.elapsed().as_secs_f64());
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    bail!("{endpoint} serves nothing after {TIMEOUT:?}")
+        leader.clone().defragment().await.map(|_| started.elapsed())
+    };
+    let (pace, write) = (Pace::Callers(1, WRITE_INTERVAL), |_| put(leader, "writer".into(), b"x"));
+    let during = generate(pace, maintenance.map(|result| defragmentation = result), write).await;
+    let seconds = defragmentation?.as_secs_f64();
+    let afterwards = generate(pace, tokio::time::sleep(started.elapsed()), write).await;
+    Ok((during.check()?.times, afterwards.check()?.times, seconds))
 }
 
 /// Replaces the third member by an empty one. Returns the seconds from its start until it is a voter, and the MiB that it has received.
@@ -348,13 +286,12 @@ async fn replace_member(servers: &mut Servers) -> anyhow::Result<(f64, f64)> {
     let id = added.member().context("no member in the response")?.id();
     let started = Instant::now();
     servers.start_empty(2)?;
-    while client.member_promote(id).await.is_err() {
-        ensure!(started.elapsed() < TIMEOUT, "the new member does not catch up");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    let promoted = retry(TIMEOUT, async || Ok(client.clone().member_promote(id).await?)).await;
+    promoted.context("the new member does not catch up")?;
     let seconds = started.elapsed().as_secs_f64();
-    let sent = servers
-        .metric_sum(&format!("etcd_network_peer_sent_bytes_total{{To=\"{id:x}\"}}"))
-        .await?;
+    let (series, mut sent) = (format!("etcd_network_peer_sent_bytes_total{{To=\"{id:x}\"}}"), 0.0);
+    for member in &servers.members {
+        sent += member.metric(&series).await?.unwrap_or(0.0);
+    }
     Ok((seconds, sent / f64::from(1 << 20)))
 }

@@ -6,16 +6,16 @@
 
 pub mod chart;
 mod endurance;
-mod load;
 mod volume;
 
 pub use self::endurance::suite as endurance;
-use self::load::{Load, Workload};
 use self::volume::{FileSystem, Limits, Volume};
-use crate::bench::kubernetes::load::{TIMEOUT, quantile};
-use crate::bench::{Options, Output, median};
+use crate::bench::api_load::{ApiLoad, KUBERNETES, TIMEOUT, Workload};
+use crate::bench::{Options, Output};
+use crate::harness::access::Access;
 use crate::harness::mount_namespace::rerun_in_namespace;
 use crate::harness::process::{Programs, rss_mib};
+use crate::harness::report::{median, quantile};
 use crate::harness::servers::{Servers, Tls};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ const GENERAL: Limits = Limits {
 };
 /// Work that the preparation has left ends within this time.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
+/// The history is compacted this often while the database ages.
+const AGEING_ROUNDS: usize = 5;
 
 #[derive(Clone, Copy)]
 enum Maintenance {
@@ -50,18 +52,42 @@ struct Case {
     name: &'static str,
     limits: Limits,
     file_system: FileSystem,
-    workload: Workload,
+    load: Load,
     seconds: u64,
     maintenance: Maintenance,
 }
 
-const fn nodes(pods: usize, writers: usize, rate: f64, age: usize) -> Workload {
-    Workload {
-        pods,
-        pod_share: 0.1,
+#[derive(Clone, Copy)]
+struct Load {
+    workload: Workload,
+    /// Writes per second, at random times. `None` for as many as possible.
+    rate: Option<f64>,
+    /// Writes before the measurement. Their compactions scatter the free pages.
+    age: usize,
+}
+
+const fn nodes(pods: usize, pod_share: f64, writers: usize, rate: Option<f64>, age: usize) -> Load {
+    let workload = Workload {
         writers,
-        rate: Some(rate),
-        age,
+        pods: pods / writers,
+        leases: (pods / writers).div_ceil(5),
+        pod_share,
+        is_guarded: false,
+        ..KUBERNETES
+    };
+    Load { workload, rate, age }
+}
+
+impl Load {
+    /// Creates and ages the objects.
+    async fn prepare(self, access: &Access) -> anyhow::Result<ApiLoad> {
+        let load = ApiLoad::create(access, self.workload).await?;
+        load.compact_previous().await?;
+        for _ in (0..AGEING_ROUNDS).filter(|_| self.age > 0) {
+            load.age(self.age / AGEING_ROUNDS).await?;
+            load.compact_previous().await?;
+        }
+        Ok(load)
     }
 }
 
@@ -69,14 +95,14 @@ const BUSY: Case = Case {
     name: "busy",
     limits: SMALL,
     file_system: FileSystem::Ext4,
-    workload: nodes(4000, 200, 200.0, 20_000),
+    load: nodes(4000, 0.1, 200, Some(200.0), 20_000),
     seconds: 30,
     maintenance: Maintenance::Compact(12),
 };
 const QUIET: Case = Case {
     name: "quiet-ext4",
     limits: GENERAL,
-    workload: nodes(500, 20, 10.0, 0),
+    load: nodes(500, 0.1, 20, Some(10.0), 0),
     seconds: 40,
     maintenance: Maintenance::None,
     ..BUSY
@@ -85,14 +111,14 @@ const CASES: [Case; 6] = [
     BUSY,
     Case {
         name: "compaction",
-        workload: nodes(10_000, 200, 100.0, 150_000),
+        load: nodes(10_000, 0.1, 200, Some(100.0), 150_000),
         seconds: 79,
         maintenance: Maintenance::Compact(40),
         ..BUSY
     },
     Case {
         name: "defragmentation",
-        workload: nodes(6000, 200, 50.0, 15_000),
+        load: nodes(6000, 0.1, 200, Some(50.0), 15_000),
         seconds: 60,
         maintenance: Maintenance::Defragment,
         ..BUSY
@@ -106,11 +132,7 @@ const CASES: [Case; 6] = [
     Case {
         name: "saturated",
         limits: GENERAL,
-        workload: Workload {
-            pod_share: 0.4,
-            rate: None,
-            ..nodes(4000, 60, 0.0, 0)
-        },
+        load: nodes(4000, 0.4, 60, None, 0),
         seconds: 12,
         maintenance: Maintenance::Compact(4),
         ..BUSY
@@ -171,7 +193,7 @@ impl Cluster {
         self.servers.pids().into_iter().filter_map(rss_mib).sum()
     }
 
-    async fn verify_and_stop(mut self, load: &mut Load) -> anyhow::Result<()> {
+    async fn verify_and_stop(mut self, load: &ApiLoad) -> anyhow::Result<()> {
         let verified = async {
             load.verify().await?;
             self.servers.access().check_equal_hashes().await
@@ -213,12 +235,7 @@ const COLUMNS: [Column; 8] = [
 ];
 
 /// Returns the duration of the longest operation. An overloaded cluster may fail one, which then counts until its failure.
-async fn maintain(
-    case: &Case,
-    servers: &Servers,
-    mut compactor: load::Compactor,
-    end: Instant,
-) -> anyhow::Result<Duration> {
+async fn maintain(case: &Case, servers: &Servers, load: &ApiLoad, end: Instant) -> anyhow::Result<Duration> {
     let mut longest = Duration::ZERO;
     match case.maintenance {
         Maintenance::None => {}
@@ -228,7 +245,7 @@ async fn maintain(
             while next.max(Instant::now()) < end {
                 tokio::time::sleep_until(next.into()).await;
                 let started = Instant::now();
-                if let Err(error) = compactor.compact().await {
+                if let Err(error) = load.compact_previous().await {
                     eprintln!("  a compaction has failed: {error:#}");
                 }
                 (longest, next) = (longest.max(started.elapsed()), next + interval);
@@ -237,8 +254,7 @@ async fn maintain(
         Maintenance::Defragment => {
             tokio::time::sleep(Duration::from_secs(5)).await;
             let (access, started) = (servers.access(), Instant::now());
-            for endpoint in &access.endpoints {
-                let mut client = access.client_for(std::slice::from_ref(endpoint), TIMEOUT).await?;
+            for mut client in access.clients(TIMEOUT).await? {
                 client.defragment().await?;
             }
             longest = started.elapsed();
@@ -249,28 +265,29 @@ async fn maintain(
 
 async fn measure(programs: &Programs, side: &Side, case: &Case) -> anyhow::Result<Figures> {
     let mut cluster = Cluster::start(programs, &side.program, side.flags, case).await?;
-    let mut load = Load::prepare(&cluster.servers.access(), case.workload).await?;
+    let load = case.load.prepare(&cluster.servers.access()).await?;
+    let _watches = load.watch().await?;
     cluster.limit_volumes().await?;
-    let (operations, end) = (
-        cluster.operations()?,
-        Instant::now() + Duration::from_secs(case.seconds),
-    );
-    let maintenance = maintain(case, &cluster.servers, load.compactor.clone(), end);
-    let writes = async { (load.run_until(end).await, cluster.operations(), cluster.rss_mib()) };
-    let (((mut times, failed), operations_after, rss_mib), maintenance) = tokio::join!(writes, maintenance);
+    let operations = cluster.operations()?;
+    let end = Instant::now() + Duration::from_secs(case.seconds);
+    let writes = load.write_until(case.load.rate, end);
+    let writes = async { (writes.await, cluster.operations(), cluster.rss_mib()) };
+    let maintenance = maintain(case, &cluster.servers, &load, end);
+    let ((calls, operations_after, rss_mib), maintenance) = tokio::join!(writes, maintenance);
+    let (failed, times) = (calls.failed.len(), [calls.times, calls.failed].concat());
     let access = cluster.servers.access();
     let status = access.client_for(&access.endpoints, TIMEOUT).await?.status().await?;
     let figures = Figures {
         writes_per_second: (times.len() - failed) as f64 / case.seconds as f64,
-        median_ms: quantile(&mut times, 0.5),
-        p99_ms: quantile(&mut times, 0.99),
+        median_ms: quantile(&times, 0.5),
+        p99_ms: quantile(&times, 0.99),
         failed_writes: failed as f64,
         operations_per_write: (operations_after? - operations) / times.len() as f64,
         maintenance_seconds: maintenance?.as_secs_f64(),
         rss_mib,
         file_mib: (status.db_size() >> 20) as f64,
     };
-    cluster.verify_and_stop(&mut load).await?;
+    cluster.verify_and_stop(&load).await?;
     Ok(figures)
 }
 

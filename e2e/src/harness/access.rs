@@ -1,12 +1,15 @@
 //! Endpoints and credentials of a cluster, and queries to its members.
 
+use crate::harness::wait::retry;
 use anyhow::{Context, bail};
 use etcd_client::{
-    Certificate, Client, ConnectOptions, GetOptions, Identity, SortOrder, SortTarget, TlsOptions, WatchOptions,
+    Certificate, Client, ConnectOptions, GetOptions, Identity, KvClient, SortOrder, SortTarget, TlsOptions,
+    WatchOptions,
 };
+use futures_util::future::{join_all, try_join_all};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::harness::history::Event;
 
@@ -133,6 +136,18 @@ impl Access {
         self.client_for(&[endpoint.to_owned()], Duration::from_secs(10)).await
     }
 
+    /// A client of each member.
+    pub async fn clients(&self, timeout: Duration) -> anyhow::Result<Vec<Client>> {
+        let endpoints = self.endpoints.chunks(1);
+        try_join_all(endpoints.map(|endpoint| self.client_for(endpoint, timeout))).await
+    }
+
+    /// Writes a key on a new connection, and returns its revision.
+    pub async fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> anyhow::Result<i64> {
+        let response = self.client().await?.put(key, value, None).await?;
+        Ok(response.header().context("no header")?.revision())
+    }
+
     /// A client of the first endpoint that responds.
     pub async fn client(&self) -> anyhow::Result<Client> {
         let mut last_error = anyhow::anyhow!("no endpoints");
@@ -149,19 +164,8 @@ impl Access {
 
     /// The members that respond within two seconds.
     pub async fn statuses(&self) -> Vec<MemberStatus> {
-        let queries: Vec<_> = self
-            .endpoints
-            .iter()
-            .map(|endpoint| {
-                let (access, endpoint) = (self.clone(), endpoint.clone());
-                tokio::spawn(async move { access.status_of(&endpoint).await.ok() })
-            })
-            .collect();
-        let mut statuses = Vec::new();
-        for query in queries {
-            statuses.extend(query.await.ok().flatten());
-        }
-        statuses
+        let statuses = join_all(self.endpoints.iter().map(|endpoint| self.status_of(endpoint))).await;
+        statuses.into_iter().flatten().collect()
     }
 
     async fn status_of(&self, endpoint: &str) -> anyhow::Result<MemberStatus> {
@@ -187,21 +191,13 @@ impl Access {
 
     /// Waits until `n` members respond and agree on a leader. Returns the leader.
     pub async fn wait_for_leader(&self, n: usize, timeout: Duration) -> anyhow::Result<MemberStatus> {
-        let end = Instant::now() + timeout;
-        loop {
+        let agreed = async || {
             let statuses = self.statuses().await;
-            let leader = statuses.iter().find(|status| status.id == status.leader);
-            if let Some(leader) = leader
-                && statuses.len() == n
-                && statuses.iter().all(|status| status.leader == leader.id)
-            {
-                return Ok(leader.clone());
-            }
-            if Instant::now() > end {
-                bail!("{n} members do not agree on a leader within {timeout:?}: {statuses:?}");
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+            let is_agreed = |id| statuses.len() == n && statuses.iter().all(|status| status.leader == id);
+            let leader = statuses.iter().find(|status| is_agreed(status.id)).cloned();
+            leader.with_context(|| format!("{n} members do not agree on a leader: {statuses:?}"))
+        };
+        retry(timeout, agreed).await
     }
 
     /// Checks that all members have the same HashKV at the latest revision.
@@ -209,16 +205,10 @@ impl Access {
         let revision = self.revision().await?;
         let mut hashes = Vec::new();
         for endpoint in &self.endpoints {
-            let mut client = self.client_at(endpoint).await?;
+            let client = self.client_at(endpoint).await?;
             // A member that lags may not have reached the revision yet.
-            let end = Instant::now() + Duration::from_secs(20);
-            let hash = loop {
-                match client.hash_kv(revision).await {
-                    Ok(hash) => break hash,
-                    Err(error) if Instant::now() > end => return Err(error).with_context(|| endpoint.clone()),
-                    Err(_) => tokio::time::sleep(Duration::from_millis(200)).await,
-                }
-            };
+            let hash = async || Ok(client.clone().hash_kv(revision).await?);
+            let hash = retry(Duration::from_secs(20), hash).await.context(endpoint.clone())?;
             hashes.push((endpoint.clone(), hash.hash(), hash.compact_version()));
         }
         let (_, hash, compacted) = hashes.first().context("no endpoints")?.clone();
@@ -277,4 +267,22 @@ impl Access {
             }
         }
     }
+}
+
+/// Reads a snapshot without storing it. Its last message must be the checksum of the others.
+pub async fn verify_snapshot(client: &mut Client) -> anyhow::Result<()> {
+    let mut stream = client.snapshot().await?;
+    let mut last = stream.message().await?.context("the snapshot is empty")?;
+    let mut hash = ring::digest::Context::new(&ring::digest::SHA256);
+    while let Some(message) = stream.message().await? {
+        hash.update(last.blob());
+        last = message;
+    }
+    anyhow::ensure!(hash.finish().as_ref() == last.blob(), "wrong checksum of the snapshot");
+    Ok(())
+}
+
+/// A KV client that accepts responses of any size.
+pub fn kv(client: &Client) -> KvClient {
+    client.kv_client().max_decoding_message_size(usize::MAX)
 }

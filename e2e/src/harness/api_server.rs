@@ -1,7 +1,8 @@
 //! Runs a kube-apiserver on this machine, and connects to it.
 
 use super::process::BackgroundProcess;
-use anyhow::ensure;
+use super::wait::retry;
+use anyhow::Context;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use std::process::Command;
@@ -27,10 +28,8 @@ pub async fn launch(
     let client = Client::try_from(config)?;
 
     for path in readiness_paths {
-        while let Err(error) = get(&client, path).await {
-            ensure!(Instant::now() < deadline, "{path}: {error}\n{}", process.log_tail(5));
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let ready = retry(deadline.duration_since(Instant::now()), || get(&client, path)).await;
+        ready.with_context(|| format!("{path}: {}", process.log_tail(5)))?;
     }
     Ok((process, client))
 }

@@ -6,14 +6,19 @@
 //! 3. The number of writes in flight is bounded. Writes beyond it are skipped, and counted.
 
 use crate::harness::access::Access;
+use crate::harness::generator::{Background, Pace};
 use crate::harness::history::{Attempt, HistoryReport, Outcome, check_history};
+use crate::harness::lock;
+use crate::harness::report::quantile;
+use crate::harness::wait::poll;
 use anyhow::Context;
 use etcd_client::{Client, KvClient};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use tokio::time::MissedTickBehavior;
 
 const KEYS: usize = 64;
 const MAX_IN_FLIGHT: usize = 1024;
@@ -43,19 +48,21 @@ impl Target {
 }
 
 /// A running load. It stops when this value is dropped.
-#[derive(Debug)]
 pub struct Load {
     shared: Arc<Shared>,
-    sender: tokio::task::JoinHandle<()>,
-    prefix: String,
+    sender: Background,
 }
 
 struct Shared {
+    prefix: String,
+    target: Target,
+    /// The last access from the target, and when it was read.
+    access: Mutex<(Access, Instant)>,
+    timeout: Duration,
     clients: Mutex<BTreeMap<String, KvClient>>,
     attempts: Mutex<Vec<Attempt>>,
     /// The highest revision in any response.
     known_revision: AtomicI64,
-    stop: AtomicBool,
     in_flight: AtomicUsize,
     skipped: AtomicUsize,
     retried: AtomicUsize,
@@ -78,12 +85,6 @@ struct Measurement {
     latencies: Vec<Duration>,
 }
 
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Shared {{ in_flight: {} }}", self.in_flight.load(Ordering::Relaxed))
-    }
-}
-
 /// The outcome of a finished load.
 #[derive(Debug)]
 pub struct Summary {
@@ -99,20 +100,24 @@ pub struct Summary {
     prefix: String,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Load {
+    /// A load with the usual timeout.
+    pub fn start(target: Target, prefix: &str, interval: Duration) -> anyhow::Result<Load> {
+        Load::with_timeout(target, prefix, interval, Duration::from_secs(3))
+    }
+
     /// Sends a put every `interval`, each to the next endpoint. A put that fails, or takes longer than `timeout`, is retried
     /// once at another endpoint, after a pause.
-    pub fn start(target: Target, prefix: &str, interval: Duration, timeout: Duration) -> anyhow::Result<Load> {
+    pub fn with_timeout(target: Target, prefix: &str, interval: Duration, timeout: Duration) -> anyhow::Result<Load> {
         let now = Instant::now();
         let shared = Arc::new(Shared {
+            access: Mutex::new((target.access()?, now)),
+            prefix: prefix.to_owned(),
+            target,
+            timeout,
             clients: Mutex::default(),
             attempts: Mutex::default(),
             known_revision: AtomicI64::new(0),
-            stop: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),
             skipped: AtomicUsize::new(0),
             retried: AtomicUsize::new(0),
@@ -127,20 +132,9 @@ impl Load {
                 latencies: Vec::new(),
             }),
         });
-        let access = target.access()?;
-        let sender = tokio::spawn(send(
-            Arc::clone(&shared),
-            target,
-            access,
-            prefix.to_owned(),
-            interval,
-            timeout,
-        ));
-        Ok(Load {
-            shared,
-            sender,
-            prefix: prefix.to_owned(),
-        })
+        let (pace, own) = (Pace::Every(interval, MissedTickBehavior::Delay), Arc::clone(&shared));
+        let sender = Background::start(pace, move |n| Arc::clone(&own).write(n));
+        Ok(Load { shared, sender })
     }
 
     /// Starts a new measurement of gaps, latencies, failures and the next write.
@@ -156,19 +150,11 @@ impl Load {
 
     /// Waits until a write that was sent after the reset is acknowledged. Returns the time since the reset.
     pub async fn wait_for_write(&self, timeout: Duration) -> anyhow::Result<Duration> {
-        let end = Instant::now() + timeout;
-        loop {
-            {
-                let measurement = lock(&self.shared.measurement);
-                if let Some(first_ack) = measurement.first_ack {
-                    return Ok(first_ack - measurement.start);
-                }
-            }
-            if Instant::now() > end {
-                anyhow::bail!("no write was acknowledged within {timeout:?}");
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+        let acknowledged = async || {
+            let measurement = lock(&self.shared.measurement);
+            Ok(measurement.first_ack.context("no write was acknowledged")? - measurement.start)
+        };
+        poll(Duration::from_millis(5), timeout, acknowledged).await
     }
 
     /// The longest time without an acknowledgement since the reset.
@@ -179,9 +165,7 @@ impl Load {
 
     /// 99th percentile of the latency of writes since the reset.
     pub fn p99(&self) -> Duration {
-        let mut latencies = lock(&self.shared.measurement).latencies.clone();
-        latencies.sort_unstable();
-        latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default()
+        Duration::from_secs_f64(quantile(&lock(&self.shared.measurement).latencies, 0.99) / 1e3)
     }
 
     /// Fails if a call since the reset failed twice, which no planned operation may cause.
@@ -207,28 +191,16 @@ impl Load {
     }
 
     /// Stops the load and waits for the writes in flight.
-    pub async fn stop(mut self) -> Summary {
-        self.shared.stop.store(true, Ordering::Relaxed);
-        // A panic of the task would show in the missing writes.
-        let _ = (&mut self.sender).await;
-        let end = Instant::now() + Duration::from_secs(30);
-        while self.shared.in_flight.load(Ordering::Relaxed) > 0 && Instant::now() < end {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    pub async fn stop(self) -> Summary {
+        self.sender.stop().await;
         Summary {
             attempts: std::mem::take(&mut *lock(&self.shared.attempts)),
             failed: std::mem::take(&mut *lock(&self.shared.failed)),
             retried: self.shared.retried.load(Ordering::Relaxed),
             skipped: self.shared.skipped.load(Ordering::Relaxed),
             longest_gap: lock(&self.shared.measurement).longest_gap_ever,
-            prefix: std::mem::take(&mut self.prefix),
+            prefix: self.shared.prefix.clone(),
         }
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        self.shared.stop.store(true, Ordering::Relaxed);
     }
 }
 
@@ -282,102 +254,82 @@ impl Summary {
     }
 }
 
-async fn send(
-    shared: Arc<Shared>,
-    target: Target,
-    mut access: Access,
-    prefix: String,
-    interval: Duration,
-    timeout: Duration,
-) {
-    let mut ticks = tokio::time::interval(interval);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut updated = Instant::now();
-    for n in 0usize.. {
-        ticks.tick().await;
-        if shared.stop.load(Ordering::Relaxed) {
-            return;
-        }
-        if updated.elapsed() > Duration::from_millis(250) {
-            // Keep the old one while the file is being replaced.
-            access = target.access().unwrap_or(access);
-            updated = Instant::now();
-        }
-        if shared.in_flight.load(Ordering::Relaxed) >= MAX_IN_FLIGHT {
-            shared.skipped.fetch_add(1, Ordering::Relaxed);
-            continue;
-        }
-        shared.in_flight.fetch_add(1, Ordering::Relaxed);
-        let (shared, access, key) = (Arc::clone(&shared), access.clone(), format!("{prefix}{:02}", n % KEYS));
-        tokio::spawn(async move {
-            let mut endpoints: Vec<String> = access.endpoints.clone();
-            let first = n % endpoints.len().max(1);
-            endpoints.rotate_left(first);
-            let mut errors: Vec<String> = Vec::new();
-            for (attempt, endpoint) in endpoints.iter().cycle().take(2).enumerate() {
-                if let Some(error) = errors.first() {
-                    shared.retried.fetch_add(1, Ordering::Relaxed);
-                    let was_dropped = error.contains("raft proposal dropped");
-                    tokio::time::sleep(if was_dropped { TRANSFER_PAUSE } else { RETRY_PAUSE }).await;
-                }
-                match put(&shared, &access, endpoint, &key, format!("{n}.{attempt}"), timeout).await {
-                    Ok(()) => break,
-                    Err(error) => errors.push(format!("{endpoint}: {error:#}")),
-                }
-            }
-            if errors.len() == 2 {
-                lock(&shared.failed).push(errors.join(", then "));
-            }
-            shared.in_flight.fetch_sub(1, Ordering::Relaxed);
-        });
-    }
-}
-
-async fn put(
-    shared: &Shared,
-    access: &Access,
-    endpoint: &str,
-    key: &str,
-    value: String,
-    timeout: Duration,
-) -> anyhow::Result<()> {
-    let known_revision = shared.known_revision.load(Ordering::SeqCst);
-    let sent = Instant::now();
-    let response = tokio::time::timeout(timeout, async {
-        let mut client = shared.client(access, endpoint, timeout).await?;
-        anyhow::Ok(client.put(key, value.clone(), None).await?)
-    })
-    .await
-    .context("timed out")
-    .flatten();
-    let revision = response.and_then(|response| Ok(response.header().context("no header")?.revision()));
-    let (outcome, result) = match revision {
-        Ok(revision) => {
-            shared.known_revision.fetch_max(revision, Ordering::SeqCst);
-            lock(&shared.measurement).acknowledged(sent);
-            (Outcome::Acked(revision), Ok(()))
-        }
-        Err(error) => {
-            // The member may be gone for good: connect again for the next call.
-            lock(&shared.clients).remove(endpoint);
-            (Outcome::Unknown, Err(error))
-        }
-    };
-    lock(&shared.attempts).push(Attempt {
-        key: key.to_owned(),
-        value,
-        known_revision,
-        outcome,
-    });
-    result
-}
-
 impl Shared {
-    async fn client(&self, access: &Access, endpoint: &str, timeout: Duration) -> anyhow::Result<KvClient> {
+    fn access(&self) -> Access {
+        let (access, updated) = &mut *lock(&self.access);
+        // Keep the old one while the file is being replaced.
+        if updated.elapsed() > Duration::from_millis(250)
+            && let Ok(current) = self.target.access()
+        {
+            (*access, *updated) = (current, Instant::now());
+        }
+        access.clone()
+    }
+
+    async fn write(self: Arc<Self>, n: usize) -> anyhow::Result<()> {
+        if self.in_flight.load(Ordering::Relaxed) >= MAX_IN_FLIGHT {
+            self.skipped.fetch_add(1, Ordering::Relaxed);
+            return Ok(());
+        }
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+        let (access, key) = (self.access(), format!("{}{:02}", self.prefix, n % KEYS));
+        let endpoints = access.endpoints.iter().cycle().skip(n % access.endpoints.len().max(1));
+        let mut errors: Vec<String> = Vec::new();
+        for (attempt, endpoint) in endpoints.take(2).enumerate() {
+            if let Some(error) = errors.first() {
+                self.retried.fetch_add(1, Ordering::Relaxed);
+                let was_dropped = error.contains("raft proposal dropped");
+                tokio::time::sleep(if was_dropped { TRANSFER_PAUSE } else { RETRY_PAUSE }).await;
+            }
+            match self.put(&access, endpoint, &key, format!("{n}.{attempt}")).await {
+                Ok(()) => break,
+                Err(error) => errors.push(format!("{endpoint}: {error:#}")),
+            }
+        }
+        if errors.len() == 2 {
+            lock(&self.failed).push(errors.join(", then "));
+        }
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn put(&self, access: &Access, endpoint: &str, key: &str, value: String) -> anyhow::Result<()> {
+        let known_revision = self.known_revision.load(Ordering::SeqCst);
+        let sent = Instant::now();
+        let response = tokio::time::timeout(self.timeout, async {
+            let mut client = self.client(access, endpoint).await?;
+            anyhow::Ok(client.put(key, value.clone(), None).await?)
+        })
+        .await
+        .context("timed out")
+        .flatten();
+        let revision = response.and_then(|response| Ok(response.header().context("no header")?.revision()));
+        let (outcome, result) = match revision {
+            Ok(revision) => {
+                self.known_revision.fetch_max(revision, Ordering::SeqCst);
+                lock(&self.measurement).acknowledged(sent);
+                (Outcome::Acked(revision), Ok(()))
+            }
+            Err(error) => {
+                // The member may be gone for good: connect again for the next call.
+                lock(&self.clients).remove(endpoint);
+                (Outcome::Unknown, Err(error))
+            }
+        };
+        lock(&self.attempts).push(Attempt {
+            key: key.to_owned(),
+            value,
+            known_revision,
+            outcome,
+        });
+        result
+    }
+
+    async fn client(&self, access: &Access, endpoint: &str) -> anyhow::Result<KvClient> {
         if let Some(client) = lock(&self.clients).get(endpoint) {
             return Ok(client.clone());
         }
-        let client: Client = access.client_for(&[endpoint.to_owned()], timeout).await?;
+        let client: Client = access.client_for(&[endpoint.to_owned()], self.timeout).await?;
         let client = client.kv_client();
         lock(&self.clients).insert(endpoint.to_owned(), client.clone());
         Ok(client)

@@ -3,10 +3,11 @@
 //! Invariant: when the value is dropped, the operator and all members of its directory are killed.
 
 use crate::harness::access::Access;
-use crate::harness::load::Target;
+use crate::harness::load::{Load, Target};
 use crate::harness::process::{
     BackgroundProcess, CommandOutput, Programs, other_pids, run, signal_user_of, tail, uses_directory,
 };
+use crate::harness::wait::retry;
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use serde::Deserialize;
@@ -239,6 +240,17 @@ impl LocalCluster {
         read_status(&self.status_path())
     }
 
+    /// A load with the request timeout of etcdctl.
+    pub fn start_load(&self, prefix: &str, interval: Duration) -> anyhow::Result<Load> {
+        Load::with_timeout(self.target(), prefix, interval, Duration::from_secs(5))
+    }
+
+    /// Retries `probe` until it succeeds. Its last error has the end of the operator's log.
+    pub async fn retry<T>(&self, timeout: Duration, probe: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let result = retry(timeout, || probe()).await;
+        result.map_err(|error| anyhow::anyhow!("{error:#}\n{}", self.log_tail()))
+    }
+
     /// Waits until the status meets a condition. Returns how long that took.
     pub async fn wait_until(
         &self,
@@ -247,19 +259,11 @@ impl LocalCluster {
         condition: impl Fn(&Status) -> bool,
     ) -> anyhow::Result<Duration> {
         let start = Instant::now();
-        loop {
-            let status = self.status();
-            if status.as_ref().is_some_and(&condition) {
-                return Ok(start.elapsed());
-            }
-            if start.elapsed() > timeout {
-                bail!(
-                    "timed out after {timeout:?}: {description}; status: {status:?}\n{}",
-                    self.log_tail()
-                );
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let holds = async || match self.status() {
+            Some(status) if condition(&status) => Ok(start.elapsed()),
+            status => bail!("{description}; status: {status:?}"),
+        };
+        self.retry(timeout, holds).await
     }
 
     /// Waits until all `n` members are healthy voters, listed in client.env, and agree on a leader.
@@ -285,16 +289,11 @@ impl LocalCluster {
 
     /// Waits for a line in the operator's output or events that contains `text`.
     pub async fn wait_for_log(&self, text: &str, timeout: Duration) -> anyhow::Result<String> {
-        let end = Instant::now() + timeout;
-        loop {
-            if let Some(line) = self.log().lines().find(|line| line.contains(text)) {
-                return Ok(line.trim().to_owned());
-            }
-            if Instant::now() > end {
-                bail!("{text:?} was not logged within {timeout:?}:\n{}", self.log_tail());
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let find = async || match self.log().lines().find(|line| line.contains(text)) {
+            Some(line) => Ok(line.trim().to_owned()),
+            None => bail!("{text:?} was not logged"),
+        };
+        self.retry(timeout, find).await
     }
 
     pub async fn quorate(&self, arguments: &[&str]) -> anyhow::Result<CommandOutput> {

@@ -4,17 +4,16 @@
 //! 1. Only processes that this program started, or whose arguments name a directory that it made, are ever signalled.
 //! 2. Children are killed when their value is dropped.
 
+use super::wait::retry;
 use anyhow::{Context, bail};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::{Child, Command};
-
-/// Clock ticks of /proc/PID/stat per second: fixed at 100 for user space on every Linux architecture (proc(5)).
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Paths of the tested programs.
 #[derive(Debug, Clone)]
@@ -102,14 +101,10 @@ impl BackgroundProcess {
 
     /// Waits until an address accepts connections.
     pub async fn wait_listening(&self, address: &str, timeout: Duration) -> anyhow::Result<()> {
-        let end = Instant::now() + timeout;
-        while tokio::net::TcpStream::connect(address).await.is_err() {
-            if Instant::now() > end {
-                bail!("nothing listens on {address}: {}", self.log_tail(5));
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-        Ok(())
+        let connected = retry(timeout, async || Ok(tokio::net::TcpStream::connect(address).await?)).await;
+        connected
+            .map(drop)
+            .with_context(|| format!("nothing listens on {address}: {}", self.log_tail(5)))
     }
 
     /// Everything printed so far.
@@ -233,17 +228,16 @@ impl CpuTimer {
     }
 }
 
-/// CPU time that a process has used, user and system, in steps of 10 ms.
+/// CPU time that a process has used, user and system, including its threads that have ended.
 pub fn cpu_seconds(pid: i32) -> Option<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // utime and stime are fields 14 and 15; the name in field 2 may contain anything, so count from its end.
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-    let ticks = fields
-        .get(11)?
-        .parse::<u32>()
-        .ok()?
-        .checked_add(fields.get(12)?.parse().ok()?)?;
-    Some(f64::from(ticks) / TICKS_PER_SECOND)
+    let time = nix::time::clock_getcpuclockid(Pid::from_raw(pid)).ok()?.now().ok()?;
+    Some(Duration::from(time).as_secs_f64())
+}
+
+/// Lets this process and its children open as many files as the hard limit allows.
+pub fn raise_file_limit() -> anyhow::Result<()> {
+    let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max)?)
 }
 
 /// Resident memory of a process.

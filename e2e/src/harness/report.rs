@@ -94,18 +94,31 @@ impl Report {
     }
 }
 
+pub fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    match values.len() {
+        0 => 0.0,
+        n if n % 2 == 0 => f64::midpoint(values[middle - 1], values[middle]),
+        _ => values[middle],
+    }
+}
+
+/// In milliseconds.
+pub fn quantile(times: &[Duration], share: f64) -> f64 {
+    let mut sorted = times.to_vec();
+    sorted.sort_unstable();
+    let at = (sorted.len().saturating_sub(1) as f64 * share) as usize;
+    sorted.get(at).map_or(0.0, |time| time.as_secs_f64() * 1e3)
+}
+
 /// Median and maximum.
 pub fn summarize(times: &[Duration]) -> String {
-    let mut sorted = times.to_vec();
-    sorted.sort();
-    match (sorted.get(sorted.len().saturating_sub(1) / 2), sorted.last()) {
-        (Some(median), Some(max)) => format!(
-            "median {:.2} s, max {:.2} s, of {}",
-            median.as_secs_f64(),
-            max.as_secs_f64(),
-            sorted.len()
-        ),
-        _ => "none measured".to_owned(),
+    let [median, max] = [0.5, 1.0].map(|share| quantile(times, share) / 1e3);
+    match times.len() {
+        0 => "none measured".to_owned(),
+        count => format!("median {median:.2} s, max {max:.2} s, of {count}"),
     }
 }
 

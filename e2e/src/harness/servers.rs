@@ -1,16 +1,16 @@
 //! Cluster members without an operator: etcd or ours, with plain TCP or TLS.
 
 use crate::harness::access::Access;
+use crate::harness::gateway::fetch;
 use crate::harness::memory_group::MemoryGroup;
-use crate::harness::process::{BackgroundProcess, command_on};
+use crate::harness::process::{BackgroundProcess, command_on, cpu_seconds};
+use crate::harness::wait::poll;
 use anyhow::Context;
 use nix::sys::signal::Signal;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use test_support::{MemberFlags, ReservedPort, Urls};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 #[derive(Debug)]
 pub struct Member {
@@ -26,7 +26,6 @@ pub struct Member {
     /// Without TLS.
     metrics_address: String,
     process: Option<BackgroundProcess>,
-    directory: PathBuf,
     ports: [ReservedPort; 3],
 }
 
@@ -41,29 +40,21 @@ impl Member {
         (Ipv4Addr::LOCALHOST, self.ports[0].number()).into()
     }
 
-    /// The response of /metrics, with its HTTP header.
     pub async fn metrics(&self) -> anyhow::Result<String> {
-        let mut stream = TcpStream::connect(&self.metrics_address).await?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await?;
-        Ok(text)
+        fetch(&self.metrics_address, "GET", "/metrics", "").await
     }
 
-    /// Sends a request to its client port, without TLS. Returns a successful response with its HTTP header.
+    /// The sum of all series that start with `prefix`, if there are any.
+    pub async fn metric(&self, prefix: &str) -> anyhow::Result<Option<f64>> {
+        let metrics = self.metrics().await?;
+        let series = metrics.lines().filter(|line| line.starts_with(prefix));
+        let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        Ok(values.reduce(|a, b| a + b))
+    }
+
+    /// Sends a request to its client port, without TLS. Returns the body of a successful response.
     pub async fn http(&self, method: &str, path: &str, form: &str) -> anyhow::Result<String> {
-        let request = format!(
-            "{method} {path} HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\n\
-             Content-Length: {}\r\n\r\n{form}",
-            form.len()
-        );
-        let mut stream = TcpStream::connect(self.client_address()).await?;
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = String::new();
-        tokio::time::timeout(Duration::from_secs(60), stream.read_to_string(&mut response)).await??;
-        let status = response.split(' ').nth(1).unwrap_or_default();
-        anyhow::ensure!(status.starts_with('2'), "{method} {path}: {response}");
-        Ok(response)
+        fetch(self.client_address(), method, path, form).await
     }
 
     /// The log of all its starts. It is empty while the member is stopped.
@@ -81,13 +72,16 @@ pub struct Servers {
     /// Name and password, once authentication is enabled.
     pub user: Option<(&'static str, &'static str)>,
     flags: Vec<String>,
-    tls: Option<Tls>,
+    pub tls: Option<Tls>,
     /// The processors that the members may use, as `taskset -c` takes them. `None` for all.
     pub cores: Option<String>,
     /// Whether our members alternate between both thread layouts. Otherwise the number of cores decides.
     pub mixes_thread_layouts: bool,
     /// If it is odd, the first member has the shared layout.
     pub first_thread_layout: usize,
+    pub directory: PathBuf,
+    /// The last field, so that the members are killed before their data is deleted.
+    temporary: Option<tempfile::TempDir>,
 }
 
 /// A CA, and one certificate for all members and clients.
@@ -215,7 +209,6 @@ impl Servers {
                 wrapper: Vec::new(),
                 metrics_address: format!("127.0.0.1:{}", ports[2].number()),
                 process: None,
-                directory: directory.to_owned(),
                 ports,
             });
         }
@@ -232,7 +225,18 @@ impl Servers {
             cores: None,
             mixes_thread_layouts: true,
             first_thread_layout: 0,
+            directory: directory.to_owned(),
+            temporary: None,
         })
+    }
+
+    /// Members of one program, in a directory that is deleted with them.
+    pub fn temporary(program: &Path, count: usize, flags: &[&str], has_tls: bool) -> anyhow::Result<Servers> {
+        let directory = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
+        let tls = has_tls.then(|| Tls::generate(directory.path())).transpose()?;
+        let mut servers = Servers::with_tls(directory.path(), &vec![program.to_owned(); count], flags, tls)?;
+        servers.temporary = Some(directory);
+        Ok(servers)
     }
 
     pub fn access(&self) -> Access {
@@ -317,7 +321,7 @@ impl Servers {
             );
         }
 
-        let log = member.directory.join(format!("{}.log", member.name));
+        let log = self.directory.join(format!("{}.log", member.name));
         member.process = Some(BackgroundProcess::start(command, &log)?);
         Ok(())
     }
@@ -327,11 +331,26 @@ impl Servers {
         for n in 0..self.members.len() {
             self.start(n)?;
         }
-        let timeout = Duration::from_secs(30);
-        match self.access().wait_for_leader(self.members.len(), timeout).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(error.context(self.log_tail())),
-        }
+        self.leader(Duration::from_secs(30)).await.map(drop)
+    }
+
+    /// The index of the leader, once all members agree on it.
+    pub async fn leader(&self, timeout: Duration) -> anyhow::Result<usize> {
+        let leader = self.access().wait_for_leader(self.members.len(), timeout).await;
+        let endpoint = leader.with_context(|| self.log_tail())?.endpoint;
+        let index = self.members.iter().position(|member| member.client_url == endpoint);
+        index.context("the leader is not a member")
+    }
+
+    /// Stops a member gracefully and starts it again. Returns the time from that start until it serves a linearizable read.
+    pub async fn restart(&mut self, n: usize, timeout: Duration) -> anyhow::Result<Duration> {
+        self.stop(n, Signal::SIGTERM).await?;
+        let (access, started) = (self.access(), std::time::Instant::now());
+        self.start(n)?;
+        let endpoint = &access.endpoints[n];
+        let read = async || Ok(access.client_at(endpoint).await?.get("any", None).await?);
+        poll(Duration::from_millis(20), timeout, read).await?;
+        Ok(started.elapsed())
     }
 
     pub async fn stop(&mut self, n: usize, signal: Signal) -> anyhow::Result<()> {
@@ -367,34 +386,25 @@ impl Servers {
             .collect()
     }
 
+    /// What the running members have used since they started.
+    pub fn cpu_seconds(&self) -> f64 {
+        self.pids().into_iter().filter_map(cpu_seconds).sum()
+    }
+
     pub fn pid(&self, n: usize) -> Option<i32> {
         self.members.get(n)?.process.as_ref()?.pid()
     }
 
-    /// The sum of a metric without labels over all members.
+    /// The sum of a metric over all members, each of which must have it.
     pub async fn metric(&self, name: &str) -> anyhow::Result<f64> {
-        let values = self.metric_values(name).await?;
-        values
-            .into_iter()
-            .sum::<Option<f64>>()
-            .with_context(|| format!("a member has no metric {name}"))
-    }
-
-    /// The sum of a series, with its labels, over the members that have it.
-    pub async fn metric_sum(&self, series: &str) -> anyhow::Result<f64> {
-        Ok(self.metric_values(series).await?.into_iter().flatten().sum())
-    }
-
-    async fn metric_values(&self, series: &str) -> anyhow::Result<Vec<Option<f64>>> {
-        let mut values = Vec::new();
+        let mut sum = 0.0;
         for member in &self.members {
-            let text = member.metrics().await?;
-            let value = text
-                .lines()
-                .find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
-            values.push(value.map(|value| value.trim().parse()).transpose()?);
+            sum += member
+                .metric(name)
+                .await?
+                .with_context(|| format!("no metric {name}"))?;
         }
-        Ok(values)
+        Ok(sum)
     }
 
     /// Starts each member in a control group of its own from now on.

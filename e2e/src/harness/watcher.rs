@@ -1,15 +1,16 @@
-//! A client that watches keys through restarts of the members, as kube-apiserver does: it resumes after the last revision that
-//! it has seen.
+//! Clients that watch keys: on one stream, or through restarts of the members.
 
 use crate::harness::access::Access;
 use crate::harness::history::Event;
 use crate::harness::load::Target;
-use anyhow::{Context, bail};
-use etcd_client::WatchOptions;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use crate::harness::lock;
+use crate::harness::wait::retry;
+use anyhow::{Context, bail, ensure};
+use etcd_client::{Client, WatchOptions, WatchResponse, WatchStream};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-/// A running watch. It stops when this value is dropped.
+/// A watch that resumes after the last revision that it has seen, as kube-apiserver does. It stops when this value is dropped.
 #[derive(Debug)]
 pub struct Watcher {
     events: Arc<Mutex<Vec<Event>>>,
@@ -41,30 +42,24 @@ impl Watcher {
     /// Checks that the watch has seen every event of the history once and in order. Returns their number.
     pub async fn check(&self, access: &Access) -> anyhow::Result<usize> {
         let (history, compacted) = access.history(&self.prefix).await?;
-        anyhow::ensure!(compacted == 0, "the history was compacted at {compacted}");
+        ensure!(compacted == 0, "the history was compacted at {compacted}");
         let last = history.last().map_or(0, |event| event.revision);
-        let end = Instant::now() + Duration::from_secs(30);
-        loop {
-            let seen = self.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            if seen.last().is_some_and(|event| event.revision >= last) {
-                if let Some((seen, event)) = seen.iter().zip(&history).find(|(seen, event)| seen != event) {
-                    bail!("the watch returned {seen:?} where the history has {event:?}");
-                }
-                anyhow::ensure!(
-                    seen.len() == history.len(),
-                    "the watch returned {} events, the history has {}",
-                    seen.len(),
-                    history.len()
-                );
-                return Ok(seen.len());
-            }
-            anyhow::ensure!(
-                Instant::now() < end,
-                "the watch has not reached revision {last}: {:?}",
-                seen.last()
+        let caught_up = async || {
+            let seen = lock(&self.events).clone();
+            let reached = seen.last().map(|event| event.revision);
+            ensure!(
+                reached >= Some(last),
+                "the watch is at revision {reached:?}, not at {last}"
             );
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            Ok(seen)
+        };
+        let seen = retry(Duration::from_secs(30), caught_up).await?;
+        if let Some((seen, event)) = seen.iter().zip(&history).find(|(seen, event)| seen != event) {
+            bail!("the watch returned {seen:?} where the history has {event:?}");
         }
+        let (seen, all) = (seen.len(), history.len());
+        ensure!(seen == all, "the watch returned {seen} events, the history has {all}");
+        Ok(seen)
     }
 }
 
@@ -81,15 +76,11 @@ async fn watch(access: &Access, turn: usize, prefix: &str, events: &Mutex<Vec<Ev
         .cycle()
         .nth(turn % access.endpoints.len().max(1));
     let mut client = access.client_at(endpoint.context("no endpoints")?).await?;
-    let last = events
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .last()
-        .map_or(0, |event| event.revision);
+    let last = lock(events).last().map_or(0, |event| event.revision);
     let options = WatchOptions::new().with_prefix().with_start_revision(last + 1);
     let mut stream = client.watch(prefix, Some(options)).await?;
     while let Some(response) = stream.message().await? {
-        let mut events = events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = lock(events);
         for kv in response.events().iter().filter_map(|event| event.kv()) {
             events.push(Event {
                 revision: kv.mod_revision(),
@@ -99,4 +90,55 @@ async fn watch(access: &Access, turn: usize, prefix: &str, events: &Mutex<Vec<Ev
         }
     }
     Ok(())
+}
+
+/// A watch stream that counts its events. Its methods wait for the server's confirmation.
+pub struct Stream {
+    inner: WatchStream,
+    /// Events that have arrived, but that [`Stream::receive`] has not counted yet.
+    events: usize,
+}
+
+impl Stream {
+    pub async fn open(client: &Client, key: &str, options: WatchOptions) -> anyhow::Result<Stream> {
+        let mut client = client.watch_client().max_decoding_message_size(usize::MAX);
+        let inner = client.watch(key, Some(options)).await?;
+        let mut stream = Stream { inner, events: 0 };
+        while !stream.next().await?.created() {}
+        Ok(stream)
+    }
+
+    pub async fn add(&mut self, key: &str, options: WatchOptions) -> anyhow::Result<()> {
+        self.inner.watch(key, Some(options)).await?;
+        while !self.next().await?.created() {}
+        Ok(())
+    }
+
+    pub async fn cancel(&mut self, id: usize) -> anyhow::Result<()> {
+        self.inner.cancel(id as i64).await?;
+        while !self.inner.message().await?.context("the watch has ended")?.canceled() {}
+        Ok(())
+    }
+
+    pub async fn request_progress(&mut self) -> anyhow::Result<()> {
+        self.inner.request_progress().await?;
+        self.next().await.map(drop)
+    }
+
+    pub async fn next(&mut self) -> anyhow::Result<WatchResponse> {
+        let response = self.inner.message().await?.context("the watch has ended")?;
+        ensure!(!response.canceled(), "cancelled: {}", response.cancel_reason());
+        self.events += response.events().len();
+        Ok(response)
+    }
+
+    /// Waits for exactly this many further events.
+    pub async fn receive(&mut self, events: usize) -> anyhow::Result<()> {
+        while self.events < events {
+            self.next().await?;
+        }
+        let received = std::mem::take(&mut self.events);
+        ensure!(received == events, "{received} events instead of {events}");
+        Ok(())
+    }
 }

@@ -4,6 +4,7 @@ use super::cluster::{Cluster, count_prefix};
 use super::kubernetes::Kubernetes;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_verified};
 use super::{backup as backups, quorum_loss};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ async fn enforce(k8s: &Kubernetes, policy: &str, effect: &str) -> anyhow::Result
     std::fs::write(&probe, format!("---\n{PROBE}"))?;
     let path = probe.path().to_string_lossy();
     let create = ["-n", &namespace, "create", "--dry-run=server", "-o=json", "-f", &path];
-    k8s.wait_until(Duration::from_secs(30), "the policy is in effect", || async {
+    until(Duration::from_secs(30), "the policy is in effect", || async {
         let output = k8s.run_tool("kubectl", &create, Duration::from_secs(30)).await?;
         ensure!(
             output.stdout.contains(effect) || output.stderr.contains(effect),
@@ -69,10 +70,7 @@ async fn change_resources(cluster: &Cluster) -> anyhow::Result<String> {
         }
         Ok(())
     };
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, "all members have the new requests", probe)
-        .await?;
+    until(TIMEOUT, "all members have the new requests", probe).await?;
     let after = cluster.wait_settled(before.len(), TIMEOUT).await?;
     let kept = after
         .iter()
@@ -107,7 +105,7 @@ async fn back_up_and_restore(cluster: &Cluster) -> anyhow::Result<String> {
         let mut client = restored.access().await?.client().await?;
         Ok(client.get("saved/", Some(count_prefix())).await?.count())
     };
-    let keys = k8s.wait_until(TIMEOUT, "the restored cluster serves", count).await?;
+    let keys = until(TIMEOUT, "the restored cluster serves", count).await?;
     ensure!(keys == KEYS, "{keys} of {KEYS} keys were restored");
     k8s.kubectl(&["-n", namespace, "delete", "etcd", "restored", "--wait=false"])
         .await?;
@@ -134,10 +132,7 @@ async fn wait_for_no_jobs(cluster: &Cluster) -> anyhow::Result<()> {
         ensure!(left.trim().is_empty(), "{left}");
         Ok(())
     };
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, "the pods of all jobs are deleted", probe)
-        .await
+    until(TIMEOUT, "the pods of all jobs are deleted", probe).await
 }
 
 /// With a sidecar at index 0 that never exits, a resource change, a backup, a restore and a quorum recovery finish.

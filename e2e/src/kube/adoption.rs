@@ -7,11 +7,13 @@ use super::plugin::Plugin;
 use super::stateful_set::StatefulSet;
 use crate::harness::access::Access;
 use crate::harness::load::{Load, Summary, Target};
+use crate::harness::lock;
 use crate::harness::process::run;
+use crate::harness::wait::until;
 use crate::harness::watcher::Watcher;
 use anyhow::{Context, bail};
 use serde_json::Value;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(240);
@@ -67,7 +69,7 @@ impl Stages<'_> {
 
 /// Clients read their endpoints again, as from a mounted Secret.
 pub async fn use_endpoints(clients: &Mutex<Access>, access: Access) {
-    *clients.lock().unwrap_or_else(PoisonError::into_inner) = access;
+    *lock(clients) = access;
     // The writer reads them four times a second.
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
@@ -90,7 +92,7 @@ pub async fn wait_stage(cluster: &Cluster, stage: &str, voters: usize) -> anyhow
             )
         }
     };
-    cluster.k8s.wait_until(TIMEOUT, &description, check).await
+    until(TIMEOUT, &description, check).await
 }
 
 fn healthy_voters(status: &Value) -> Vec<&str> {
@@ -144,7 +146,7 @@ pub async fn there_and_back(k8s: &Kubernetes) -> anyhow::Result<String> {
     access.wait_for_leader(3, TIMEOUT).await?;
     let clients = Arc::new(Mutex::new(access));
     let target = || Target::Shared(Arc::clone(&clients));
-    let load = Load::start(target(), "load/", INTERVAL, Duration::from_secs(3))?;
+    let load = Load::start(target(), "load/", INTERVAL)?;
     load.wait_for_write(TIMEOUT).await.context("the writer cannot start")?;
     let watcher = Watcher::start(target(), "load/");
 
@@ -278,7 +280,7 @@ impl Handover<'_> {
             }
         };
         let description = format!("{member} is a voter");
-        self.cluster.k8s.wait_until(TIMEOUT, &description, is_voter).await
+        until(TIMEOUT, &description, is_voter).await
     }
 
     /// Runs `etcdctl member add`. etcd refuses a new member until all voters have been connected for five seconds (`HealthInterval` of

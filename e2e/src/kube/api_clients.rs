@@ -4,6 +4,8 @@
 
 use super::apiserver::config_maps;
 use super::kubernetes::Kubernetes;
+use crate::harness::lock;
+use crate::harness::wait::retry;
 use anyhow::{Context, bail, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, Patch, PatchParams};
@@ -11,7 +13,7 @@ use kube::runtime::watcher::{self, Event};
 use kube::runtime::{WatchStreamExt, watcher as watch};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
@@ -28,10 +30,6 @@ pub struct LoadBalancer {
     backend: Arc<AtomicU16>,
     connections: Arc<Mutex<JoinSet<()>>>,
     task: JoinHandle<()>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl LoadBalancer {
@@ -119,25 +117,18 @@ impl ApiClients {
     pub async fn finish(mut self) -> anyhow::Result<String> {
         self.stop.store(true, Ordering::SeqCst);
         (&mut self.writer).await?;
-        let end = Instant::now() + Duration::from_secs(60);
-        loop {
-            let is_complete = {
-                let observed = lock(&self.observed);
-                observed.received.last() >= observed.acknowledged.last()
-            };
-            if is_complete || Instant::now() > end {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let is_complete = async || {
+            let observed = lock(&self.observed);
+            let (informer, writer) = (observed.received.last(), observed.acknowledged.last());
+            ensure!(
+                informer >= writer,
+                "the informer is at {informer:?}, the writer at {writer:?}"
+            );
+            Ok(())
+        };
+        retry(Duration::from_secs(60), is_complete).await?;
         let observed = lock(&self.observed);
         ensure!(!observed.acknowledged.is_empty(), "no write was acknowledged");
-        ensure!(
-            observed.received.last() >= observed.acknowledged.last(),
-            "the informer is at {:?}, the writer at {:?}",
-            observed.received.last(),
-            observed.acknowledged.last()
-        );
         if let Some(pair) = observed.received.windows(2).find(|pair| pair[0] >= pair[1]) {
             bail!("the informer received {pair:?}");
         }

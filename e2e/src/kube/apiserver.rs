@@ -6,6 +6,7 @@ use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_verified};
 use crate::harness::process::BackgroundProcess;
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -108,7 +109,7 @@ impl ApiServer {
             maps: config_maps(k8s, port).await?,
             _directory: directory,
         };
-        k8s.wait_until(TIMEOUT, "the API server accepts a ConfigMap", || async {
+        until(TIMEOUT, "the API server accepts a ConfigMap", || async {
             let written = server.write("first", "there").await;
             written.with_context(|| server.process.log_tail(3))
         })
@@ -179,9 +180,7 @@ pub async fn restore(k8s: &Kubernetes, cause: RestoreCause) -> anyhow::Result<St
         while events.next().await.is_some() {}
     });
     let in_sync = "the informer is in sync";
-    let backed_up = k8s
-        .wait_until(TIMEOUT, in_sync, || server.list_with_informer(&informer))
-        .await?;
+    let backed_up = until(TIMEOUT, in_sync, || server.list_with_informer(&informer)).await?;
 
     let destination = s3.destination(BUCKET, "s3", ", prefix: apiserver");
     k8s.apply(namespace, &backup("last", "db", &destination, "")).await?;
@@ -190,9 +189,7 @@ pub async fn restore(k8s: &Kubernetes, cause: RestoreCause) -> anyhow::Result<St
         server.write(&format!("late-{number}"), "newer than the backup").await?;
     }
     let old_revision = server.write("kept-0", "newer than the backup").await?;
-    let before = k8s
-        .wait_until(TIMEOUT, in_sync, || server.list_with_informer(&informer))
-        .await?;
+    let before = until(TIMEOUT, in_sync, || server.list_with_informer(&informer)).await?;
     if before.len() != backed_up.len() + 5 {
         bail!("{} ConfigMaps, then {}", backed_up.len(), before.len());
     }
@@ -206,7 +203,7 @@ pub async fn restore(k8s: &Kubernetes, cause: RestoreCause) -> anyhow::Result<St
         }
     }
     let description = "the API server and the informer have the objects of the backup";
-    k8s.wait_until(Duration::from_secs(420), description, || async {
+    until(Duration::from_secs(420), description, || async {
         let current = server.list_with_informer(&informer).await?;
         if current == backed_up {
             return Ok(());
@@ -221,15 +218,14 @@ pub async fn restore(k8s: &Kubernetes, cause: RestoreCause) -> anyhow::Result<St
     })
     .await?;
     let restored = start.elapsed().as_secs_f64();
-    let next = k8s
-        .wait_until(TIMEOUT, "a ConfigMap is written", || {
-            server.write("after", "the restore")
-        })
-        .await?;
+    let next = until(TIMEOUT, "a ConfigMap is written", || {
+        server.write("after", "the restore")
+    })
+    .await?;
     if next <= old_revision {
         bail!("revision {next} after the restore, {old_revision} before");
     }
-    k8s.wait_until(TIMEOUT, "the informer receives it", || async {
+    until(TIMEOUT, "the informer receives it", || async {
         if server.list_with_informer(&informer).await?.contains_key("after") {
             Ok(())
         } else {

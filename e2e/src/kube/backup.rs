@@ -5,7 +5,8 @@ use super::kubernetes::Kubernetes;
 use super::operator;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_failed, wait_verified};
 use crate::harness::load::Load;
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -33,16 +34,15 @@ pub async fn every_minute(cluster: &Cluster, load: &Load) -> anyhow::Result<Stri
         kills += 1;
     }
     suspend(k8s, namespace, "minute").await?;
-    let runs = k8s
-        .wait_until(TIMEOUT, "all backups are completed", || async {
-            let runs = scheduled_backups(k8s, namespace, "minute").await?;
-            match runs.iter().find(|run| run["status"]["phase"] != "Completed") {
-                None if runs.is_empty() => bail!("there are none"),
-                None => Ok(runs),
-                Some(run) => bail!("{}: {}", run["metadata"]["name"], run["status"]),
-            }
-        })
-        .await?;
+    let runs = until(TIMEOUT, "all backups are completed", || async {
+        let runs = scheduled_backups(k8s, namespace, "minute").await?;
+        match runs.iter().find(|run| run["status"]["phase"] != "Completed") {
+            None if runs.is_empty() => bail!("there are none"),
+            None => Ok(runs),
+            Some(run) => bail!("{}: {}", run["metadata"]["name"], run["status"]),
+        }
+    })
+    .await?;
     if let Some(run) = runs.iter().find(|run| run["status"]["verified"].is_null()) {
         bail!("{} is not verified: {}", run["metadata"]["name"], run["status"]);
     }
@@ -62,12 +62,11 @@ pub async fn every_minute(cluster: &Cluster, load: &Load) -> anyhow::Result<Stri
     let last = names.last().context("no backup")?;
     let (restored, duration) = restore(cluster, "restored", last, "sealing").await?;
     // The Service has a member only once the kubelet has found it ready.
-    let keys = k8s
-        .wait_until(TIMEOUT, "the restored cluster serves clients", || async {
-            let mut client = restored.access().await?.client().await?;
-            Ok(client.get("e2e/", Some(count_prefix())).await?.count())
-        })
-        .await?;
+    let keys = until(TIMEOUT, "the restored cluster serves clients", || async {
+        let mut client = restored.access().await?.client().await?;
+        Ok(client.get("e2e/", Some(count_prefix())).await?.count())
+    })
+    .await?;
     let verified_keys = runs.last().and_then(|run| run["status"]["verified"]["keys"].as_i64());
     let verified_keys = verified_keys.unwrap_or(0);
     if keys == 0 || keys > verified_keys {
@@ -204,13 +203,10 @@ async fn check_restore_rejected(
     let (k8s, namespace) = (&cluster.k8s, cluster.namespace.as_str());
     let manifest = restore_manifest(cluster, name, "good", encryption_secret).await?;
     k8s.apply(namespace, &manifest).await?;
-    k8s.wait_until(TIMEOUT, "the restore is rejected", || async {
+    until(TIMEOUT, "the restore is rejected", || async {
         let status = k8s.get(&["-n", namespace, "etcd", name]).await?["status"].to_string();
-        if status.contains(error) {
-            Ok(())
-        } else {
-            bail!("{status}")
-        }
+        ensure!(status.contains(error), "{status}");
+        Ok(())
     })
     .await
     .with_context(|| name.to_owned())?;
@@ -260,17 +256,16 @@ pub async fn all_volumes_deleted(k8s: &Kubernetes) -> anyhow::Result<String> {
     let old_revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
     let start = Instant::now();
     delete_all_members(&cluster).await?;
-    let revision = k8s
-        .wait_until(Duration::from_secs(300), "the cluster is restored", || async {
-            let mut client = cluster.access().await?.client().await?;
-            let response = client.get("before/", Some(count_prefix())).await?;
-            let revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
-            match response.count() {
-                500 if revision > old_revision => Ok(revision),
-                keys => bail!("{keys} of 500 keys at revision {revision}, {old_revision} before"),
-            }
-        })
-        .await?;
+    let revision = until(Duration::from_secs(300), "the cluster is restored", || async {
+        let mut client = cluster.access().await?.client().await?;
+        let response = client.get("before/", Some(count_prefix())).await?;
+        let revision = response.header().map_or(0, etcd_client::ResponseHeader::revision);
+        match response.count() {
+            500 if revision > old_revision => Ok(revision),
+            keys => bail!("{keys} of 500 keys at revision {revision}, {old_revision} before"),
+        }
+    })
+    .await?;
     let restored = start.elapsed();
     cluster.wait_settled(3, Duration::from_secs(240)).await?;
     s3.stop().await?;

@@ -4,6 +4,7 @@ use super::backup::{scheduled_backups, suspend};
 use super::cluster::Cluster;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_failed, wait_verified};
 use crate::harness::tmpfs::Tmpfs;
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -28,20 +29,19 @@ pub async fn retention(cluster: &Cluster) -> anyhow::Result<String> {
     let test = BackupTest { cluster, s3 };
     let schedule = "  schedule: '* * * * *'\n  retention: {keepLast: 2, minKeep: 1}\n";
     test.apply("scheduled", ", prefix: scheduled", schedule).await?;
-    let first = k8s
-        .wait_until(TIMEOUT, "the schedule creates a backup", || async {
-            let runs = scheduled_backups(k8s, namespace, "scheduled").await?;
-            let first = runs.into_iter().next().context("there is none")?;
-            Ok(first["metadata"]["name"].clone())
-        })
-        .await?;
+    let first = until(TIMEOUT, "the schedule creates a backup", || async {
+        let runs = scheduled_backups(k8s, namespace, "scheduled").await?;
+        let first = runs.into_iter().next().context("there is none")?;
+        Ok(first["metadata"]["name"].clone())
+    })
+    .await?;
     let mut results = vec![
         test.deletion().await.context("deletionPolicy: Delete")?,
         test.interruption().await.context("an interrupted backup")?,
         test.full_bucket().await.context("a full bucket")?,
         test.foreign_manifest().await.context("a manifest of another cluster")?,
     ];
-    k8s.wait_until(Duration::from_secs(300), "the oldest backup is deleted", || async {
+    until(Duration::from_secs(300), "the oldest backup is deleted", || async {
         let runs = scheduled_backups(k8s, namespace, "scheduled").await?;
         if runs.iter().any(|run| run["metadata"]["name"] == first) {
             bail!("{first} still exists")
@@ -51,7 +51,7 @@ pub async fn retention(cluster: &Cluster) -> anyhow::Result<String> {
     })
     .await?;
     suspend(k8s, namespace, "scheduled").await?;
-    k8s.wait_until(TIMEOUT, "the store has exactly the last two backups", || async {
+    until(TIMEOUT, "the store has exactly the last two backups", || async {
         let runs = scheduled_backups(k8s, namespace, "scheduled").await?;
         let keys_of = |run: &Value| ["key", "manifest"].map(|key| run["status"]["artifact"]["store"][key].clone());
         let expected: BTreeSet<String> = runs

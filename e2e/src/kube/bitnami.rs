@@ -6,6 +6,7 @@ use super::kubernetes::Kubernetes;
 use crate::harness::access::Access;
 use crate::harness::load::{Load, Target};
 use crate::harness::process::run;
+use crate::harness::wait::until;
 use crate::harness::watcher::Watcher;
 use anyhow::{Context, bail, ensure};
 use std::time::Duration;
@@ -70,10 +71,7 @@ async fn install(shell: &Shell<'_>) -> anyhow::Result<Access> {
     let service = shell.k8s.get(&["-n", NAMESPACE, "service", ETCD]).await?;
     let address = service["spec"]["clusterIP"].as_str().context("no address")?;
     let access = Access::plain(vec![format!("http://{address}:2379")]);
-    let mut client = shell
-        .k8s
-        .wait_until(TIMEOUT, "the Service responds", || access.client())
-        .await?;
+    let mut client = until(TIMEOUT, "the Service responds", || access.client()).await?;
     client.user_add("root", PASSWORD, None).await?;
     client.role_add("root").await?;
     client.user_grant_role("root", "root").await?;
@@ -97,10 +95,7 @@ async fn skip_first_step(shell: &Shell<'_>, cluster: &Cluster, steps: &[String; 
             bail!("{} with {} pods", object["status"]["plan"], pods.len())
         }
     };
-    shell
-        .k8s
-        .wait_until(Duration::from_secs(120), "the adoption stops", has_stopped)
-        .await?;
+    until(Duration::from_secs(120), "the adoption stops", has_stopped).await?;
     shell
         .run("kubectl delete -f etcd-cluster.yaml --timeout=60s")
         .await
@@ -114,7 +109,7 @@ pub async fn take_over(k8s: &Kubernetes) -> anyhow::Result<String> {
     let shell = Shell { k8s, directory };
     let access = install(&shell).await?;
     let target = || Target::Fixed(access.clone());
-    let load = Load::start(target(), "load/", INTERVAL, Duration::from_secs(3))?;
+    let load = Load::start(target(), "load/", INTERVAL)?;
     load.wait_for_write(TIMEOUT).await.context("the writer cannot start")?;
     let watcher = Watcher::start(target(), "load/");
     let mut stages = Stages::start(&load, None);

@@ -4,7 +4,8 @@ use super::cluster::{Cluster, Pod};
 use super::kubernetes::Kubernetes;
 use super::repair::Repair;
 use crate::harness::load::{Load, Target};
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -45,17 +46,15 @@ pub async fn renewal(cluster: &Cluster, load: &Load, n: usize) -> anyhow::Result
     let patch = format!(r#"{{"spec":{{"tls":{{"client":{side},"peer":{side}}}}}}}"#);
     cluster.patch(&patch).await?;
     let description = "every member has a new certificate";
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(180), description, || async {
-            let current = expiry_times(&cluster.object().await?);
-            if current.len() == 3 && current.iter().all(|time| !old.contains(time)) {
-                Ok(())
-            } else {
-                bail!("{old:?}, now {current:?}")
-            }
-        })
-        .await?;
+    until(Duration::from_secs(180), description, || async {
+        let current = expiry_times(&cluster.object().await?);
+        if current.len() == 3 && current.iter().all(|time| !old.contains(time)) {
+            Ok(())
+        } else {
+            bail!("{old:?}, now {current:?}")
+        }
+    })
+    .await?;
     let duration = start.elapsed();
     client
         .put("certificates", "the same connection", None)
@@ -92,9 +91,7 @@ async fn read_cas(cluster: &Cluster) -> anyhow::Result<Vec<Value>> {
         let text = text.context("a CA without trust.json")?;
         cas.push(serde_json::from_slice(&STANDARD.decode(text)?)?);
     }
-    if cas.len() != 2 {
-        bail!("{} CAs", cas.len());
-    }
+    ensure!(cas.len() == 2, "{} CAs", cas.len());
     Ok(cas)
 }
 
@@ -107,20 +104,18 @@ async fn wait_for_stage(
     holds: impl Fn(&Value, &Value) -> bool,
 ) -> anyhow::Result<f64> {
     let start = Instant::now();
-    cluster
-        .k8s
-        .wait_until(timeout, description, || async {
-            let current = read_cas(cluster).await?;
-            if first.iter().zip(&current).all(|(first, current)| holds(first, current)) {
-                return Ok(start.elapsed().as_secs_f64());
-            }
-            let stages: Vec<String> = current
-                .iter()
-                .map(|ca| format!("next {}, previous {}", !ca["next"].is_null(), !ca["previous"].is_null()))
-                .collect();
-            bail!("{stages:?}")
-        })
-        .await
+    until(timeout, description, || async {
+        let current = read_cas(cluster).await?;
+        if first.iter().zip(&current).all(|(first, current)| holds(first, current)) {
+            return Ok(start.elapsed().as_secs_f64());
+        }
+        let stages: Vec<String> = current
+            .iter()
+            .map(|ca| format!("next {}, previous {}", !ca["next"].is_null(), !ca["previous"].is_null()))
+            .collect();
+        bail!("{stages:?}")
+    })
+    .await
 }
 
 /// Both CAs of a cluster expire after ten minutes, while a writer uses its Secret as a mounted one. No member restarts, no call
@@ -135,12 +130,7 @@ pub async fn ca_rotation(k8s: Kubernetes) -> anyhow::Result<String> {
     let first = read_cas(&cluster).await?;
     let old_access = cluster.access().await?;
     let (mounted, update) = cluster.mounted_access(Duration::from_secs(20)).await?;
-    let load = Load::start(
-        Target::Shared(mounted),
-        "rotated/",
-        Duration::from_millis(100),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(Target::Shared(mounted), "rotated/", Duration::from_millis(100))?;
     // The CAs are due at once, and their successors are not.
     let side = serde_json::json!({"rotation": {"validity": "10h", "caValidity": "10h", "caRenewBefore": "12m"}});
     let patch = serde_json::json!({"spec": {"tls": {"client": side, "peer": side}}});
@@ -170,7 +160,7 @@ pub async fn ca_rotation(k8s: Kubernetes) -> anyhow::Result<String> {
     let access = cluster.access().await?;
     access.revision().await.context("a client with the new Secret")?;
     // Members reload their files every few seconds.
-    k8s.wait_until(TIMEOUT, "a client with the old Secret is rejected", || async {
+    until(TIMEOUT, "a client with the old Secret is rejected", || async {
         match old_access.revision().await {
             Ok(_) => bail!("it is accepted"),
             Err(_) => Ok(()),

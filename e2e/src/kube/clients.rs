@@ -3,7 +3,8 @@
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use crate::harness::access::Access;
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -50,7 +51,7 @@ pub async fn clients(k8s: &Kubernetes) -> anyhow::Result<String> {
     let service = ["-n", namespace, "patch", "service", "shared", "--subresource=status"];
     k8s.kubectl(&[&service[..], &["--type=merge", "-p", address]].concat())
         .await?;
-    k8s.wait_until(TIMEOUT, "the Secret has the addresses for clients outside", || async {
+    until(TIMEOUT, "the Secret has the addresses for clients outside", || async {
         let urls = entry(&secret(k8s, namespace, "own").await?, "external-endpoints")?;
         match urls.as_str() {
             "https://etcd.example.org:443,https://lb.example.net:2379" => Ok(()),
@@ -74,7 +75,7 @@ pub async fn clients(k8s: &Kubernetes) -> anyhow::Result<String> {
     };
     // The kubelet updates mounted Secrets within about a minute.
     let outside = access("lb.example.net")?;
-    k8s.wait_until(
+    until(
         TIMEOUT,
         "the member's certificate is valid for the load balancer",
         || async {
@@ -94,13 +95,10 @@ pub async fn clients(k8s: &Kubernetes) -> anyhow::Result<String> {
     cluster
         .patch(r#"{"spec":{"clients":[{"name":"own","permissions":[{"prefix":"/own/"}]}]}}"#)
         .await?;
-    k8s.wait_until(TIMEOUT, "the Secrets of the tenant are deleted", || async {
+    until(TIMEOUT, "the Secrets of the tenant are deleted", || async {
         let left = k8s.list(&["-n", TENANT, "secrets"]).await?;
-        if left.is_empty() {
-            Ok(())
-        } else {
-            bail!("{} are left", left.len())
-        }
+        ensure!(left.is_empty(), "{} are left", left.len());
+        Ok(())
     })
     .await?;
     let after = cluster.wait_settled(1, TIMEOUT).await?;

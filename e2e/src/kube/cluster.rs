@@ -2,13 +2,15 @@
 
 use super::kubernetes::Kubernetes;
 use crate::harness::access::Access;
-use anyhow::{Context, bail};
+use crate::harness::lock;
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 #[derive(Debug, Clone)]
@@ -97,13 +99,12 @@ impl Cluster {
             tokio::time::timeout(Duration::from_secs(2), stream).await??;
             Ok(())
         };
-        self.k8s
-            .wait_until(
-                Duration::from_secs(60),
-                "the client Service accepts connections",
-                connect,
-            )
-            .await
+        until(
+            Duration::from_secs(60),
+            "the client Service accepts connections",
+            connect,
+        )
+        .await
     }
 
     pub async fn wait_available(&self, timeout: Duration) -> anyhow::Result<()> {
@@ -152,9 +153,7 @@ impl Cluster {
                 phase => bail!("{phase:?}"),
             }
         };
-        self.k8s
-            .wait_until(Duration::from_secs(60), "the cluster is paused", is_paused)
-            .await?;
+        until(Duration::from_secs(60), "the cluster is paused", is_paused).await?;
 
         let mut delete = vec!["-n", &self.namespace, "delete", "pods", "--timeout=120s"];
         delete.extend(pods.iter().map(|pod| pod.name.as_str()));
@@ -228,25 +227,24 @@ impl Cluster {
     /// Waits until all members are ready and the operator has observed and reached the spec. Returns the pods.
     pub async fn wait_settled(&self, members: usize, timeout: Duration) -> anyhow::Result<Vec<Pod>> {
         let description = format!("{} settles with {members} members", self.name);
-        self.k8s
-            .wait_until(timeout, &description, || async {
-                let object = self.object().await?;
-                let status = &object["status"];
-                let next = text(&status["plan"]["nextAction"]);
-                if status["observedGeneration"] != object["metadata"]["generation"] {
-                    bail!("the status is of an older generation; next: {next}");
-                }
-                if next != "Settled" {
-                    bail!("next: {next}; blocked by: {}", status["plan"]["blockedBy"]);
-                }
-                let pods = self.pods().await?;
-                let listed = status["members"].as_array().map_or(0, Vec::len);
-                if pods.len() != members || !pods.iter().all(|pod| pod.ready) || listed != members {
-                    bail!("{listed} members in status, pods: {pods:?}");
-                }
-                Ok(pods)
-            })
-            .await
+        until(timeout, &description, || async {
+            let object = self.object().await?;
+            let status = &object["status"];
+            let next = text(&status["plan"]["nextAction"]);
+            if status["observedGeneration"] != object["metadata"]["generation"] {
+                bail!("the status is of an older generation; next: {next}");
+            }
+            if next != "Settled" {
+                bail!("next: {next}; blocked by: {}", status["plan"]["blockedBy"]);
+            }
+            let pods = self.pods().await?;
+            let listed = status["members"].as_array().map_or(0, Vec::len);
+            if pods.len() != members || !pods.iter().all(|pod| pod.ready) || listed != members {
+                bail!("{listed} members in status, pods: {pods:?}");
+            }
+            Ok(pods)
+        })
+        .await
     }
 
     /// Access through the clients' Service and Secret.
@@ -320,7 +318,7 @@ impl Cluster {
                 tokio::time::sleep(interval).await;
                 // Without the API server the mounted files stay as they are.
                 if let Ok(access) = cluster.access().await {
-                    *updated.lock().unwrap_or_else(PoisonError::into_inner) = access;
+                    *lock(&updated) = access;
                 }
             }
         });
@@ -336,9 +334,7 @@ impl Cluster {
         for column in [
             "REPLICAS", "READY", "VERSION", "LEADER", "DB%", "REVISION", "STATUS", "BACKUPS", "AGE", "PROBLEM",
         ] {
-            if !table.contains(column) {
-                bail!("kubectl get does not show {column}: {table}");
-            }
+            ensure!(table.contains(column), "kubectl get does not show {column}: {table}");
         }
         let object = self.object().await?;
         for kind in ["Available", "QuorumHealthy"] {

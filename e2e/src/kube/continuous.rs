@@ -5,6 +5,7 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, backup, create_secrets};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 
@@ -45,18 +46,12 @@ pub(super) async fn wait_for_archive(cluster: &Cluster, revision: i64) -> anyhow
             .and_then(|window| Some(window["to"].as_str()?.to_owned()))
             .with_context(|| status["conditions"].to_string())
     };
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, &format!("revision {revision} is archived"), check)
-        .await
+    until(TIMEOUT, &format!("revision {revision} is archived"), check).await
 }
 
 async fn put(cluster: &Cluster, value: &str) -> anyhow::Result<i64> {
-    let put = || async {
-        let response = cluster.access().await?.client().await?.put("key", value, None).await?;
-        Ok(response.header().context("no header")?.revision())
-    };
-    cluster.k8s.wait_until(TIMEOUT, "a key is written", put).await
+    let put = || async { cluster.access().await?.put("key", value).await };
+    until(TIMEOUT, "a key is written", put).await
 }
 
 async fn get(cluster: &Cluster) -> anyhow::Result<String> {
@@ -64,7 +59,7 @@ async fn get(cluster: &Cluster) -> anyhow::Result<String> {
         let response = cluster.access().await?.client().await?.get("key", None).await?;
         Ok(response.kvs().first().context("no key")?.value_str()?.to_owned())
     };
-    cluster.k8s.wait_until(TIMEOUT, "the key is read", get).await
+    until(TIMEOUT, "the key is read", get).await
 }
 
 pub async fn restores(k8s: &Kubernetes) -> anyhow::Result<String> {
@@ -85,8 +80,7 @@ pub async fn restores(k8s: &Kubernetes) -> anyhow::Result<String> {
             .then_some(())
             .context("it has the later value")
     };
-    k8s.wait_until(TIMEOUT, "the cluster is rolled back", is_restored)
-        .await?;
+    until(TIMEOUT, "the cluster is rolled back", is_restored).await?;
     cluster.wait_settled(3, TIMEOUT).await?;
     wait_for_archive(&cluster, put(&cluster, "0").await?).await?;
 
@@ -120,8 +114,7 @@ pub async fn restores(k8s: &Kubernetes) -> anyhow::Result<String> {
             .then_some(())
             .context("the id is the same")
     };
-    k8s.wait_until(TIMEOUT, "the cluster is recovered", is_recovered)
-        .await?;
+    until(TIMEOUT, "the cluster is recovered", is_recovered).await?;
     let kept: usize = get(&cluster).await?.parse()?;
     let last = acknowledged.len() - 1;
     let lost = acknowledged[last] - acknowledged[kept.min(last)];

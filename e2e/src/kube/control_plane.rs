@@ -189,7 +189,7 @@ pub async fn there_and_back(k8s: &Kubernetes) -> anyhow::Result<String> {
     let api_clients = ApiClients::start(k8s, &balancer).await?;
     let clients = Arc::new(Mutex::new(access));
     let target = || Target::Shared(Arc::clone(&clients));
-    let load = Load::start(target(), "load/", INTERVAL, Duration::from_secs(3))?;
+    let load = Load::start(target(), "load/", INTERVAL)?;
     load.wait_for_write(TIMEOUT).await.context("the writer cannot start")?;
     let watcher = Watcher::start(target(), "load/");
 

@@ -1,6 +1,7 @@
 //! Installs the CRDs. tests/api_servers checks which manifests they accept.
 
 use super::kubernetes::Kubernetes;
+use crate::harness::wait::until;
 use anyhow::bail;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ pub async fn install(k8s: &Kubernetes) -> anyhow::Result<String> {
         .await?;
     let names = ["etcdclusters.quorate.dev", "etcdbackups.quorate.dev"];
     for name in names {
-        k8s.wait_until(TIMEOUT, "the CRD is established", || async {
+        until(TIMEOUT, "the CRD is established", || async {
             let crd = k8s.get(&["crd", name]).await?;
             let conditions = crd["status"]["conditions"].as_array().cloned().unwrap_or_default();
             let find = |kind: &str| conditions.iter().find(|c| c["type"] == kind && c["status"] == "True");
@@ -26,9 +27,7 @@ pub async fn install(k8s: &Kubernetes) -> anyhow::Result<String> {
         })
         .await?;
     }
-    let explained = k8s
-        .wait_until(TIMEOUT, "kubectl explains the fields", || explain(k8s))
-        .await?;
+    let explained = until(TIMEOUT, "kubectl explains the fields", || explain(k8s)).await?;
     Ok(format!(
         "{} CRDs are structural and established, {explained} characters of descriptions",
         names.len()

@@ -2,7 +2,8 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -90,9 +91,7 @@ pub async fn foreign_objects(cluster: &Cluster) -> anyhow::Result<String> {
             .kubectl(&["-n", &cluster.namespace, "delete", kind, "--wait=false"])
             .await?;
     }
-    if before != after {
-        bail!("before {before:?}, after {after:?}");
-    }
+    ensure!(before == after, "before {before:?}, after {after:?}");
     if members.iter().any(|member| member["name"] == "foreign") || members.len() != 3 {
         bail!("a foreign pod is taken for a member: {members:?}");
     }
@@ -131,13 +130,11 @@ pub async fn deletion_policies(k8s: &Kubernetes) -> anyhow::Result<String> {
     put(&kept, "kept").await?;
     delete(&kept).await?;
     let left = count_volumes(&kept).await?;
-    if left != 1 {
-        bail!("deletionPolicy Retain left {left} volumes");
-    }
+    ensure!(left == 1, "deletionPolicy Retain left {left} volumes");
     let gone = Cluster::create(k8s, namespace, "gone", &manifest("gone", "Delete"), 1).await?;
     put(&gone, "gone").await?;
     delete(&gone).await?;
-    k8s.wait_until(TIMEOUT, "deletionPolicy Delete deletes the volume", || async {
+    until(TIMEOUT, "deletionPolicy Delete deletes the volume", || async {
         match count_volumes(&gone).await? {
             0 => Ok(()),
             n => bail!("{n} volumes are left"),
@@ -149,24 +146,20 @@ pub async fn deletion_policies(k8s: &Kubernetes) -> anyhow::Result<String> {
     put(&last, "last").await?;
     k8s.kubectl(&["-n", namespace, "delete", "etcd/last", "--wait=false"])
         .await?;
-    let blocked = k8s
-        .wait_until(TIMEOUT, "the deletion reports what it waits for", || async {
-            let object = last.object().await.context("it was deleted without a snapshot")?;
-            let plan = &object["status"]["plan"];
-            let text = format!("{} {}", plan["nextAction"], plan["blockedBy"]).to_lowercase();
-            if text.contains("backup") || text.contains("snapshot") {
-                Ok(text)
-            } else {
-                bail!("{plan}")
-            }
-        })
-        .await?;
+    let blocked = until(TIMEOUT, "the deletion reports what it waits for", || async {
+        let object = last.object().await.context("it was deleted without a snapshot")?;
+        let plan = &object["status"]["plan"];
+        let text = format!("{} {}", plan["nextAction"], plan["blockedBy"]).to_lowercase();
+        ensure!(text.contains("backup") || text.contains("snapshot"), "{plan}");
+        Ok(text)
+    })
+    .await?;
     if count_volumes(&last).await? != 1 {
         bail!("the volume was deleted before there was a backup");
     }
     put(&last, "meanwhile").await?;
     last.patch(r#"{"spec":{"deletionPolicy":"Delete"}}"#).await?;
-    k8s.wait_until(TIMEOUT, "the cluster is deleted", || async {
+    until(TIMEOUT, "the cluster is deleted", || async {
         match last.object().await {
             Err(_) => Ok(()),
             Ok(object) => bail!("{}", object["status"]["plan"]),

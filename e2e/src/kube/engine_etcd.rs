@@ -5,6 +5,7 @@ use super::kubernetes::Kubernetes;
 use super::repair::Repair;
 use super::rollout::roll_out;
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use std::time::{Duration, Instant};
 
@@ -38,7 +39,7 @@ pub async fn repair_and_scale(k8s: &Kubernetes) -> anyhow::Result<String> {
         k8s.kubectl(&["-n", namespace, "delete", kind, &victim.name, "--wait=false"])
             .await?;
     }
-    k8s.wait_until(TIMEOUT, "the member is replaced", || async {
+    until(TIMEOUT, "the member is replaced", || async {
         let pods = cluster.pods().await?;
         if pods.len() != 3 || pods.iter().any(|pod| pod.name == victim.name || !pod.ready) {
             bail!("{pods:?}")
@@ -82,11 +83,11 @@ pub async fn upgrade(k8s: &Kubernetes, n: usize) -> anyhow::Result<Repair> {
     let namespace = &format!("e2e-version-{n}");
     let cluster = Cluster::create(k8s, namespace, "older", &manifest("older", "3.6.8"), 3).await?;
     let target = Target::Fixed(cluster.access().await?);
-    let load = Load::start(target, "version/", Duration::from_millis(10), Duration::from_secs(3))?;
+    let load = Load::start(target, "version/", Duration::from_millis(10))?;
     load.wait_for_write(TIMEOUT).await.context("the writer cannot start")?;
     let patch = r#"{"spec":{"version":"3.7.3","image":"localhost/etcd:3.7.3","updateStrategy":{"minReadySeconds":2}}}"#;
     let rollout = roll_out(&cluster, &load, patch, |pod| pod.image == "localhost/etcd:3.7.3").await?;
-    k8s.wait_until(TIMEOUT, "the status has the new version", || async {
+    until(TIMEOUT, "the status has the new version", || async {
         match cluster.object().await?["status"]["version"].as_str() {
             Some("3.7.3") => Ok(()),
             version => bail!("{version:?}"),
@@ -108,7 +109,7 @@ pub async fn change(k8s: &Kubernetes) -> anyhow::Result<String> {
     let namespace = "e2e-engine";
     let cluster = Cluster::create(k8s, namespace, "changing", &manifest("changing", "3.7.3"), 3).await?;
     let target = Target::Fixed(cluster.access().await?);
-    let load = Load::start(target, "engine/", Duration::from_millis(10), Duration::from_secs(3))?;
+    let load = Load::start(target, "engine/", Duration::from_millis(10))?;
     load.wait_for_write(TIMEOUT).await.context("the writer cannot start")?;
     let mut steps = Vec::new();
     for (server, image, patch) in [

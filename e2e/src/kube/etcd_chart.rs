@@ -6,6 +6,7 @@ use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::{self, BUCKET, S3Server};
 use crate::harness::process;
+use crate::harness::wait::until;
 use anyhow::{bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -87,7 +88,7 @@ async fn run(k8s: &Kubernetes) -> anyhow::Result<String> {
     let headless = SERVICE.replacen("app-etcd", "app-etcd-headless", 1);
     let ordinals = (0..3).map(|ordinal| format!("app-etcd-{ordinal}.{headless}"));
     for address in ordinals.chain([headless.clone(), SERVICE.to_owned()]) {
-        k8s.wait_until(TIMEOUT, &format!("a write at {address}"), || {
+        until(TIMEOUT, &format!("a write at {address}"), || {
             put(k8s, &address, &generated)
         })
         .await?;
@@ -104,8 +105,7 @@ async fn run(k8s: &Kubernetes) -> anyhow::Result<String> {
     );
     let start = Instant::now();
     install(k8s, &["--set", &format!("auth.rbac.rootPassword={NEW_PASSWORD}")]).await?;
-    k8s.wait_until(TIMEOUT, "the new password works", || put(k8s, SERVICE, NEW_PASSWORD))
-        .await?;
+    until(TIMEOUT, "the new password works", || put(k8s, SERVICE, NEW_PASSWORD)).await?;
     let rotated = start.elapsed().as_secs_f64();
     ensure!(
         put(k8s, SERVICE, &generated).await.is_err(),

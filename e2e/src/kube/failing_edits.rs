@@ -4,6 +4,7 @@ use super::cluster::{Cluster, find_condition};
 use super::invalid_specs::SMALL;
 use super::kubernetes::Kubernetes;
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -65,16 +66,13 @@ async fn try_edits(k8s: &Kubernetes, members: usize) -> anyhow::Result<String> {
         Target::Fixed(cluster.access().await?),
         "edits/",
         Duration::from_millis(100),
-        Duration::from_secs(3),
     )?;
     let before = ready_members(&cluster).await?;
     for (what, edit) in edits() {
         load.wait_for_write(TIMEOUT).await?;
         load.reset();
         cluster.patch(&json!({"spec": edit}).to_string()).await?;
-        let message = k8s
-            .wait_until(TIMEOUT, what, || check_undone(&cluster, &before))
-            .await?;
+        let message = until(TIMEOUT, what, || check_undone(&cluster, &before)).await?;
         ensure!(!message.contains("is invalid"), "{what} fails validation: {message}");
         load.wait_for_write(TIMEOUT).await?;
         if members > 1 {

@@ -10,6 +10,7 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::rebuild::stream;
 use super::s3::S3Server;
+use crate::harness::wait::until;
 use anyhow::Context;
 use procedures::Procedure;
 use record::Record;
@@ -112,12 +113,7 @@ impl Full {
             self.cluster.wait_settled(members, TIMEOUT).await?;
             self.record.difference(&self.cluster.member_access().await?).await
         };
-        if let Some(difference) = self
-            .cluster
-            .k8s
-            .wait_until(TIMEOUT, "the members are read", compare)
-            .await?
-        {
+        if let Some(difference) = until(TIMEOUT, "the members are read", compare).await? {
             anyhow::bail!(difference);
         }
         self.record.rewrite(&self.cluster, 1).await.map(drop)

@@ -7,6 +7,7 @@ use super::cluster::{Cluster, Pod, find_condition};
 use super::kubernetes::Kubernetes;
 use super::s3::{BUCKET, S3Server, create_secrets};
 use crate::harness::process::{BackgroundProcess, run};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -92,13 +93,12 @@ impl Repository {
         let mut command = Command::new(k8s.program("git-server")?);
         command.arg(directory.path().join("served"));
         let server = BackgroundProcess::start(command, &directory.path().join("log"))?;
-        let url = k8s
-            .wait_until(TIMEOUT, "the git server listens", || async {
-                let log = server.log();
-                let line = log.lines().find(|line| line.starts_with("http://"));
-                Ok(line.with_context(|| log.clone())?.to_owned())
-            })
-            .await?;
+        let url = until(TIMEOUT, "the git server listens", || async {
+            let log = server.log();
+            let line = log.lines().find(|line| line.starts_with("http://"));
+            Ok(line.with_context(|| log.clone())?.to_owned())
+        })
+        .await?;
         let repository = Repository {
             _server: server,
             url: format!("{url}/db.git"),
@@ -146,7 +146,7 @@ impl Controllers {
         k8s.kubectl(&["apply", "--server-side", "-f", definitions]).await?;
         k8s.create_restricted_namespace("argocd").await?;
         let settings = argo_settings(&k8s.file("docs/kubernetes.md"))?;
-        k8s.wait_until(TIMEOUT, "the definitions are established", || {
+        until(TIMEOUT, "the definitions are established", || {
             k8s.apply("argocd", &settings)
         })
         .await?;
@@ -306,7 +306,7 @@ fn ready_since(object: &Value) -> Option<&str> {
 /// Waits until both clusters have this heartbeat interval and both tools report success.
 async fn wait_for_rollout(k8s: &Kubernetes, clusters: &[Cluster; 2], heartbeat: &str) -> anyhow::Result<Duration> {
     let start = Instant::now();
-    k8s.wait_until(TIMEOUT, "Argo CD and Flux report success", || async {
+    until(TIMEOUT, "Argo CD and Flux report success", || async {
         for cluster in clusters {
             let object = cluster.object().await?;
             ensure!(
@@ -327,7 +327,7 @@ async fn wait_for_rollout(k8s: &Kubernetes, clusters: &[Cluster; 2], heartbeat: 
 
 async fn wait_deleted(cluster: &Cluster, s3: &S3Server) -> anyhow::Result<()> {
     let (k8s, namespace) = (&cluster.k8s, &cluster.namespace);
-    k8s.wait_until(TIMEOUT, "the cluster is deleted", || async {
+    until(TIMEOUT, "the cluster is deleted", || async {
         let left = k8s.list(&["-n", namespace, "etcd,pods,pvc"]).await?;
         ensure!(left.is_empty(), "{} objects are left: {}", left.len(), left[0]);
         Ok(())
@@ -392,8 +392,7 @@ pub async fn gitops(k8s: &Kubernetes) -> anyhow::Result<String> {
         let now = observe().await?;
         ensure!(now == before, "changed without a reason:\n{before:?}\n{now:?}");
         // It reports none while it compares the cluster with the repository.
-        k8s.wait_until(TIMEOUT, "Flux reports success", || check_flux(k8s))
-            .await?;
+        until(TIMEOUT, "Flux reports success", || check_flux(k8s)).await?;
     }
 
     push("150ms").await?;

@@ -7,6 +7,7 @@ use super::node_loss::wait_replaced;
 use super::repair::pid_of;
 use crate::harness::load::{Load, Target};
 use crate::harness::process::BackgroundProcess;
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use std::path::Path;
 use std::time::Duration;
@@ -44,7 +45,7 @@ async fn in_turn(k8s: &Kubernetes, name: &str, manifest: &str) -> anyhow::Result
     let id = cluster.object().await?["status"]["clusterID"].take();
     let access = cluster.access().await?;
     let target = Target::Fixed(access.clone());
-    let load = Load::start(target, "load/", Duration::from_millis(50), Duration::from_secs(3))?;
+    let load = Load::start(target, "load/", Duration::from_millis(50))?;
     let logs = tempfile::tempdir()?;
     let mut durations = Vec::new();
     for member in cluster.pods().await? {
@@ -63,8 +64,7 @@ async fn in_turn(k8s: &Kubernetes, name: &str, manifest: &str) -> anyhow::Result
             );
             Ok(())
         };
-        k8s.wait_until(Duration::from_secs(180), "the member is retired", is_retired)
-            .await?;
+        until(Duration::from_secs(180), "the member is retired", is_retired).await?;
         drop(hang);
         cluster.wait_settled(3, Duration::from_secs(180)).await?;
     }

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::install;
 use super::plugin::Plugin;
 use crate::harness::process::BackgroundProcess;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -60,9 +60,7 @@ pub async fn report(cluster: &Cluster, plugin: &Plugin<'_>) -> anyhow::Result<()
         "/etcd.log.txt",
         "/operator.log.txt",
     ] {
-        if !files.contains(part) {
-            bail!("the report has no {part}: {files}");
-        }
+        ensure!(files.contains(part), "the report has no {part}: {files}");
     }
     Ok(())
 }

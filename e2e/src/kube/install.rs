@@ -2,7 +2,7 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -162,9 +162,7 @@ pub async fn kustomize(k8s: &Kubernetes) -> anyhow::Result<String> {
         "etcdclusters.quorate.dev",
         "etcdbackups.quorate.dev",
     ] {
-        if !applied.contains(object) {
-            bail!("config/default has no {object}: {applied}");
-        }
+        ensure!(applied.contains(object), "config/default has no {object}: {applied}");
     }
     // Without the Prometheus operator's CRDs it cannot be applied.
     k8s.kubectl(&["kustomize", "config/prometheus"]).await?;

@@ -3,7 +3,8 @@
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::maintenance::events;
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -22,22 +23,20 @@ pub const SMALL: &str = "  storage: {size: 1Gi}\n  resources: {requests: {cpu: 2
 /// Waits until the plan, a member or a condition contains one of the texts.
 pub async fn wait_reported(cluster: &Cluster, texts: &[&str], timeout: Duration) -> anyhow::Result<String> {
     let description = format!("the status of {} contains one of {texts:?}", cluster.name);
-    cluster
-        .k8s
-        .wait_until(timeout, &description, || async {
-            let status = cluster.object().await?["status"].clone();
-            let mut lines = vec![
-                format!("{} {}", status["plan"]["nextAction"], status["plan"]["blockedBy"]),
-                format!("{}", status["members"]),
-            ];
-            let conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-            lines.extend(conditions.iter().map(|condition| condition["message"].to_string()));
-            let mut matching = lines
-                .into_iter()
-                .filter(|line| texts.iter().any(|text| line.contains(text)));
-            matching.next().with_context(|| format!("{status}"))
-        })
-        .await
+    until(timeout, &description, || async {
+        let status = cluster.object().await?["status"].clone();
+        let mut lines = vec![
+            format!("{} {}", status["plan"]["nextAction"], status["plan"]["blockedBy"]),
+            format!("{}", status["members"]),
+        ];
+        let conditions = status["conditions"].as_array().cloned().unwrap_or_default();
+        lines.extend(conditions.iter().map(|condition| condition["message"].to_string()));
+        let mut matching = lines
+            .into_iter()
+            .filter(|line| texts.iter().any(|text| line.contains(text)));
+        matching.next().with_context(|| format!("{status}"))
+    })
+    .await
 }
 
 /// An image, a storage class and a size that do not exist, in a new cluster and in one with data.
@@ -74,7 +73,7 @@ pub async fn bad_specs(k8s: &Kubernetes) -> anyhow::Result<String> {
     for spec in &specs {
         k8s.apply(namespace, &small_cluster(spec.name, &spec.bad)).await?;
     }
-    k8s.wait_until(TIMEOUT, "an event names the missing StorageClass", || async {
+    until(TIMEOUT, "an event names the missing StorageClass", || async {
         let events = events(&Cluster::new(k8s, namespace, "no-class")).await?;
         let warning = events.iter().position(|(_, note)| note.starts_with("StorageClass"));
         warning.with_context(|| format!("{events:?}"))
@@ -99,9 +98,7 @@ pub async fn bad_specs(k8s: &Kubernetes) -> anyhow::Result<String> {
     k8s.apply(namespace, &small_cluster("no-image", SMALL)).await?;
     cluster.wait_settled(1, TIMEOUT).await?;
     let mut client = cluster.access().await?.client().await?;
-    if client.get("kept", None).await?.count() != 1 {
-        bail!("a key was lost");
-    }
+    ensure!(client.get("kept", None).await?.count() == 1, "a key was lost");
     fixed.push(format!("a running cluster in {:.1} s", start.elapsed().as_secs_f64()));
     k8s.delete_namespace(namespace).await?;
     Ok(format!("fixed: {}", fixed.join(", ")))
@@ -175,7 +172,7 @@ pub async fn volumes_grow(k8s: &Kubernetes) -> anyhow::Result<String> {
         let claim = k8s.get(&["-n", namespace, "pvc", claim]).await?;
         anyhow::Ok(claim["spec"]["resources"]["requests"]["storage"].clone())
     };
-    k8s.wait_until(TIMEOUT, "the volume is expanded", || async {
+    until(TIMEOUT, "the volume is expanded", || async {
         let size = requested_size(&pods[0].name).await?;
         if size == "2Gi" { Ok(()) } else { bail!("{size}") }
     })
@@ -202,7 +199,7 @@ pub async fn volumes_grow(k8s: &Kubernetes) -> anyhow::Result<String> {
     let replace = specs[1].1.replace("1Gi}", "2Gi, expansion: Replace}");
     let start = Instant::now();
     k8s.apply(namespace, &small_cluster("fixed", &replace)).await?;
-    k8s.wait_until(TIMEOUT, "the member has a new volume", || async {
+    until(TIMEOUT, "the member has a new volume", || async {
         let member = &fixed.wait_settled(1, TIMEOUT).await?[0].name;
         let claim = k8s.get(&["-n", namespace, "pvc", member]).await?;
         let size = &claim["status"]["capacity"]["storage"];
@@ -242,9 +239,7 @@ pub async fn resource_quota(k8s: &Kubernetes) -> anyhow::Result<String> {
         .await?;
     wait_reported(&cluster, &["limits.cpu"], TIMEOUT).await?;
     let during = cluster.pods().await?;
-    if during != before {
-        bail!("{before:?}, then {during:?}");
-    }
+    ensure!(during == before, "{before:?}, then {during:?}");
     k8s.kubectl(&["-n", namespace, "delete", "quota", "cpu"]).await?;
     if cluster.wait_settled(1, TIMEOUT).await?[0].uid == before[0].uid {
         bail!("the member was not restarted after the quota was deleted");

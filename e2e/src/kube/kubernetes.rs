@@ -1,13 +1,14 @@
 //! The Kubernetes cluster of a suite: e2e/kube/cluster.sh, kubectl and helm.
 
 use crate::harness::process::{CommandOutput, run};
+use crate::harness::wait::until;
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::Command;
 
 /// For calls of kubectl that do not wait for anything.
@@ -227,35 +228,12 @@ impl Kubernetes {
             ensure!(self.kubectl(&phase).await?.trim() != "Terminating", "it is terminating");
             Ok(())
         };
-        self.wait_until(DELETION_TIMEOUT, &format!("namespace {name} is deleted"), is_usable)
-            .await?;
+        until(DELETION_TIMEOUT, &format!("namespace {name} is deleted"), is_usable).await?;
         let labels = ["enforce", "warn", "audit"]
             .map(|mode| format!("    pod-security.kubernetes.io/{mode}: restricted\n"))
             .concat();
         let text = format!("apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {name}\n  labels:\n{labels}");
         self.apply("default", &text).await.map(drop)
-    }
-
-    /// Calls `probe` every half second until it succeeds. Returns its last error after the timeout.
-    pub async fn wait_until<T, F>(
-        &self,
-        timeout: Duration,
-        description: &str,
-        mut probe: impl FnMut() -> F,
-    ) -> anyhow::Result<T>
-    where
-        F: Future<Output = anyhow::Result<T>>,
-    {
-        let end = Instant::now() + timeout;
-        loop {
-            match probe().await {
-                Ok(value) => return Ok(value),
-                Err(error) if Instant::now() > end => {
-                    return Err(error).with_context(|| format!("timed out after {timeout:?}: {description}"));
-                }
-                Err(_) => tokio::time::sleep(Duration::from_millis(500)).await,
-            }
-        }
     }
 
     /// All requests of a user in the audit log.

@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::s3::{BUCKET, S3Server, backup, create_secrets};
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -34,12 +35,7 @@ pub async fn large_backup(k8s: &Kubernetes) -> anyhow::Result<String> {
             .await
             .with_context(|| format!("value {number} of {count}"))?;
     }
-    let load = Load::start(
-        Target::Fixed(access),
-        "steady/",
-        Duration::from_millis(10),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(Target::Fixed(access), "steady/", Duration::from_millis(10))?;
     load.reset();
     tokio::time::sleep(BASELINE).await;
     let mut results = vec![format!("p99 of writes {:.1} ms before", milliseconds(load.p99()))];
@@ -121,14 +117,12 @@ struct PodMemory {
 /// Measures the memory of a pod until it fails to do so.
 async fn watch_memory(cluster: &Cluster, pod: &str, memory: &mut PodMemory) -> anyhow::Error {
     let description = format!("pod {pod} has a cgroup");
-    let found = cluster
-        .k8s
-        .wait_until(Duration::from_secs(60), &description, || async {
-            let object = cluster.k8s.get(&["-n", &cluster.namespace, "pod", pod]).await?;
-            let uid = object["metadata"]["uid"].as_str().context("no uid")?;
-            find_cgroup(uid).with_context(|| format!("no pod{uid} below /sys/fs/cgroup"))
-        })
-        .await;
+    let found = until(Duration::from_secs(60), &description, || async {
+        let object = cluster.k8s.get(&["-n", &cluster.namespace, "pod", pod]).await?;
+        let uid = object["metadata"]["uid"].as_str().context("no uid")?;
+        find_cgroup(uid).with_context(|| format!("no pod{uid} below /sys/fs/cgroup"))
+    })
+    .await;
     let directory = match found {
         Ok(directory) => directory,
         Err(error) => return error,

@@ -6,6 +6,7 @@ use super::plugin::Plugin;
 use crate::harness::access::Access;
 use crate::harness::process::{CommandOutput, other_pids};
 use crate::harness::s3::S3Server;
+use crate::harness::wait::until;
 use crate::life::{Platform, Site};
 use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
@@ -114,8 +115,6 @@ impl Site for Cluster {
             );
             Ok(())
         };
-        self.k8s
-            .wait_until(Kubernetes::TIMEOUT, "the pods are gone", is_gone)
-            .await
+        until(Kubernetes::TIMEOUT, "the pods are gone", is_gone).await
     }
 }

@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -18,12 +19,7 @@ pub async fn no_space(k8s: &Kubernetes) -> anyhow::Result<String> {
                     extraArgs: {auto-defrag: 'off'}\n";
     let cluster = Cluster::create(k8s, "e2e-space", "full", manifest, 3).await?;
     let access = cluster.access().await?;
-    let load = Load::start(
-        Target::Fixed(access.clone()),
-        "small/",
-        Duration::from_millis(10),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(Target::Fixed(access.clone()), "small/", Duration::from_millis(10))?;
     load.wait_for_write(TIMEOUT).await.context("the writer cannot start")?;
     let mut client = access.client().await?;
     let start = Instant::now();
@@ -102,10 +98,7 @@ pub async fn defragment(cluster: &Cluster, load: &Load) -> anyhow::Result<String
             count => bail!("{count} of 3 members"),
         }
     };
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(120), "every member is defragmented", probe)
-        .await?;
+    until(Duration::from_secs(120), "every member is defragmented", probe).await?;
     cluster.wait_settled(3, TIMEOUT).await?;
     load.wait_for_write(TIMEOUT).await?;
     load.check_no_failures()?;

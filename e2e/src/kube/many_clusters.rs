@@ -5,7 +5,8 @@ use super::install::NAMESPACE;
 use super::kubernetes::Kubernetes;
 use super::operator;
 use crate::harness::process::{cpu_seconds, rss_mib};
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -153,26 +154,21 @@ pub async fn many(k8s: &Kubernetes, fleet: Fleet) -> anyhow::Result<String> {
         )
     };
     // The previous case may have stopped the operator.
-    let leader = k8s
-        .wait_until(Duration::from_secs(60), "the operator leads", || lease_holder(k8s))
-        .await?;
+    let leader = until(Duration::from_secs(60), "the operator leads", || lease_holder(k8s)).await?;
     let start = Instant::now();
     // 50 at a time, because of kubectl's timeout.
     for first in (0..count).step_by(50) {
         let manifests: Vec<String> = (first..count.min(first + 50)).map(manifest).collect();
         k8s.apply(&namespace, &manifests.join("---\n")).await?;
     }
-    k8s.wait_until(Duration::from_secs(300), "all clusters are settled", || async {
+    until(Duration::from_secs(300), "all clusters are settled", || async {
         let objects = k8s.list(&["-n", &namespace, "etcd"]).await?;
         let settled = objects
             .iter()
             .filter(|object| object["status"]["plan"]["nextAction"] == "Settled")
             .count();
-        if settled == count {
-            Ok(())
-        } else {
-            bail!("{settled} of {count}")
-        }
+        ensure!(settled == count, "{settled} of {count}");
+        Ok(())
     })
     .await?;
     let settled = start.elapsed().as_secs_f64();

@@ -1,6 +1,7 @@
 //! The chart's monitoring objects beside a Prometheus that selects them by label, as that of kube-prometheus-stack does.
 
 use super::kubernetes::Kubernetes;
+use crate::harness::wait::until;
 use anyhow::ensure;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -41,8 +42,7 @@ pub async fn labels(k8s: &Kubernetes) -> anyhow::Result<String> {
     })
     .to_string();
     let timeout = Duration::from_secs(60);
-    k8s.wait_until(timeout, "the CRDs are served", || k8s.apply("default", &prometheus))
-        .await?;
+    until(timeout, "the CRDs are served", || k8s.apply("default", &prometheus)).await?;
 
     let values = "podMonitor.enabled=true,podMonitor.labels.release=own,memberPodMonitor.enabled=true,prometheusRule.enabled=true";
     let template = [

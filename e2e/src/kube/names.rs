@@ -3,7 +3,8 @@
 use super::cluster::Cluster;
 use super::invalid_specs::{SMALL, small_cluster, wait_reported};
 use super::kubernetes::Kubernetes;
-use anyhow::bail;
+use crate::harness::wait::until;
+use anyhow::{bail, ensure};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -44,9 +45,7 @@ pub async fn names(k8s: &Kubernetes) -> anyhow::Result<String> {
             bail!("clients of {name} reach another cluster: {response:?}");
         }
     }
-    if ids.len() != valid.len() {
-        bail!("clusters share an id: {ids:?}");
-    }
+    ensure!(ids.len() == valid.len(), "clusters share an id: {ids:?}");
     let taken = Cluster::new(k8s, namespace, "taken");
     wait_reported(&taken, &["Service taken exists and does not belong"], TIMEOUT).await?;
     let current = k8s.get(&["-n", namespace, "service", "taken"]).await?;
@@ -54,7 +53,7 @@ pub async fn names(k8s: &Kubernetes) -> anyhow::Result<String> {
         bail!("the foreign Service was changed: {service}, then {current}");
     }
     k8s.kubectl(&["-n", namespace, "delete", "service", "taken"]).await?;
-    k8s.wait_until(TIMEOUT, "the Service is created once the name is free", || async {
+    until(TIMEOUT, "the Service is created once the name is free", || async {
         taken.access().await?.revision().await
     })
     .await?;

@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
+use crate::harness::wait::until;
 use anyhow::ensure;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -36,8 +37,7 @@ spec:
     securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
 ";
         // A new namespace rejects pods until it has its default ServiceAccount.
-        k8s.wait_until(TIMEOUT, "the prober is created", || k8s.apply(namespace, manifest))
-            .await?;
+        until(TIMEOUT, "the prober is created", || k8s.apply(namespace, manifest)).await?;
         Ok(Prober { k8s, namespace })
     }
 
@@ -64,7 +64,7 @@ spec:
             "a pod in {} reaches {open:?} but not {closed:?} of {addresses:?}",
             self.namespace
         );
-        self.k8s.wait_until(TIMEOUT, &description, check).await
+        until(TIMEOUT, &description, check).await
     }
 
     pub async fn stop(self) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@ use super::cluster::{Cluster, Pod};
 use super::kubernetes::Kubernetes;
 use super::repair::Repair;
 use crate::harness::load::Load;
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -45,18 +46,16 @@ fn select_victim(pods: &[Pod]) -> anyhow::Result<(&Pod, String)> {
 
 /// Waits until each node has one member. After earlier cases two may share a node, until the operator moves one.
 pub async fn spread_members(cluster: &Cluster) -> anyhow::Result<Vec<Pod>> {
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(300), "no two members share a node", || async {
-            let pods = cluster.pods().await?;
-            let nodes: BTreeSet<&str> = pods.iter().map(|pod| pod.node.as_str()).collect();
-            if nodes.len() == 3 && pods.len() == 3 {
-                Ok(())
-            } else {
-                bail!("{pods:?}; {}", cluster.object().await?["status"]["plan"])
-            }
-        })
-        .await?;
+    until(Duration::from_secs(300), "no two members share a node", || async {
+        let pods = cluster.pods().await?;
+        let nodes: BTreeSet<&str> = pods.iter().map(|pod| pod.node.as_str()).collect();
+        if nodes.len() == 3 && pods.len() == 3 {
+            Ok(())
+        } else {
+            bail!("{pods:?}; {}", cluster.object().await?["status"]["plan"])
+        }
+    })
+    .await?;
     cluster.wait_settled(3, Duration::from_secs(120)).await
 }
 
@@ -64,25 +63,23 @@ pub async fn spread_members(cluster: &Cluster) -> anyhow::Result<Vec<Pod>> {
 pub async fn wait_replaced(cluster: &Cluster, load: &Load, victim: &str) -> anyhow::Result<Duration> {
     let start = Instant::now();
     load.wait_for_write(TIMEOUT).await?;
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(240), "the member is replaced", || async {
-            let object = cluster.object().await?;
-            let members = object["status"]["members"].as_array().cloned().unwrap_or_default();
-            let voters = members
-                .iter()
-                .filter(|member| member["role"] == "Voter" && member["health"] == "Healthy")
-                .count();
-            let has_victim = members
-                .iter()
-                .any(|member| member["name"] == victim && member["role"] != "None");
-            if voters == 3 && !has_victim {
-                Ok(())
-            } else {
-                bail!("next: {}; {members:?}", object["status"]["plan"])
-            }
-        })
-        .await?;
+    until(Duration::from_secs(240), "the member is replaced", || async {
+        let object = cluster.object().await?;
+        let members = object["status"]["members"].as_array().cloned().unwrap_or_default();
+        let voters = members
+            .iter()
+            .filter(|member| member["role"] == "Voter" && member["health"] == "Healthy")
+            .count();
+        let has_victim = members
+            .iter()
+            .any(|member| member["name"] == victim && member["role"] != "None");
+        if voters == 3 && !has_victim {
+            Ok(())
+        } else {
+            bail!("next: {}; {members:?}", object["status"]["plan"])
+        }
+    })
+    .await?;
     Ok(start.elapsed())
 }
 
@@ -98,16 +95,14 @@ pub async fn partition(cluster: &Cluster, load: &Load, _: usize) -> anyhow::Resu
     node_command(&cluster.k8s, "join", &number).await?;
     let duration = replaced?;
     let description = "the old pod is deleted once its node is back";
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(180), description, || async {
-            if cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
-                bail!("{} still exists", victim.name)
-            } else {
-                Ok(())
-            }
-        })
-        .await?;
+    until(Duration::from_secs(180), description, || async {
+        if cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
+            bail!("{} still exists", victim.name)
+        } else {
+            Ok(())
+        }
+    })
+    .await?;
     cluster.wait_settled(3, Duration::from_secs(120)).await?;
     Ok(Repair {
         duration,

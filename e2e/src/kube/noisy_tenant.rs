@@ -6,12 +6,13 @@ use super::apiserver::{ApiServer, Store};
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
-use crate::bench::kubernetes::load::quantile;
+use crate::harness::generator::{Pace, generate};
+use crate::harness::report::quantile;
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use kube::api::{DeleteParams, ListParams};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, sleep};
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const FLOOD_TIME: Duration = Duration::from_secs(120);
@@ -38,56 +39,34 @@ const LIMITS: &str =
     r#"[{"op": "add", "path": "/spec/clients/1/limits", "value": {"storage": "3Mi", "writesPerSecond": 5}}]"#;
 
 async fn api_server(cluster: &Cluster, number: u16, name: &str) -> anyhow::Result<ApiServer> {
-    let store = cluster
-        .k8s
-        .wait_until(TIMEOUT, "the tenant has its Secret", || Store::of_secret(cluster, name))
-        .await?;
+    let store = until(TIMEOUT, "the tenant has its Secret", || Store::of_secret(cluster, name)).await?;
     let flags = [&format!("--etcd-prefix=/{name}"), "--etcd-compaction-interval=0"];
     let server = ApiServer::start(&cluster.k8s, number, &store, &flags).await?;
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, "the API server is ready", || server.check_ready())
-        .await?;
+    until(TIMEOUT, "the API server is ready", || server.check_ready()).await?;
     Ok(server)
 }
 
 /// Returns the p99 in milliseconds. Fails with the first request that does.
 async fn write_quietly(server: &ApiServer, time: Duration) -> anyhow::Result<f64> {
-    let (end, mut times) = (Instant::now() + time, Vec::new());
-    while Instant::now() < end {
-        let started = Instant::now();
-        server
-            .write("steady", &format!("{started:?}"))
-            .await
-            .context("a request of the quiet tenant")?;
-        times.push(started.elapsed());
-        tokio::time::sleep(QUIET_INTERVAL).await;
-    }
-    Ok(quantile(&mut times, 0.99))
+    let write = async |_| server.write("steady", &format!("{:?}", Instant::now())).await.map(drop);
+    let calls = generate(Pace::Callers(1, QUIET_INTERVAL), sleep(time), write).await;
+    Ok(quantile(&calls.check().context("the quiet tenant")?.times, 0.99))
 }
 
 /// Returns how many ConfigMaps were requested, and how many created.
-async fn flood(server: &Arc<ApiServer>) -> (usize, usize) {
-    let (mut requests, mut ticks) = (JoinSet::new(), tokio::time::interval(FLOOD_INTERVAL));
-    for n in 0..FLOOD_TIME.as_millis() / FLOOD_INTERVAL.as_millis() {
-        ticks.tick().await;
-        let server = server.clone();
-        requests.spawn(async move {
-            server
-                .write(&format!("flood-{n}"), &"x".repeat(FLOOD_VALUE_BYTES))
-                .await
-                .is_ok()
-        });
-    }
-    let results = requests.join_all().await;
-    (results.len(), results.iter().filter(|is_created| **is_created).count())
+async fn flood(server: &ApiServer) -> (usize, usize) {
+    let value = "x".repeat(FLOOD_VALUE_BYTES);
+    let write = async |n| server.write(&format!("flood-{n}"), &value).await.map(drop);
+    let pace = Pace::Every(FLOOD_INTERVAL, MissedTickBehavior::Burst);
+    let calls = generate(pace, sleep(FLOOD_TIME), write).await;
+    (calls.times.len() + calls.failed.len(), calls.times.len())
 }
 
 pub async fn limits(k8s: &Kubernetes) -> anyhow::Result<String> {
     let cluster = Cluster::create(k8s, "e2e-noisy", "db", CLUSTER, 3).await?;
     let namespace = cluster.namespace.as_str();
     let quiet = api_server(&cluster, 2, "quiet").await?;
-    let noisy = Arc::new(api_server(&cluster, 3, "noisy").await?);
+    let noisy = api_server(&cluster, 3, "noisy").await?;
     let pods = async || {
         anyhow::Ok(
             k8s.get(&["-n", namespace, "pods"]).await?["items"]
@@ -145,7 +124,7 @@ pub async fn limits(k8s: &Kubernetes) -> anyhow::Result<String> {
         .maps
         .delete_collection(&DeleteParams::default(), &ListParams::default())
         .await?;
-    k8s.wait_until(TIMEOUT, "the noisy tenant can write again", || {
+    until(TIMEOUT, "the noisy tenant can write again", || {
         noisy.write("again", "there")
     })
     .await?;

@@ -9,6 +9,7 @@ use super::s3::{BUCKET, S3Server};
 use crate::harness::access::Access;
 use crate::harness::process::run;
 use crate::harness::s3::{ACCESS_KEY, SECRET_KEY};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -47,7 +48,7 @@ pub async fn restore(k8s: &Kubernetes) -> anyhow::Result<String> {
                 .contents(&format!("/{tenant}/"), 0)
                 .await
         };
-        let found = k8s.wait_until(TIMEOUT, "the tenant reads its data", read).await?;
+        let found = until(TIMEOUT, "the tenant reads its data", read).await?;
         ensure!(found.len() == 1 && found[0].1 == b"precious", "{found:?}");
         let foreign = access(&cluster, tenant).await?.contents(&format!("/{other}/"), 0).await;
         ensure!(
@@ -123,7 +124,7 @@ async fn back_up_and_lose(k8s: &Kubernetes, manifests: &str) -> anyhow::Result<i
             let mut client = access(&cluster, tenant).await?.client().await?;
             Ok(client.put(format!("/{tenant}/key"), "precious", None).await?)
         };
-        k8s.wait_until(TIMEOUT, "the tenant writes", write).await?;
+        until(TIMEOUT, "the tenant writes", write).await?;
     }
     let revision = put(&cluster, "last").await?;
     wait_for_archive(&cluster, revision).await?;

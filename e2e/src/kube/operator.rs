@@ -5,7 +5,8 @@ use super::install::{self, NAMESPACE};
 use super::kubernetes::Kubernetes;
 use super::repair::Repair;
 use crate::harness::load::Load;
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -85,31 +86,27 @@ pub async fn frozen(cluster: &Cluster) -> anyhow::Result<String> {
     let frozen_pid = pid()?;
     let start = Instant::now();
     kill(Pid::from_raw(frozen_pid), Signal::SIGSTOP)?;
-    let restarted = cluster
-        .k8s
-        .wait_until(Duration::from_secs(150), "the operator is restarted", || async {
-            match pid()? {
-                new if new != frozen_pid => Ok(start.elapsed()),
-                _ => bail!("it still hangs"),
-            }
-        })
-        .await;
+    let restarted = until(Duration::from_secs(150), "the operator is restarted", || async {
+        match pid()? {
+            new if new != frozen_pid => Ok(start.elapsed()),
+            _ => bail!("it still hangs"),
+        }
+    })
+    .await;
     // In case it was not restarted.
     let _ = kill(Pid::from_raw(frozen_pid), Signal::SIGCONT);
     let restarted = restarted?;
     let victim = cluster.pods().await?.first().context("no pods")?.clone();
     let delete = ["-n", &cluster.namespace, "delete", "pod", &victim.name, "--wait=false"];
     cluster.k8s.kubectl(&delete).await?;
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(90), "the operator recreates a pod", || async {
-            let pods = cluster.pods().await?;
-            let recreated = pods
-                .iter()
-                .any(|pod| pod.name == victim.name && pod.uid != victim.uid && pod.ready);
-            if recreated { Ok(()) } else { bail!("{pods:?}") }
-        })
-        .await?;
+    until(Duration::from_secs(90), "the operator recreates a pod", || async {
+        let pods = cluster.pods().await?;
+        let recreated = pods
+            .iter()
+            .any(|pod| pod.name == victim.name && pod.uid != victim.uid && pod.ready);
+        if recreated { Ok(()) } else { bail!("{pods:?}") }
+    })
+    .await?;
     cluster.wait_settled(3, TIMEOUT).await?;
     Ok(format!(
         "restarted after {:.0} s, a deleted pod was back after {:.0} s",
@@ -127,17 +124,14 @@ pub async fn other_release(cluster: &Cluster) -> anyhow::Result<String> {
     let start = Instant::now();
     let refused = match install::other_release(k8s, OTHER).await {
         Ok(()) => {
-            k8s.wait_until(Duration::from_secs(90), "an event names the first release", || async {
+            until(Duration::from_secs(90), "an event names the first release", || async {
                 let events = k8s.list(&["-n", &cluster.namespace, "events.events.k8s.io"]).await?;
                 let names_it = |event: &serde_json::Value| {
                     let note = event["note"].as_str().unwrap_or_default();
                     note.contains("another release of the operator, in namespace quorate-system")
                 };
-                if events.iter().any(names_it) {
-                    Ok(())
-                } else {
-                    bail!("{} events", events.len())
-                }
+                ensure!(events.iter().any(names_it), "{} events", events.len());
+                Ok(())
             })
             .await
         }

@@ -2,6 +2,7 @@
 
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
+use crate::harness::wait::until;
 use anyhow::ensure;
 use serde_json::Value;
 use std::time::Duration;
@@ -27,10 +28,7 @@ async fn wait_for_copies(cluster: &Cluster, outdated: bool) -> anyhow::Result<Va
         ensure!(client["copiesOutdated"] == outdated, "{client}");
         Ok(client)
     };
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, &format!("copiesOutdated is {outdated}"), probe)
-        .await
+    until(TIMEOUT, &format!("copiesOutdated is {outdated}"), probe).await
 }
 
 /// After a renewal, the status shows the expiry of the previous certificate until the user confirms that all copies are replaced.

@@ -6,7 +6,7 @@ use super::kubernetes::Kubernetes;
 use crate::harness::load::Load;
 use crate::harness::process::{CommandOutput, run};
 use crate::local::doctor::is_timing;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,9 +25,7 @@ pub struct Plugin<'a> {
 impl Plugin<'_> {
     pub fn new(cluster: &Cluster) -> anyhow::Result<Plugin<'_>> {
         let program = std::env::current_exe()?.with_file_name("quorate");
-        if !program.is_file() {
-            bail!("{} is missing: run make release", program.display());
-        }
+        ensure!(program.is_file(), "{} is missing: run make release", program.display());
         // kubectl finds the plugin in PATH.
         let directory = tempfile::tempdir()?;
         std::os::unix::fs::symlink(&program, directory.path().join("kubectl-quorate"))?;
@@ -116,9 +114,7 @@ pub async fn commands(cluster: &Cluster, load: &Load) -> anyhow::Result<String> 
         .into_iter()
         .filter(|finding| !is_timing(finding) && !finding.starts_with("automated daily backups"))
         .collect();
-    if !failed.is_empty() {
-        bail!("the doctor found problems: {}", failed.join("; "));
-    }
+    ensure!(failed.is_empty(), "the doctor found problems: {}", failed.join("; "));
     let top = plugin.run(&["top", name]).await?.success()?;
     if !top.contains("e2e/") {
         bail!("top does not show the writer's prefix e2e/: {top}");
@@ -136,9 +132,7 @@ pub async fn commands(cluster: &Cluster, load: &Load) -> anyhow::Result<String> 
     let leader = cluster.object().await?["status"]["leader"].clone();
     let moved = plugin.run_json(&["move-leader", name]).await?;
     for (command, result) in [("defrag", &defrag), ("move-leader", &moved)] {
-        if result["done"] != true {
-            bail!("{command} was not done: {result}");
-        }
+        ensure!(result["done"] == true, "{command} was not done: {result}");
     }
     if moved["leader"] == leader {
         bail!("{leader} is still the leader");

@@ -8,6 +8,7 @@ use super::install::{self, NAMESPACE};
 use super::kubernetes::Kubernetes;
 use super::s3::{BUCKET, S3Server, backup, wait_verified};
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use std::time::Duration;
 
@@ -91,14 +92,14 @@ impl Subject {
         start_recording(&cluster, &s3).await?;
 
         let target = Target::Fixed(cluster.access().await?);
-        let load = Load::start(target, PREFIX, Duration::from_millis(100), Duration::from_secs(3))?;
+        let load = Load::start(target, PREFIX, Duration::from_millis(100))?;
         Ok(Subject { cluster, load, s3 })
     }
 
     async fn finish_phase(&self, name: &'static str, tag: &str) -> anyhow::Result<Phase> {
         let Cluster { k8s, namespace, .. } = &self.cluster;
         let description = format!("{name}: all pods run the tag {tag}");
-        k8s.wait_until(TIMEOUT, &description, || self.check_images(tag)).await?;
+        until(TIMEOUT, &description, || self.check_images(tag)).await?;
         self.cluster.wait_settled(3, TIMEOUT).await.context(name)?;
         self.check_permissions().await.context(name)?;
 

@@ -8,6 +8,7 @@ use super::rebuild::{guide_manifests, stream};
 use super::s3::{BUCKET, S3Server, backup, create_secrets};
 use super::{install, operator, repair};
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -70,8 +71,7 @@ async fn follow_remedy(k8s: &Kubernetes, template: &Value) -> anyhow::Result<()>
         ensure!(status["problem"].to_string().contains("docs/network.md"), "{status}");
         Ok(())
     };
-    k8s.wait_until(TIMEOUT, "the status names the remedy", has_remedy)
-        .await?;
+    until(TIMEOUT, "the status names the remedy", has_remedy).await?;
     cluster
         .patch(r#"{"spec":{"networkPolicy":{"egress":{"enabled":true}}}}"#)
         .await?;
@@ -123,12 +123,7 @@ async fn create(k8s: &Kubernetes, objects: &[Value]) -> anyhow::Result<Cluster> 
 
 async fn lose_and_restore(cluster: &Cluster, s3: &S3Server, objects: &[Value]) -> anyhow::Result<String> {
     let (k8s, access) = (&cluster.k8s, cluster.access().await?);
-    let load = Load::start(
-        Target::Fixed(access.clone()),
-        "load/",
-        Duration::from_millis(100),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(Target::Fixed(access.clone()), "load/", Duration::from_millis(100))?;
     repair::volume_deleted(cluster, &load, 0).await?;
     back_up_repeatedly(cluster, s3, "refused").await?;
     k8s.script(&["denied", "drop"], TIMEOUT).await?;
@@ -165,7 +160,7 @@ async fn back_up_repeatedly(cluster: &Cluster, s3: &S3Server, prefix: &str) -> a
             );
             Ok(status)
         };
-        let status = k8s.wait_until(TIMEOUT, "the first attempt ends", first_result).await?;
+        let status = until(TIMEOUT, "the first attempt ends", first_result).await?;
         ensure!(
             status["phase"] == "Completed" && !status["verified"].is_null(),
             "{name}: {status}"

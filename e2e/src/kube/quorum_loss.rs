@@ -4,7 +4,8 @@ use super::cluster::{Cluster, count_prefix};
 use super::kubernetes::Kubernetes;
 use super::node_loss::{node_command, spread_members, start_node};
 use crate::harness::load::{Load, Summary, Target};
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes for five seconds, and waits until all members have all writes.
 async fn write(cluster: &Cluster) -> anyhow::Result<Summary> {
     let target = Target::Fixed(cluster.access().await?);
-    let load = Load::start(target, "lost/", Duration::from_millis(10), Duration::from_secs(3))?;
+    let load = Load::start(target, "lost/", Duration::from_millis(10))?;
     tokio::time::sleep(Duration::from_secs(5)).await;
     let summary = load.stop().await;
     cluster.member_access().await?.check_equal_hashes().await?;
@@ -43,10 +44,7 @@ async fn wait_for_plan(cluster: &Cluster) -> anyhow::Result<Value> {
             _ => bail!("{}", status["plan"]),
         }
     };
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, "a recovery plan is published", probe)
-        .await
+    until(TIMEOUT, "a recovery plan is published", probe).await
 }
 
 /// Waits until the cluster is Available and serves a linearizable read.
@@ -59,7 +57,7 @@ async fn wait_serving(cluster: &Cluster) -> anyhow::Result<()> {
         cluster.access().await?.revision().await.map(drop)
     };
     let timeout = Duration::from_secs(240);
-    cluster.k8s.wait_until(timeout, "the cluster serves again", probe).await
+    until(timeout, "the cluster serves again", probe).await
 }
 
 /// Two of three nodes are lost with their volumes. Once they have stayed away for `repair.after`, the cluster is recovered
@@ -181,20 +179,16 @@ async fn recover_with_approval(cluster: &Cluster) -> anyhow::Result<(String, Str
     let serving = approved.elapsed().as_secs_f64();
     let old_id = &object["status"]["clusterID"];
     let description = "three members on the remaining node";
-    let id = cluster
-        .k8s
-        .wait_until(Duration::from_secs(240), description, || async {
-            let status = cluster.object().await?["status"].clone();
-            match status["clusterID"].as_str() {
-                Some(id)
-                    if status["plan"]["nextAction"] == "Settled" && status["readyReplicas"] == 3 && id != old_id =>
-                {
-                    Ok(id.to_owned())
-                }
-                id => bail!("{id:?}, {} ready; {}", status["readyReplicas"], status["plan"]),
+    let id = until(Duration::from_secs(240), description, || async {
+        let status = cluster.object().await?["status"].clone();
+        match status["clusterID"].as_str() {
+            Some(id) if status["plan"]["nextAction"] == "Settled" && status["readyReplicas"] == 3 && id != old_id => {
+                Ok(id.to_owned())
             }
-        })
-        .await?;
+            id => bail!("{id:?}, {} ready; {}", status["readyReplicas"], status["plan"]),
+        }
+    })
+    .await?;
     let description = format!(
         "plan after {planned:.1} s ({}); serving {serving:.1} s after the approval, three members after {:.1} s",
         plan["lossBound"],
@@ -214,7 +208,6 @@ pub async fn empty_volumes(k8s: &Kubernetes) -> anyhow::Result<String> {
 
 /// Empties two of three data directories, and checks the recovery from the third.
 pub async fn recover_from_empty_volumes(cluster: &Cluster) -> anyhow::Result<String> {
-    let k8s = &cluster.k8s;
     let summary = write(cluster).await?;
     let count_keys = async || {
         let mut client = cluster.access().await?.client().await?;
@@ -225,15 +218,12 @@ pub async fn recover_from_empty_volumes(cluster: &Cluster) -> anyhow::Result<Str
     let delete = |data: &Path| std::fs::remove_dir_all(data).with_context(|| data.display().to_string());
     cluster.change_data(&pods[..2], delete).await?;
     let start = Instant::now();
-    let found = k8s
-        .wait_until(Duration::from_secs(300), "a client gets a response", || async {
-            count_keys().await.context("no member serves")
-        })
-        .await?;
+    let found = until(Duration::from_secs(300), "a client gets a response", || async {
+        count_keys().await.context("no member serves")
+    })
+    .await?;
     let serving = start.elapsed().as_secs_f64();
-    if found != keys {
-        bail!("the first response has {found} of {keys} keys");
-    }
+    ensure!(found == keys, "the first response has {found} of {keys} keys");
     wait_serving(cluster).await?;
     cluster.wait_settled(3, Duration::from_secs(240)).await?;
     let kept = summary.check_latest_values(&cluster.access().await?).await?;

@@ -7,6 +7,7 @@ use super::kubernetes::Kubernetes;
 use super::node_loss;
 use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, create_secrets};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -53,12 +54,11 @@ async fn keys(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
         let response = cluster.access().await?.client().await?.get("", Some(options)).await?;
         response.kvs().iter().map(|kv| Ok(kv.key_str()?.to_owned())).collect()
     };
-    cluster.k8s.wait_until(TIMEOUT, "the keys are read", read).await
+    until(TIMEOUT, "the keys are read", read).await
 }
 
 pub(super) async fn put(cluster: &Cluster, key: &str) -> anyhow::Result<i64> {
-    let response = cluster.access().await?.client().await?.put(key, "", None).await?;
-    Ok(response.header().context("no header")?.revision())
+    cluster.access().await?.put(key, "").await
 }
 
 /// Writes new keys until the cluster stops, which `stop` causes. Returns the acknowledged keys with their times.
@@ -98,10 +98,7 @@ async fn roll_back(cluster: &Cluster, revision: i64) -> anyhow::Result<()> {
         ensure!(!keys(cluster).await?.contains("discarded"), "it has the later key");
         Ok(())
     };
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, "the rollback ends", is_restored)
-        .await?;
+    until(TIMEOUT, "the rollback ends", is_restored).await?;
     cluster.wait_settled(3, TIMEOUT).await.map(drop)
 }
 
@@ -122,7 +119,7 @@ async fn wait_for_condition(cluster: &Cluster, kind: &str) -> anyhow::Result<Str
         let message = find_condition(&object, kind).and_then(|condition| condition["message"].as_str());
         message.map(str::to_owned).context("it has no such condition")
     };
-    cluster.k8s.wait_until(TIMEOUT, kind, message).await
+    until(TIMEOUT, kind, message).await
 }
 
 pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
@@ -168,8 +165,7 @@ pub async fn same_manifests(k8s: &Kubernetes) -> anyhow::Result<String> {
         ensure!(doctor.stdout.contains(&message), "{doctor:?}");
         Ok(())
     };
-    k8s.wait_until(TIMEOUT, "doctor reports the backups", is_reported)
-        .await?;
+    until(TIMEOUT, "doctor reports the backups", is_reported).await?;
     k8s.delete_namespace(NAMESPACE).await?;
     s3.stop().await?;
     Ok(format!(
@@ -201,7 +197,7 @@ pub async fn recorder_node(k8s: &Kubernetes) -> anyhow::Result<String> {
     let start = Instant::now();
     let archived = async {
         let write = || async { tokio::time::timeout(Duration::from_secs(5), put(&cluster, "during")).await? };
-        let revision = k8s.wait_until(TIMEOUT, "a write succeeds", write).await?;
+        let revision = until(TIMEOUT, "a write succeeds", write).await?;
         wait_for_archive(&cluster, revision).await
     };
     let (archived, pause) = (archived.await, start.elapsed());
@@ -291,7 +287,7 @@ async fn choose(cluster: &Cluster, others: &str, keyword: &str) -> anyhow::Resul
         let end = choice.find("}. ").map_or(choice.len(), |brace| brace + 1);
         Ok(serde_yaml::from_str::<Value>(&choice[..end])?)
     };
-    let bootstrap = k8s.wait_until(TIMEOUT, "the cluster offers its choices", offer).await?;
+    let bootstrap = until(TIMEOUT, "the cluster offers its choices", offer).await?;
     ensure!(cluster.pods().await?.is_empty(), "members have started");
 
     let patch = json!({"spec": {"bootstrap": bootstrap}});

@@ -8,6 +8,7 @@ use super::revocation::read_secret;
 use super::s3::{BUCKET, S3Server, create_secrets};
 use crate::harness::access::Access;
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -31,8 +32,7 @@ pub async fn planned_move(k8s: &Kubernetes) -> anyhow::Result<String> {
     let source = Cluster::create(k8s, "e2e-source", "db", &manifest(3, json!({})).to_string(), 3).await?;
     start_recording(&source, &s3).await?;
     let access = source.access().await?;
-    let (interval, timeout) = (Duration::from_millis(50), Duration::from_secs(3));
-    let load = Load::start(Target::Fixed(access.clone()), "load/", interval, timeout)?;
+    let load = Load::start(Target::Fixed(access.clone()), "load/", Duration::from_millis(50))?;
     let target = prepare_target(&source, &s3).await?;
     let (app, root) = (
         read_secret(&source, "app").await?,
@@ -50,7 +50,7 @@ pub async fn planned_move(k8s: &Kubernetes) -> anyhow::Result<String> {
     let (endpoints, name) = (target.access().await?.endpoints, format!("db.{}.svc", target.namespace));
     let moved = Access::with_tls(endpoints, &app["ca.crt"], &app["tls.crt"], &app["tls.key"], &name);
     let write = || async { Ok(moved.client().await?.put("moved", "", None).await?) };
-    k8s.wait_until(TIMEOUT, "the source's certificate works", write).await?;
+    until(TIMEOUT, "the source's certificate works", write).await?;
     let downtime = stopped.elapsed();
 
     target.wait_settled(3, TIMEOUT).await?;
@@ -90,7 +90,7 @@ async fn prepare_target(source: &Cluster, s3: &S3Server) -> anyhow::Result<Clust
     object["spec"]["bootstrap"]["restore"]["source"] = serde_yaml::from_str(&store)?;
     k8s.apply(&target.namespace, &object.to_string()).await?;
 
-    let created = k8s.wait_until(TIMEOUT, "the target has a CA", || client_ca(&target));
+    let created = until(TIMEOUT, "the target has a CA", || client_ca(&target));
     let created = created.await?;
     let name = created["metadata"]["name"].as_str().context("no name")?;
     let patch = json!({"data": client_ca(source).await?["data"]}).to_string();

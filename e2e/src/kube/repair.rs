@@ -3,6 +3,7 @@
 use super::cluster::{Cluster, Pod};
 use super::node_loss::spread_members;
 use crate::harness::load::Load;
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -67,16 +68,14 @@ pub async fn pod_deleted(cluster: &Cluster, load: &Load, n: usize) -> anyhow::Re
     let delete = ["-n", &cluster.namespace, "delete", "pod", &victim.name, "--wait=false"];
     cluster.k8s.kubectl(&delete).await?;
     load.wait_for_write(TIMEOUT).await?;
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, "the pod is replaced", || async {
-            if cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
-                bail!("{} still exists", victim.name)
-            } else {
-                Ok(())
-            }
-        })
-        .await?;
+    until(TIMEOUT, "the pod is replaced", || async {
+        if cluster.pods().await?.iter().any(|pod| pod.uid == victim.uid) {
+            bail!("{} still exists", victim.name)
+        } else {
+            Ok(())
+        }
+    })
+    .await?;
     let after = cluster.wait_settled(3, Duration::from_secs(90)).await?;
     if !names(&after).contains(&victim.name.as_str()) {
         bail!("{} was replaced although its volume exists: {after:?}", victim.name);
@@ -93,16 +92,14 @@ pub async fn container_killed(cluster: &Cluster, load: &Load, n: usize) -> anyho
     let start = Instant::now();
     kill(Pid::from_raw(pid), Signal::SIGKILL)?;
     load.wait_for_write(TIMEOUT).await?;
-    cluster
-        .k8s
-        .wait_until(TIMEOUT, "the container is restarted", || async {
-            let pods = cluster.pods().await?;
-            match pods.iter().find(|pod| pod.uid == victim.uid) {
-                Some(pod) if pod.restarts > victim.restarts && pod.ready => Ok(()),
-                other => bail!("{other:?}"),
-            }
-        })
-        .await?;
+    until(TIMEOUT, "the container is restarted", || async {
+        let pods = cluster.pods().await?;
+        match pods.iter().find(|pod| pod.uid == victim.uid) {
+            Some(pod) if pod.restarts > victim.restarts && pod.ready => Ok(()),
+            other => bail!("{other:?}"),
+        }
+    })
+    .await?;
     cluster.wait_settled(3, TIMEOUT).await?;
     Ok(Repair::finished("the container is running again", start, load))
 }
@@ -119,17 +116,15 @@ pub async fn volume_deleted(cluster: &Cluster, load: &Load, n: usize) -> anyhow:
     }
     load.wait_for_write(TIMEOUT).await?;
     let description = format!("{} is replaced", victim.name);
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(150), &description, || async {
-            let pods = cluster.pods().await?;
-            if names(&pods).contains(&victim.name.as_str()) {
-                bail!("{pods:?}")
-            } else {
-                Ok(())
-            }
-        })
-        .await?;
+    until(Duration::from_secs(150), &description, || async {
+        let pods = cluster.pods().await?;
+        if names(&pods).contains(&victim.name.as_str()) {
+            bail!("{pods:?}")
+        } else {
+            Ok(())
+        }
+    })
+    .await?;
     cluster.wait_settled(3, Duration::from_secs(120)).await?;
     let repair = Repair::finished("the member is replaced", start, load);
     spread_members(cluster).await?;

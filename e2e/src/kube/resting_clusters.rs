@@ -60,7 +60,7 @@ async fn wait_for_rest(k8s: &Kubernetes) -> anyhow::Result<()> {
 /// The median time to replace a member whose volume was deleted, in seconds.
 async fn repair_seconds(cluster: &Cluster, times: usize) -> anyhow::Result<f64> {
     let target = Target::Fixed(cluster.access().await?);
-    let load = Load::start(target, "e2e/", Duration::from_millis(100), Duration::from_secs(3))?;
+    let load = Load::start(target, "e2e/", Duration::from_millis(100))?;
     let mut seconds = Vec::new();
     for n in 0..times {
         seconds.push(repair::volume_deleted(cluster, &load, n).await?.duration.as_secs_f64());

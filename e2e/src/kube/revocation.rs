@@ -7,6 +7,7 @@ use super::plugin::Plugin;
 use super::s3::S3Server;
 use crate::harness::access::Access;
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -39,19 +40,14 @@ pub async fn revoke(k8s: &Kubernetes) -> anyhow::Result<String> {
     let mut intruder = cluster.access().await?.client().await?;
     let mut watch = intruder.watch("after", None).await?;
     let (mounted, update) = cluster.mounted_access(Duration::from_secs(2)).await?;
-    let load = Load::start(
-        Target::Shared(mounted),
-        "load/",
-        Duration::from_millis(100),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(Target::Shared(mounted), "load/", Duration::from_millis(100))?;
 
     let start = Instant::now();
     Plugin::new(&cluster)?
         .run(&["revoke", "db", "--yes", "--no-wait"])
         .await?
         .success()?;
-    k8s.wait_until(TIMEOUT, "the credentials are revoked", || async {
+    until(TIMEOUT, "the credentials are revoked", || async {
         let object = cluster.object().await?;
         let is_done = Cluster::condition(&object, "CredentialsRevoked").as_deref() == Some("True");
         is_done

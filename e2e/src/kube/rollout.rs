@@ -5,7 +5,8 @@ use super::invalid_specs::wait_reported;
 use super::node_loss::spread_members;
 use super::repair::{Repair, names};
 use crate::harness::load::Load;
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -146,28 +147,26 @@ pub async fn resources(cluster: &Cluster, load: &Load) -> anyhow::Result<String>
         .patch(r#"{"spec":{"resources":{"requests":{"cpu":"150m","memory":"256Mi"}},"updateStrategy":{"minReadySeconds":2}}}"#)
         .await?;
     let selector = format!("quorate.dev/cluster={},quorate.dev/role=member", cluster.name);
-    cluster
-        .k8s
-        .wait_until(
-            Duration::from_secs(240),
-            "all members have the new requests",
-            || async {
-                let pods = cluster
-                    .k8s
-                    .list(&["-n", &cluster.namespace, "pods", "-l", &selector])
-                    .await?;
-                let requests: Vec<String> = pods
-                    .iter()
-                    .map(|pod| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"].to_string())
-                    .collect();
-                if requests.len() == 3 && requests.iter().all(|cpu| cpu.contains("150m")) {
-                    Ok(())
-                } else {
-                    bail!("{requests:?}; {}", cluster.object().await?["status"]["plan"])
-                }
-            },
-        )
-        .await?;
+    until(
+        Duration::from_secs(240),
+        "all members have the new requests",
+        || async {
+            let pods = cluster
+                .k8s
+                .list(&["-n", &cluster.namespace, "pods", "-l", &selector])
+                .await?;
+            let requests: Vec<String> = pods
+                .iter()
+                .map(|pod| pod["spec"]["containers"][0]["resources"]["requests"]["cpu"].to_string())
+                .collect();
+            if requests.len() == 3 && requests.iter().all(|cpu| cpu.contains("150m")) {
+                Ok(())
+            } else {
+                bail!("{requests:?}; {}", cluster.object().await?["status"]["plan"])
+            }
+        },
+    )
+    .await?;
     let after = cluster.wait_settled(3, TIMEOUT).await?;
     load.wait_for_write(TIMEOUT).await?;
     load.check_no_failures()?;
@@ -219,20 +218,15 @@ pub async fn optional_objects(cluster: &Cluster) -> anyhow::Result<String> {
         cluster.patch(&patch).await?;
         for kind in ["poddisruptionbudgets", "networkpolicies"] {
             let description = format!("{count} {kind}");
-            cluster
-                .k8s
-                .wait_until(TIMEOUT, &description, || async {
-                    let objects = cluster
-                        .k8s
-                        .list(&["-n", &cluster.namespace, kind, "-l", &selector])
-                        .await?;
-                    if objects.len() == count {
-                        Ok(())
-                    } else {
-                        bail!("{objects:?}")
-                    }
-                })
-                .await?;
+            until(TIMEOUT, &description, || async {
+                let objects = cluster
+                    .k8s
+                    .list(&["-n", &cluster.namespace, kind, "-l", &selector])
+                    .await?;
+                ensure!(objects.len() == count, "{objects:?}");
+                Ok(())
+            })
+            .await?;
         }
     }
     cluster.wait_settled(3, TIMEOUT).await?;

@@ -3,6 +3,7 @@
 use super::kubernetes::Kubernetes;
 use crate::harness::s3::{ACCESS_KEY, SECRET_KEY};
 pub use crate::harness::s3::{BUCKET, S3Server};
+use crate::harness::wait::until;
 use anyhow::bail;
 use serde_json::Value;
 use std::net::UdpSocket;
@@ -52,7 +53,7 @@ pub fn backup(name: &str, cluster: &str, destination: &str, spec: &str) -> Strin
 
 /// Waits until a backup has completed or failed. Returns the EtcdBackup.
 async fn wait_finished(k8s: &Kubernetes, namespace: &str, name: &str, limit: Duration) -> anyhow::Result<Value> {
-    k8s.wait_until(limit, &format!("EtcdBackup {name} ends"), || async {
+    until(limit, &format!("EtcdBackup {name} ends"), || async {
         let object = k8s.get(&["-n", namespace, "etcdbackup", name]).await?;
         match object["status"]["phase"].as_str() {
             Some("Completed" | "Failed") => Ok(object),
@@ -74,7 +75,7 @@ pub async fn wait_verified(k8s: &Kubernetes, namespace: &str, name: &str, limit:
 /// Waits until a backup has failed for good, with a message that contains `error`.
 pub async fn wait_failed(k8s: &Kubernetes, namespace: &str, name: &str, error: &str) -> anyhow::Result<String> {
     let description = format!("EtcdBackup {name} fails with {error:?}");
-    k8s.wait_until(Duration::from_secs(180), &description, || async {
+    until(Duration::from_secs(180), &description, || async {
         let status = &k8s.get(&["-n", namespace, "etcdbackup", name]).await?["status"];
         match status["message"].as_str().filter(|message| message.contains(error)) {
             Some(message) if status["phase"] == "Failed" => Ok(format!("{name}: {message}")),

@@ -3,6 +3,7 @@
 use super::cluster::Cluster;
 use super::repair::Repair;
 use crate::harness::load::Load;
+use crate::harness::wait::until;
 use anyhow::bail;
 use std::time::{Duration, Instant};
 
@@ -39,13 +40,11 @@ pub async fn hibernate(cluster: &Cluster, load: &Load) -> anyhow::Result<String>
     cluster.wait_settled(3, TIMEOUT).await?;
     cluster.patch(r#"{"spec":{"replicas":0}}"#).await?;
     let start = Instant::now();
-    cluster
-        .k8s
-        .wait_until(Duration::from_secs(120), "no member is running", || async {
-            let pods = cluster.pods().await?;
-            if pods.is_empty() { Ok(()) } else { bail!("{pods:?}") }
-        })
-        .await?;
+    until(Duration::from_secs(120), "no member is running", || async {
+        let pods = cluster.pods().await?;
+        if pods.is_empty() { Ok(()) } else { bail!("{pods:?}") }
+    })
+    .await?;
     let stopped = start.elapsed();
     let selector = format!("quorate.dev/cluster={}", cluster.name);
     let volumes = cluster

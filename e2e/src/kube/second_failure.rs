@@ -5,7 +5,8 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_verified};
-use anyhow::{Context, bail};
+use crate::harness::wait::until;
+use anyhow::{Context, bail, ensure};
 use etcd_client::GetOptions;
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ async fn single_member(k8s: &Kubernetes, namespace: &str, key: &str) -> anyhow::
 
 async fn put(cluster: &Cluster, key: &str) -> anyhow::Result<()> {
     let put = || async { Ok(cluster.access().await?.client().await?.put(key, "", None).await?) };
-    cluster.k8s.wait_until(TIMEOUT, "a key is written", put).await.map(drop)
+    until(TIMEOUT, "a key is written", put).await.map(drop)
 }
 
 async fn wait_for_keys(cluster: &Cluster, expected: &[&str]) -> anyhow::Result<()> {
@@ -29,14 +30,11 @@ async fn wait_for_keys(cluster: &Cluster, expected: &[&str]) -> anyhow::Result<(
         let mut client = cluster.access().await?.client().await?;
         let response = client.get("", Some(GetOptions::new().with_all_keys())).await?;
         let keys: Vec<&str> = response.kvs().iter().filter_map(|pair| pair.key_str().ok()).collect();
-        if keys == expected {
-            Ok(())
-        } else {
-            bail!("it has {keys:?}")
-        }
+        ensure!(keys == expected, "it has {keys:?}");
+        Ok(())
     };
     let description = format!("the cluster has the keys {expected:?}");
-    cluster.k8s.wait_until(TIMEOUT, &description, check).await
+    until(TIMEOUT, &description, check).await
 }
 
 /// Two clusters have the same name, bucket, policy name and schedule. The retention of one deletes no backup of the other, and
@@ -53,17 +51,16 @@ pub async fn namesakes(k8s: &Kubernetes) -> anyhow::Result<String> {
         let policy = backup("minute", "db", &destination, &schedule);
         k8s.apply(&cluster.namespace, &policy).await?;
     }
-    let first = k8s
-        .wait_until(TIMEOUT, "staging has pruned its first backup", || async {
-            let kept = scheduled_backups(k8s, &production.namespace, "minute").await?;
-            let pruned = scheduled_backups(k8s, &staging.namespace, "minute").await?;
-            let name = |run: &serde_json::Value| run["metadata"]["name"].as_str().map(str::to_owned);
-            match (&kept[..], &pruned[..]) {
-                ([first, .., last], [only]) if name(last) == name(only) => name(first).context("no name"),
-                _ => bail!("{} and {} backups", kept.len(), pruned.len()),
-            }
-        })
-        .await?;
+    let first = until(TIMEOUT, "staging has pruned its first backup", || async {
+        let kept = scheduled_backups(k8s, &production.namespace, "minute").await?;
+        let pruned = scheduled_backups(k8s, &staging.namespace, "minute").await?;
+        let name = |run: &serde_json::Value| run["metadata"]["name"].as_str().map(str::to_owned);
+        match (&kept[..], &pruned[..]) {
+            ([first, .., last], [only]) if name(last) == name(only) => name(first).context("no name"),
+            _ => bail!("{} and {} backups", kept.len(), pruned.len()),
+        }
+    })
+    .await?;
     suspend(k8s, &production.namespace, "minute").await?;
     k8s.delete_namespace(&staging.namespace).await?;
     let (restored, _) = restore(&production, "restored", &first, "sealing").await?;
@@ -84,7 +81,7 @@ async fn approve(cluster: &Cluster, text: &str) -> anyhow::Result<()> {
         let hash = recovery["hash"].as_str().filter(|_| is_offered);
         hash.map(str::to_owned).with_context(|| recovery.to_string())
     };
-    let hash = cluster.k8s.wait_until(TIMEOUT, text, find).await?;
+    let hash = until(TIMEOUT, text, find).await?;
     // The command fails if the recovery does.
     plugin
         .run(&["recover", &cluster.name, "--approve", &hash])

@@ -18,6 +18,7 @@ use super::s3::S3Server;
 use crate::harness::load::Summary;
 use crate::harness::process::own_memory_mib;
 use crate::harness::report::summarize;
+use crate::harness::wait::until;
 use accidents::Round;
 use alerts::Prometheus;
 use anyhow::{Context, ensure};
@@ -151,7 +152,7 @@ async fn ordinary_operations(k8s: &Kubernetes, prometheus: &Prometheus) -> anyho
     scale(3).await?;
     k8s.apply(namespace, &MANIFEST.replace("replicas: 3", "replicas: 0"))
         .await?;
-    k8s.wait_until(HEAL_TIMEOUT, "the cluster hibernates", || async {
+    until(HEAL_TIMEOUT, "the cluster hibernates", || async {
         cluster.pods().await?.is_empty().then_some(()).context("it has pods")
     })
     .await?;
@@ -175,7 +176,7 @@ async fn wait_ready(cluster: &Cluster) -> anyhow::Result<()> {
         Ok(())
     };
     let description = format!("{} heals", cluster.namespace);
-    cluster.k8s.wait_until(HEAL_TIMEOUT, &description, is_ready).await
+    until(HEAL_TIMEOUT, &description, is_ready).await
 }
 
 /// Describes what must not grow from round to round.
@@ -184,10 +185,7 @@ async fn footprint(clusters: &[Cluster]) -> anyhow::Result<String> {
     for cluster in clusters {
         // The surplus is deleted just after the cluster has healed.
         let count = || count_objects(cluster);
-        let (all, claims) = cluster
-            .k8s
-            .wait_until(HEAL_TIMEOUT, "old volumes are deleted", count)
-            .await?;
+        let (all, claims) = until(HEAL_TIMEOUT, "old volumes are deleted", count).await?;
         objects += all;
         volumes += claims;
         for pod in cluster.pods().await? {
@@ -225,10 +223,7 @@ async fn restore(cluster: &Cluster, writes: &[Summary]) -> anyhow::Result<()> {
         ensure!(status["clusterID"] != before, "{}", status["problem"]);
         Ok(())
     };
-    cluster
-        .k8s
-        .wait_until(HEAL_TIMEOUT, "the cluster is restored", is_recovered)
-        .await?;
+    until(HEAL_TIMEOUT, "the cluster is restored", is_recovered).await?;
     wait_ready(cluster).await?;
     for round in writes {
         let result = round.check_latest_values(&access).await;

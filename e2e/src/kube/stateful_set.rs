@@ -2,6 +2,7 @@
 
 use super::kubernetes::Kubernetes;
 use crate::harness::access::Access;
+use crate::harness::wait::until;
 use anyhow::{Context, bail};
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ spec:
     pub async fn access(&self, replicas: usize, timeout: Duration) -> anyhow::Result<Access> {
         let selector = format!("app={}", self.name);
         let description = format!("{replicas} pods of {} run", self.name);
-        let addresses = self.k8s.wait_until(timeout, &description, || async {
+        let addresses = until(timeout, &description, || async {
             let pods = self.k8s.list(&["-n", self.namespace, "pods", "-l", &selector]).await?;
             let running = pods.iter().filter(|pod| pod["status"]["phase"] == "Running");
             let addresses: Vec<String> = running

@@ -4,6 +4,7 @@ use super::apiserver::{ApiServer, Store};
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use crate::harness::access::Access;
+use crate::harness::wait::until;
 use anyhow::{Context, bail, ensure};
 use etcd_client::GetOptions;
 use kube::ResourceExt;
@@ -33,15 +34,13 @@ pub async fn two_api_servers(k8s: &Kubernetes) -> anyhow::Result<String> {
     let cluster = Cluster::create(k8s, "e2e-tenants", "db", CLUSTER, 3).await?;
     let mut tenants = Vec::new();
     for (number, name) in (2..).zip(TENANTS) {
-        let store = k8s
-            .wait_until(TIMEOUT, "the tenant has its Secret", || {
-                Store::of_secret(&cluster, name)
-            })
-            .await?;
+        let store = until(TIMEOUT, "the tenant has its Secret", || {
+            Store::of_secret(&cluster, name)
+        })
+        .await?;
         let flags = [&format!("--etcd-prefix=/{name}"), "--etcd-compaction-interval=0"];
         let server = ApiServer::start(k8s, number, &store, &flags).await?;
-        k8s.wait_until(TIMEOUT, "the API server is ready", || server.check_ready())
-            .await?;
+        until(TIMEOUT, "the API server is ready", || server.check_ready()).await?;
         write_and_watch(&server, name).await?;
         tenants.push((name, store, server));
     }

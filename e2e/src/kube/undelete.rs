@@ -6,10 +6,11 @@ use super::kubernetes::Kubernetes;
 use super::plugin::Plugin;
 use super::s3::S3Server;
 use crate::harness::access::Access;
+use crate::harness::gateway::fetch;
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 const SHOP: &str = "e2e-shop";
@@ -68,20 +69,12 @@ spec:
 async fn page(k8s: &Kubernetes) -> anyhow::Result<String> {
     let get = || async {
         let service = k8s.get(&["-n", SHOP, "service", "web"]).await?;
-        let connect =
-            tokio::net::TcpStream::connect((service["spec"]["clusterIP"].as_str().context("no address")?, 80));
-        let (mut stream, mut response) = (
-            tokio::time::timeout(Duration::from_secs(3), connect).await??,
-            String::new(),
-        );
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
-        stream.read_to_string(&mut response).await?;
-        let body = response
-            .split_once("\r\n\r\n")
-            .filter(|(_, body)| body.ends_with("hunter2"));
-        Ok(body.with_context(|| response.clone())?.1.to_owned())
+        let address = service["spec"]["clusterIP"].as_str().context("no address")?;
+        let body = fetch((address, 80), "GET", "/", "").await?;
+        anyhow::ensure!(body.ends_with("hunter2"), "{body}");
+        Ok(body)
     };
-    k8s.wait_until(TIMEOUT, "the Service responds", get).await
+    until(TIMEOUT, "the Service responds", get).await
 }
 
 async fn uids(k8s: &Kubernetes) -> anyhow::Result<Vec<Value>> {

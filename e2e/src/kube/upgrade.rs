@@ -5,6 +5,7 @@ use super::install;
 use super::invalid_specs::{SMALL, wait_reported};
 use super::kubernetes::Kubernetes;
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use std::time::{Duration, Instant};
 
@@ -32,7 +33,7 @@ pub async fn default_images(k8s: &Kubernetes) -> anyhow::Result<String> {
     for (tag, failure) in [("missing", "trial pod"), ("crashing", "has crashed")] {
         subjects.iter().for_each(|subject| subject.load.reset());
         install::upgrade(k8s, tag).await?;
-        k8s.wait_until(TIMEOUT, "all clusters report the halt", || {
+        until(TIMEOUT, "all clusters report the halt", || {
             check_halted(&subjects, failure)
         })
         .await?;
@@ -52,7 +53,7 @@ pub async fn default_images(k8s: &Kubernetes) -> anyhow::Result<String> {
     }
     let start = Instant::now();
     install::upgrade(k8s, "next").await?;
-    k8s.wait_until(TIMEOUT, "all members run the good image", || async {
+    until(TIMEOUT, "all members run the good image", || async {
         let reached = members_with(&subjects, "next").await?;
         ensure!(reached == 7, "{reached} members do");
         Ok(())
@@ -94,7 +95,6 @@ async fn create(k8s: &Kubernetes, name: &str, members: usize) -> anyhow::Result<
         Target::Fixed(cluster.access().await?),
         "upgrade/",
         Duration::from_millis(100),
-        Duration::from_secs(3),
     )?;
     load.wait_for_write(TIMEOUT).await?;
     Ok(Subject { cluster, members, load })

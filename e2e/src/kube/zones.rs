@@ -4,6 +4,7 @@ use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
 use super::node_loss::{node_command, wait_replaced};
 use crate::harness::load::{Load, Target};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -52,7 +53,7 @@ async fn wait_spread(cluster: &Cluster) -> anyhow::Result<BTreeMap<&'static str,
         );
         Ok(members)
     };
-    cluster.k8s.wait_until(TIMEOUT, "each zone has a member", check).await
+    until(TIMEOUT, "each zone has a member", check).await
 }
 
 pub async fn outages(k8s: &Kubernetes) -> anyhow::Result<String> {
@@ -75,12 +76,7 @@ pub async fn outages(k8s: &Kubernetes) -> anyhow::Result<String> {
         cluster.access().await?,
         cluster.object().await?["status"]["clusterID"].take(),
     );
-    let load = Load::start(
-        Target::Fixed(access.clone()),
-        "load/",
-        Duration::from_millis(50),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(Target::Fixed(access.clone()), "load/", Duration::from_millis(50))?;
     let (mut members, mut durations) = (wait_spread(&cluster).await?, Vec::new());
     for zone in ["1", "2", "3"] {
         zone_command(k8s, "cut", zone).await?;

@@ -6,6 +6,9 @@
 
 use super::machines::ALL;
 use super::plane::{Plane, TIMEOUT};
+use crate::harness::generator::{Calls, Pace, generate};
+use crate::harness::lock;
+use crate::harness::report::quantile;
 use crate::server::kubernetes_store::watch::{WatchLog, follow, revision};
 use anyhow::{Context, bail, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -13,12 +16,12 @@ use kube::api::{Api, ListParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config, ResourceExt};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 pub const NAMESPACE: &str = "writes";
-/// Between two writes of one writer.
+/// Between the starts of two writes of one writer.
 const INTERVAL: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -26,17 +29,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub type Objects = BTreeMap<String, u64>;
 
 #[derive(Debug, Default)]
-struct Statistics {
-    sent: usize,
-    /// The number of requests with each error.
-    errors: BTreeMap<String, usize>,
-    slowest: Duration,
-}
-
-#[derive(Debug, Default)]
 struct Record {
     acknowledged: Objects,
-    statistics: Statistics,
+    statistics: Calls,
 }
 
 /// Running clients. They stop when this value is dropped.
@@ -47,10 +42,6 @@ pub struct Clients {
     last: String,
     writers: JoinSet<()>,
     watches: JoinSet<anyhow::Result<WatchLog>>,
-}
-
-fn lock(record: &Mutex<Record>) -> MutexGuard<'_, Record> {
-    record.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The ConfigMaps of the clients, through one node's API server.
@@ -94,20 +85,18 @@ pub fn check_contains(found: &Objects, expected: &Objects) -> anyhow::Result<()>
 }
 
 async fn write_all(api: Api<ConfigMap>, prefix: String, record: Arc<Mutex<Record>>) {
-    for number in 0.. {
-        let (name, start) = (format!("{prefix}-{number}"), Instant::now());
-        let result = create(&api, &name).await;
-        {
-            let mut record = lock(&record);
-            record.statistics.sent += 1;
-            record.statistics.slowest = record.statistics.slowest.max(start.elapsed());
-            match result {
-                Ok(revision) => drop(record.acknowledged.insert(name, revision)),
-                Err(error) => *record.statistics.errors.entry(error.to_string()).or_default() += 1,
-            }
+    let write = |number| {
+        let (api, record, name, start) = (&api, &record, format!("{prefix}-{number}"), Instant::now());
+        async move {
+            let (result, mut record) = (create(api, &name).await, lock(record));
+            record
+                .statistics
+                .record(start.elapsed(), result.as_ref().err().map(ToString::to_string));
+            record.acknowledged.insert(name, result?);
+            Ok(())
         }
-        tokio::time::sleep(INTERVAL).await;
-    }
+    };
+    generate(Pace::Callers(1, INTERVAL), std::future::pending::<()>(), write).await;
 }
 
 impl Clients {
@@ -134,13 +123,10 @@ impl Clients {
 
     /// Describes the writes since the previous call.
     pub fn take_statistics(&self) -> String {
-        let Statistics { sent, errors, slowest } = std::mem::take(&mut lock(&self.record).statistics);
-        let failed: usize = errors.values().sum();
-        let kinds = errors.iter().map(|(error, count)| format!("; {count}: {error}"));
-        format!(
-            "{failed} of {sent} failed, the slowest took {slowest:.1?}{}",
-            String::from_iter(kinds)
-        )
+        let Calls { times, failed, errors } = std::mem::take(&mut lock(&self.record).statistics);
+        let (failed, all) = (failed.len(), [times, failed].concat());
+        let (sent, slowest) = (all.len(), quantile(&all, 1.0));
+        format!("{failed} of {sent} failed, the slowest took {slowest:.0} ms; {errors:?}")
     }
 
     /// Stops the writers, and compares their record with a list and with the events of every watch.

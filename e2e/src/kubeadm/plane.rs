@@ -3,6 +3,7 @@
 use super::machines::{ALL, Machines};
 use super::page::Page;
 use crate::harness::process::run;
+use crate::harness::wait::until;
 use crate::kube::kubernetes::Kubernetes;
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -111,7 +112,7 @@ impl Plane {
     }
 
     pub async fn wait<T>(&self, what: &str, probe: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-        self.api.wait_until(TIMEOUT, what, || probe()).await
+        until(TIMEOUT, what, || probe()).await
     }
 
     /// Waits until three voters run an image and have equal data, and their API servers are ready.

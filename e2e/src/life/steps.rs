@@ -6,13 +6,14 @@ use super::manifests::{Manifests, Policy};
 use super::record::{Record, State, Write};
 use super::{Lives, Platform, Site};
 use crate::harness::s3::S3Server;
+use crate::harness::wait::until;
 use anyhow::{Context, anyhow, bail, ensure};
 use k8s_openapi::jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Step {
@@ -70,18 +71,6 @@ pub struct Life<'a, P: Platform> {
     record: Record,
     /// A drill has written to the stores.
     has_forked: bool,
-}
-
-/// Repeats a check until it succeeds.
-async fn until<T>(limit: Duration, what: &str, mut check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let end = Instant::now() + limit;
-    loop {
-        match check().await {
-            Ok(value) => return Ok(value),
-            Err(error) if Instant::now() > end => return Err(error.context(format!("waiting until {what}"))),
-            Err(_) => tokio::time::sleep(Duration::from_millis(700)).await,
-        }
-    }
 }
 
 fn array(value: &Value) -> &[Value] {
@@ -281,9 +270,10 @@ impl<'a, P: Platform> Life<'a, P> {
 
     async fn write(&mut self, write: Write) -> anyhow::Result<()> {
         let (site, sent) = (self.site.as_ref().context("there is no site")?, SystemTime::now());
+        let record = tokio::sync::Mutex::new(&mut self.record);
         until(P::TIMEOUT, "a write is acknowledged", async || {
             let mut client = site.access().await?.client().await?;
-            self.record.write(&mut client, &write, sent).await
+            record.lock().await.write(&mut client, &write, sent).await
         })
         .await
     }

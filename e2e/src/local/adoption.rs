@@ -110,7 +110,7 @@ async fn move_there_and_back(programs: &Programs, report: &mut Report, with_tls:
     );
     report.check(&named("new members join"), wait(&local, "Joined", 5).await);
 
-    let load = Load::start(local.target(), "load/", INTERVAL, Duration::from_secs(3))?;
+    let load = Load::start(local.target(), "load/", INTERVAL)?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let steps = [("undone", "Leave", "Left", 3), ("joined again", "Join", "Joined", 5)];
     for (title, goal, stage, voters) in steps {

@@ -17,7 +17,7 @@ use kamaji::Kamaji;
 use patroni::Patroni;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(240);
 /// Replaces the sample's retention, so that a compaction happens during the suite.
@@ -126,17 +126,6 @@ async fn rolling_update(local: &LocalCluster, spec: &Value) -> anyhow::Result<Du
     let is_restarted = |name: &String| local.pid(name).is_some_and(|pid| !old_pids.contains(&pid));
     let restarts = local.wait_until("all members are restarted", TIMEOUT, |_| names.iter().all(is_restarted));
     Ok(restarts.await? + local.wait_settled(3, TIMEOUT).await?)
-}
-
-/// Retries until `attempt` succeeds. After [`TIMEOUT`], returns its last error.
-async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < end => tokio::time::sleep(Duration::from_millis(500)).await,
-            result => return result,
-        }
-    }
 }
 
 #[cfg(test)]

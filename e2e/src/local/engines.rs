@@ -50,12 +50,7 @@ pub async fn change_servers(programs: &Programs, servers: &[Option<&str>]) -> an
     check_programs(&local, *first)?;
 
     let watcher = Watcher::start(local.target(), "engines/");
-    let load = Load::start(
-        local.target(),
-        "engines/",
-        Duration::from_millis(5),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(local.target(), "engines/", Duration::from_millis(5))?;
     load.wait_for_write(TIMEOUT).await?;
     let mut steps = Vec::new();
     for server in others {

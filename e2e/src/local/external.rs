@@ -6,7 +6,7 @@ use crate::harness::local::{LocalCluster, manifest, read_status};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
 use crate::harness::servers::{Servers, Tls};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use etcd_client::GetOptions;
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
@@ -47,12 +47,7 @@ async fn run(programs: &Programs, report: &mut Report) -> anyhow::Result<()> {
         found.map(|time| format!("{:.1} s", time.as_secs_f64())),
     );
 
-    let load = Load::start(
-        Target::Fixed(access.clone()),
-        "load/",
-        Duration::from_millis(5),
-        Duration::from_secs(3),
-    )?;
+    let load = Load::start(Target::Fixed(access.clone()), "load/", Duration::from_millis(5))?;
     report.check(
         "defragmentation under load: no call fails",
         defragment(&local, &load).await,
@@ -107,12 +102,7 @@ async fn fill(local: &LocalCluster, access: &Access) -> anyhow::Result<String> {
     };
     ensure!(refused.contains("space exceeded"), "{refused}");
     let start = Instant::now();
-    while let Err(error) = client.put("after", "x", None).await {
-        if start.elapsed() > TIMEOUT {
-            bail!("still refused: {error}\n{}", local.log_tail());
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    local.retry(TIMEOUT, async || access.put("after", "x").await).await?;
     let cured = start.elapsed();
     let explained = local.wait_for_log("SpaceUsed", TIMEOUT).await?;
     ensure!(explained.contains("junk/ "), "{explained}");

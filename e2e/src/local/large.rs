@@ -3,17 +3,15 @@
 //! Invariant: times are printed, never asserted. Asserted is that every procedure completes, that no write fails meanwhile, and that all
 //! data is there afterwards.
 
-use crate::bench::kubernetes::load::Values;
+use crate::bench::api_load::Values;
 use crate::bench::size::{VALUE_BYTES, fill, key};
-use crate::harness::load::{Load, Target};
 use crate::harness::local::{self, LocalCluster};
-use crate::harness::process::{Programs, peak_memory_mib, rss_mib, run};
+use crate::harness::process::{Programs, peak_memory_mib, rss_mib};
 use crate::harness::report::Report;
 use anyhow::{Context, ensure};
 use etcd_client::{Client, CompactionOptions, DeleteOptions, GetOptions};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
-use tokio::process::Command;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
@@ -30,11 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 const STORED_BYTES: usize = 12 * 1024;
 const SAMPLES: usize = 1000;
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
-/// The default request timeout of etcdctl.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Large<'a> {
-    programs: &'a Programs,
+struct Large {
     local: LocalCluster,
     spec: String,
     members: usize,
@@ -51,7 +46,6 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         3 * options.gib
     );
     let mut large = Large {
-        programs,
         local: LocalCluster::create(programs, &spec, options.members).await?,
         spec,
         members: options.members,
@@ -83,18 +77,15 @@ async fn timed(step: impl Future<Output = anyhow::Result<String>>) -> anyhow::Re
     Ok(format!("{:.0} s; {result}", started.elapsed().as_secs_f64()))
 }
 
-impl Large<'_> {
+impl Large {
     /// Runs a procedure while a client writes. Like those of the other suites, it retries a write once at another member.
     async fn under_load(
         &mut self,
         procedure: impl AsyncFnOnce(&mut Self) -> anyhow::Result<String>,
     ) -> anyhow::Result<String> {
         self.loads += 1;
-        let (target, prefix) = (
-            Target::ClientEnv(self.local.client_env()),
-            format!("load/{}/", self.loads),
-        );
-        let load = Load::start(target, &prefix, WRITE_INTERVAL, WRITE_TIMEOUT)?;
+        let prefix = format!("load/{}/", self.loads);
+        let load = self.local.start_load(&prefix, WRITE_INTERVAL)?;
         load.wait_for_write(TIMEOUT).await?;
         let result = procedure(self).await?;
 
@@ -109,11 +100,7 @@ impl Large<'_> {
     }
 
     async fn clients(&self) -> anyhow::Result<Vec<Client>> {
-        let (access, mut clients) = (self.local.access()?, Vec::new());
-        for endpoint in &access.endpoints {
-            clients.push(access.client_for(std::slice::from_ref(endpoint), TIMEOUT).await?);
-        }
-        Ok(clients)
+        self.local.access()?.clients(TIMEOUT).await
     }
 
     /// The sizes of the largest member.
@@ -181,9 +168,8 @@ impl Large<'_> {
             CompactionOptions::new().with_physical(),
         );
         client.compact(revision, Some(physical)).await?;
-        let mut command = Command::new(&self.programs.quorate);
-        command.args(["defrag", "--dir"]).arg(self.local.root());
-        run(command, TIMEOUT).await?.success()?;
+        let arguments = ["defrag", "--dir", &self.local.root().display().to_string()];
+        self.local.quorate_within(&arguments, TIMEOUT).await?.success()?;
         for mut client in self.clients().await? {
             let status = client.status().await?;
             ensure!(status.errors().is_empty(), "{:?}", status.errors());

@@ -1,7 +1,7 @@
 //! Recovery of a lost quorum, and of a cluster that lost all data: unless the loss is proven, a plan is published, and only
 //! the acknowledgement of exactly this plan starts it.
 
-use crate::harness::load::{Load, Summary};
+use crate::harness::load::Summary;
 use crate::harness::local::{LocalCluster, Status, StatusRecovery, backup_document};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
@@ -113,12 +113,7 @@ async fn revision(local: &LocalCluster) -> anyhow::Result<i64> {
 
 /// Writes for two seconds.
 async fn write(local: &LocalCluster) -> anyhow::Result<Summary> {
-    let load = Load::start(
-        local.target(),
-        "load/",
-        Duration::from_millis(10),
-        Duration::from_secs(5),
-    )?;
+    let load = local.start_load("load/", Duration::from_millis(10))?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let summary = load.stop().await;
     ensure!(summary.failed.is_empty(), "{:?}", summary.failed.first());

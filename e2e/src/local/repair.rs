@@ -59,12 +59,7 @@ pub async fn suite(programs: &Programs, parts: &[Part]) -> anyhow::Result<bool> 
 }
 
 fn start_load(local: &LocalCluster) -> anyhow::Result<Load> {
-    Load::start(
-        local.target(),
-        "load/",
-        Duration::from_millis(20),
-        Duration::from_secs(5),
-    )
+    local.start_load("load/", Duration::from_millis(20))
 }
 
 fn member_ids(status: &Status) -> BTreeSet<String> {
@@ -181,13 +176,7 @@ async fn quorum(programs: &Programs) -> anyhow::Result<String> {
     let recovered = start.elapsed();
     local.wait_settled(3, Duration::from_secs(30)).await?;
     let access = local.access()?;
-    let mut client = access.client().await?;
-    let now = client
-        .put("after", "recovery", None)
-        .await?
-        .header()
-        .context("no header")?
-        .revision();
+    let now = access.put("after", "recovery").await?;
     ensure!(now > revision, "revision {now} after the recovery, {revision} before");
     // The leader survived, and with it all acknowledged writes. The history may be compacted, so compare current values.
     let kept = summary.check_latest_values(&access).await?;
@@ -294,19 +283,8 @@ async fn space(programs: &Programs) -> anyhow::Result<String> {
     };
     ensure!(error.contains("database space exceeded"), "unexpected error: {error}");
     let start = Instant::now();
-    let timeout = Duration::from_secs(120);
-    loop {
-        let mut client = local.access()?.client().await?;
-        if client.put("small", "again", None).await.is_ok() {
-            break;
-        }
-        ensure!(
-            start.elapsed() < timeout,
-            "no write succeeded within {timeout:?}\n{}",
-            local.log_tail()
-        );
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    let write = async || local.access()?.put("small", "again").await;
+    local.retry(Duration::from_secs(120), write).await?;
     let writable = start.elapsed();
     local.wait_settled(3, Duration::from_secs(60)).await?;
     let log = local.log().to_lowercase();

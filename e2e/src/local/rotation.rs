@@ -1,6 +1,6 @@
 //! Rotation of certificates and CAs under load, without restarts and failed calls. Only a revocation ends the old client credentials.
 
-use crate::harness::load::Load;
+use crate::harness::generator::{Background, Pace};
 use crate::harness::local::{LocalCluster, Status};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
@@ -9,7 +9,6 @@ use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -78,13 +77,9 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
     let certificates = read_certificates(&local, &names)?;
 
     // One load keeps its connections. The other one, etcdctl, reads all files and connects for every call.
-    let load = Load::start(
-        local.target(),
-        "load/",
-        Duration::from_millis(20),
-        Duration::from_secs(5),
-    )?;
-    let reconnecting = EtcdctlLoad::start(Arc::clone(&local));
+    let load = local.start_load("load/", Duration::from_millis(20))?;
+    let (pace, own) = (Pace::Callers(1, Duration::from_millis(300)), Arc::clone(&local));
+    let reconnecting = Background::start(pace, move |n| put_with_etcdctl(Arc::clone(&own), n));
     tokio::time::sleep(Duration::from_secs(2)).await;
     local.write_spec(&spec(&AFTER))?;
     for stage in [
@@ -111,15 +106,11 @@ async fn rotate(programs: &Programs, report: &mut Report) -> anyhow::Result<()> 
             summary.failed.first().cloned().unwrap_or_default()
         ),
     );
-    let (calls, failed) = reconnecting.stop().await?;
+    let calls = reconnecting.stop().await;
     report.check_that(
         "no call fails on new connections (etcdctl)",
-        failed.is_empty() && calls > 20,
-        format!(
-            "{calls} calls, {} failed; {}",
-            failed.len(),
-            failed.first().cloned().unwrap_or_default()
-        ),
+        calls.failed.is_empty() && calls.times.len() > 20,
+        format!("{calls}; {:?}", calls.errors),
     );
     let current_pids: BTreeMap<String, Option<i32>> =
         names.iter().map(|name| (name.clone(), local.pid(name))).collect();
@@ -215,43 +206,12 @@ async fn health(local: &LocalCluster, ca: &Path, identity: &Path) -> anyhow::Res
     Ok(format!("{} endpoints healthy", text.matches("is healthy").count()))
 }
 
-/// Calls etcdctl again and again.
-struct EtcdctlLoad {
-    stop: Arc<AtomicBool>,
-    calls: Arc<AtomicUsize>,
-    task: tokio::task::JoinHandle<Vec<String>>,
-}
-
-impl EtcdctlLoad {
-    fn start(local: Arc<LocalCluster>) -> EtcdctlLoad {
-        let (stop, calls) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (stopped, count) = (Arc::clone(&stop), Arc::clone(&calls));
-        let task = tokio::spawn(async move {
-            let mut failed = Vec::new();
-            while !stopped.load(Ordering::Relaxed) {
-                let n = count.fetch_add(1, Ordering::Relaxed).to_string();
-                let put = ["put", "etcdctl", &n];
-                let mut result = local.etcdctl(&put).await;
-                // Both files can be replaced after etcdctl has read the certificate and before it reads the key.
-                if matches!(&result, Ok(output) if output.stderr.contains("private key does not match")) {
-                    result = local.etcdctl(&put).await;
-                }
-                match result {
-                    Ok(output) if output.code == Some(0) => {}
-                    Ok(output) => failed.push(output.stderr),
-                    Err(error) => failed.push(format!("{error:#}")),
-                }
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
-            failed
-        });
-        EtcdctlLoad { stop, calls, task }
+async fn put_with_etcdctl(local: Arc<LocalCluster>, n: usize) -> anyhow::Result<()> {
+    let put = ["put", "etcdctl", &n.to_string()];
+    let mut output = local.etcdctl(&put).await?;
+    // Both files can be replaced after etcdctl has read the certificate and before it reads the key.
+    if output.stderr.contains("private key does not match") {
+        output = local.etcdctl(&put).await?;
     }
-
-    /// Returns the number of calls, and the errors of those that failed.
-    async fn stop(self) -> anyhow::Result<(usize, Vec<String>)> {
-        self.stop.store(true, Ordering::Relaxed);
-        let failed = self.task.await?;
-        Ok((self.calls.load(Ordering::Relaxed), failed))
-    }
+    output.success().map(drop)
 }

@@ -7,9 +7,10 @@ mod servers;
 use crate::harness::local::LocalCluster;
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use servers::{Expiry, Store};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use test_support::store::BUCKET;
 
 /// Longer than the minute between two backups of the schedule.
@@ -100,20 +101,15 @@ async fn wait_for_expiry(local: &LocalCluster, store: &Store) -> anyhow::Result<
         local.wait_for_log("RemoveDelayed", TIMEOUT).await?;
         return Ok("the deletion of a locked backup is delayed");
     }
-    let end = Instant::now() + TIMEOUT;
-    loop {
+    let has_expired = async || {
         let log = local.log();
         let verified = log.lines().filter(|line| line.contains("read back and verified"));
         let mut names = verified.filter_map(|line| line.split([' ', ':']).find(|word| word.starts_with("policy-")));
         let (first, listing) = (names.next().context("no backup")?, store.listing().await?);
-        if names.any(|later| later != first && listing.contains(later)) && !listing.contains(first) {
-            return Ok("nothing is left of an expired backup");
-        }
-        ensure!(
-            Instant::now() < end,
-            "{first} was not deleted: {listing}\n{}",
-            local.log_tail()
-        );
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+        let is_displaced = names.any(|later| later != first && listing.contains(later));
+        ensure!(is_displaced && !listing.contains(first), "{first} is kept: {listing}");
+        Ok("nothing is left of an expired backup")
+    };
+    let result = until(TIMEOUT, "a backup expires", has_expired).await;
+    result.with_context(|| local.log_tail())
 }

@@ -67,7 +67,6 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
 }
 
 async fn age(program: &Path, workload: &Workload, compactions: usize) -> anyhow::Result<Peak> {
-    let directory = tempfile::Builder::new().prefix("quorate-e2e-ageing-").tempdir()?;
     let commit_rate = format!("--backend-batch-limit={}", workload.writes_per_commit);
     // The other flags only shorten the run.
     let flags = [
@@ -76,7 +75,7 @@ async fn age(program: &Path, workload: &Workload, compactions: usize) -> anyhow:
         "--heartbeat-interval=10",
         "--compaction-sleep-interval=1ms",
     ];
-    let mut servers = Servers::new(directory.path(), &[program.to_owned()], &flags)?;
+    let mut servers = Servers::temporary(program, 1, &flags, false)?;
     servers.start_all().await?;
     let (access, endpoints) = (servers.access(), [servers.members[0].client_url.clone()]);
     let mut client = access.client_for(&endpoints, TIMEOUT).await?;

@@ -63,8 +63,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     }
 
     for &value_bytes in &options.values {
-        let directory = tempfile::tempdir()?;
-        let mut servers = Servers::new(directory.path(), std::slice::from_ref(&programs.server), &[])?;
+        let mut servers = Servers::temporary(&programs.server, 1, &[], false)?;
         servers.mixes_thread_layouts = false;
         servers.add_memory_groups()?;
         servers.limit_memory(8 * options.limit)?;

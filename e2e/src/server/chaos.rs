@@ -55,7 +55,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         }
     };
     let interval = Duration::from_secs(1) / options.rate.max(1);
-    let load = Load::start(local.target(), "load/", interval, Duration::from_secs(3))?;
+    let load = Load::start(local.target(), "load/", interval)?;
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     let mut faults = Vec::new();

@@ -73,13 +73,7 @@ async fn fill(access: &Access) -> anyhow::Result<()> {
     client.put(vec![0, 255, 1], vec![254u8; 300_000], None).await?;
     client.delete("key/007", None).await?;
     client.put("key/007", "again", None).await?;
-    let compacted = client
-        .get("key/000", None)
-        .await?
-        .header()
-        .context("no header")?
-        .revision()
-        - 60;
+    let compacted = access.revision().await? - 60;
     client.compact(compacted, None).await?;
     let operations = [
         TxnOp::put("t/1", "1", None),
@@ -233,13 +227,7 @@ async fn snapshot(
     target.start_all().await?;
     let after = read_content(&target.access(), Some(before.revision)).await?;
     let comparison = compare(&before, &after)?;
-    let mut client = target.access().client().await?;
-    let next = client
-        .put("after", "restore", None)
-        .await?
-        .header()
-        .context("no header")?
-        .revision();
+    let next = target.access().put("after", "restore").await?;
     if next <= before.revision {
         bail!("the first write after the restore has revision {next}");
     }

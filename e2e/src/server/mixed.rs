@@ -7,7 +7,6 @@ use crate::harness::load::{Load, Target};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
 use crate::harness::servers::Servers;
-use anyhow::Context;
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,21 +40,11 @@ pub async fn mixed(title: &str, mix: &[PathBuf], write_interval: Duration, direc
         let mut servers = Servers::new(directory, mix, &flags)?;
         servers.start_all().await?;
         let access = servers.access();
-        let load = Load::start(
-            Target::Fixed(access.clone()),
-            "load/",
-            write_interval,
-            Duration::from_secs(3),
-        )?;
+        let load = Load::start(Target::Fixed(access.clone()), "load/", write_interval)?;
         let mut leaders = Vec::new();
         for _ in 0..3 {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            let leader = access.wait_for_leader(3, Duration::from_secs(20)).await?;
-            let n = servers
-                .members
-                .iter()
-                .position(|member| member.client_url == leader.endpoint)
-                .context("no leader")?;
+            let n = servers.leader(Duration::from_secs(20)).await?;
             leaders.push(n);
             load.reset();
             servers.stop(n, Signal::SIGKILL).await?;
@@ -63,10 +52,7 @@ pub async fn mixed(title: &str, mix: &[PathBuf], write_interval: Duration, direc
             tokio::time::sleep(Duration::from_secs(2)).await;
             servers.start(n)?;
         }
-        access
-            .wait_for_leader(3, Duration::from_secs(30))
-            .await
-            .with_context(|| servers.log_tail())?;
+        servers.leader(Duration::from_secs(30)).await?;
         let summary = load.stop().await;
         let writes = summary.check(&access).await?;
         let hash = access.check_equal_hashes().await?;

@@ -6,18 +6,19 @@
 //! - All requests go to members of this suite on the loopback address, bounded in number and time.
 
 use crate::harness::access::Access;
+use crate::harness::generator::{Calls, Pace, generate};
 use crate::harness::process::{Programs, rss_mib};
 use crate::harness::report::Report;
-use crate::harness::servers::{Servers, Tls};
-use anyhow::{Context, ensure};
+use crate::harness::servers::Servers;
+use anyhow::{Context, anyhow, ensure};
 use etcd_client::{Client, GetOptions, SortOrder, SortTarget};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Options {
@@ -46,20 +47,18 @@ const SORTED_KEYS: usize = 20_000;
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     let mut report = Report::new("overload");
-    let directory = tempfile::tempdir()?;
-    let tls = Tls::generate(&directory.path().join("tls"))?;
     let program = if options.etcd {
         programs.upstream("etcd")?
     } else {
         programs.server.clone()
     };
-    let mut members = Servers::with_tls(directory.path(), &vec![program; 3], &[], Some(tls))?;
+    let mut members = Servers::temporary(&program, 3, &[], true)?;
     members.start_all().await?;
     let access = members.access();
     let duration = Duration::from_secs(options.seconds);
 
-    let mut results = run_normal_clients(&access, duration).await?;
-    report.figure("normal clients without load", results.summary());
+    let results = run_normal_clients(&access, duration).await;
+    report.figure("normal clients without load", results);
 
     for (name, kind) in [
         ("idle connections", IdleConnection::Silent),
@@ -68,11 +67,11 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     ] {
         let stop = Arc::new(AtomicBool::new(false));
         let idle = open_idle(&access, kind, options.idle, Arc::clone(&stop)).await;
-        results = run_normal_clients(&access, duration).await?;
+        let results = run_normal_clients(&access, duration).await;
         stop.store(true, Ordering::Relaxed);
         let opened = idle.await?;
-        let failed = results.failed;
-        let details = format!("{opened} opened in total; normal clients: {}", results.summary());
+        let failed = results.failed.len();
+        let details = format!("{opened} opened in total; normal clients: {results}");
         report.check_that(&format!("{} {name}", options.idle), failed == 0, details);
     }
 
@@ -94,86 +93,20 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     Ok(report.finish())
 }
 
-#[derive(Debug, Default)]
-struct CallResults {
-    /// Of successful calls.
-    latencies: Vec<Duration>,
-    failed: usize,
-    /// Number of failures by error.
-    errors: BTreeMap<String, usize>,
-}
-
-impl CallResults {
-    fn record(&mut self, start: Instant, result: Result<(), String>) {
-        match result {
-            Ok(()) => self.latencies.push(start.elapsed()),
-            Err(error) => {
-                self.failed += 1;
-                *self.errors.entry(error).or_default() += 1;
-            }
-        }
-    }
-
-    fn merge(mut all: CallResults, other: CallResults) -> CallResults {
-        all.latencies.extend(other.latencies);
-        all.failed += other.failed;
-        for (error, count) in other.errors {
-            *all.errors.entry(error).or_default() += count;
-        }
-        all
-    }
-
-    fn summary(&mut self) -> String {
-        self.latencies.sort();
-        let count = self.latencies.len();
-        let percentile = |percent: usize| {
-            let index = (count * percent / 100).min(count.saturating_sub(1));
-            self.latencies
-                .get(index)
-                .map_or(0.0, |time| time.as_secs_f64() * 1000.0)
-        };
-        format!(
-            "{count} answered, {} failed, median {:.1} ms, p99 {:.1} ms",
-            self.failed,
-            percentile(50),
-            percentile(99)
-        )
-    }
-}
-
 /// Eight clients that send twenty requests a second each, and reconnect every second.
-async fn run_normal_clients(access: &Access, duration: Duration) -> anyhow::Result<CallResults> {
-    let end = Instant::now() + duration;
-    let mut clients = JoinSet::new();
-    for n in 0..8usize {
-        let access = access.clone();
-        clients.spawn(async move {
-            let endpoint = &access.endpoints[n % access.endpoints.len()];
-            let mut results = CallResults::default();
-            let mut client = None;
-            for turn in 0usize.. {
-                let start = Instant::now();
-                if start > end {
-                    break;
-                }
-                if turn.is_multiple_of(20) {
-                    client = access
-                        .client_for(std::slice::from_ref(endpoint), REQUEST_TIMEOUT)
-                        .await
-                        .ok();
-                }
-                let result = match &mut client {
-                    None => Err("no connection".to_owned()),
-                    Some(client) => call(client, Request::Small, n * 10_000 + turn).await,
-                };
-                results.record(start, result);
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            results
-        });
-    }
-    let results = clients.join_all().await.into_iter();
-    Ok(results.fold(CallResults::default(), CallResults::merge))
+async fn run_normal_clients(access: &Access, duration: Duration) -> Calls {
+    const CLIENTS: usize = 8;
+    let clients: [tokio::sync::Mutex<Option<Client>>; CLIENTS] = Default::default();
+    let call = async |n: usize| {
+        let (caller, turn) = (n % CLIENTS, n / CLIENTS);
+        let mut client = clients[caller].lock().await;
+        if turn.is_multiple_of(20) {
+            let endpoint = &access.endpoints[caller % access.endpoints.len()];
+            *client = access.client_at(endpoint).await.ok();
+        }
+        call(client.as_mut().context("no connection")?, Request::Small, turn).await
+    };
+    generate(Pace::Callers(CLIENTS, Duration::from_millis(50)), sleep(duration), call).await
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,7 +118,7 @@ enum Request {
     Sort,
 }
 
-async fn call(client: &mut Client, request: Request, n: usize) -> Result<(), String> {
+async fn call(client: &mut Client, request: Request, n: usize) -> anyhow::Result<()> {
     let key = format!("overload/{}", n % 1000);
     let response = async {
         match request {
@@ -202,10 +135,10 @@ async fn call(client: &mut Client, request: Request, n: usize) -> Result<(), Str
         }
     };
     match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
-        Err(_) => Err("client timeout".to_owned()),
+        Err(_) => Err(anyhow!("client timeout")),
         Ok(Ok(())) => Ok(()),
-        Ok(Err(etcd_client::Error::GRpcStatus(status))) => Err(format!("{:?}: {}", status.code(), status.message())),
-        Ok(Err(error)) => Err(error.to_string()),
+        Ok(Err(etcd_client::Error::GRpcStatus(status))) => Err(anyhow!("{:?}: {}", status.code(), status.message())),
+        Ok(Err(error)) => Err(error.into()),
     }
 }
 
@@ -244,7 +177,7 @@ async fn open_idle(
         tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 let Ok(mut stream) = TcpStream::connect(&address).await else {
-                    tokio::time::sleep(Duration::from_millis(200)).await;
+                    sleep(Duration::from_millis(200)).await;
                     continue;
                 };
                 opened.fetch_add(1, Ordering::Relaxed);
@@ -271,7 +204,7 @@ async fn open_idle(
     }
     let start = Instant::now();
     while opened.load(Ordering::Relaxed) < count && start.elapsed() < Duration::from_secs(10) {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
     }
     tokio::spawn(async move {
         tasks.join_all().await;
@@ -280,46 +213,24 @@ async fn open_idle(
 }
 
 /// Runs concurrent callers, each of which sends its next request when the last one was answered.
-async fn run_callers(
-    access: &Access,
-    request: Request,
-    callers: usize,
-    duration: Duration,
-) -> anyhow::Result<CallResults> {
+async fn run_callers(access: &Access, request: Request, callers: usize, duration: Duration) -> anyhow::Result<Calls> {
     // They share a few connections.
     let mut clients = Vec::new();
-    for endpoint in &access.endpoints {
-        for _ in 0..4 {
-            clients.push(
-                access
-                    .client_for(std::slice::from_ref(endpoint), Duration::from_secs(60))
-                    .await?,
-            );
-        }
+    for _ in 0..4 {
+        clients.extend(access.clients(Duration::from_secs(60)).await?);
     }
-    let end = Instant::now() + duration;
-    let mut tasks = JoinSet::new();
-    for n in 0..callers {
-        let mut client = clients[n % clients.len()].clone();
-        tasks.spawn(async move {
-            let mut results = CallResults::default();
-            for turn in 0usize.. {
-                let start = Instant::now();
-                if start > end {
-                    break;
-                }
-                let result = call(&mut client, request, n + turn * callers).await;
-                let failed = result.is_err();
-                results.record(start, result);
-                if failed {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
+    let call = move |n: usize| {
+        let mut client = clients[n % callers % clients.len()].clone();
+        async move {
+            let result = call(&mut client, request, n).await;
+            if result.is_err() {
+                sleep(Duration::from_millis(20)).await;
             }
-            results
-        });
-    }
-    let results = tasks.join_all().await.into_iter();
-    Ok(results.fold(CallResults::default(), CallResults::merge))
+            result
+        }
+    };
+    // In a task of their own, they do not delay the normal clients in this process.
+    Ok(tokio::spawn(generate(Pace::Callers(callers, Duration::ZERO), sleep(duration), call)).await?)
 }
 
 /// Memory of the largest member.
@@ -336,7 +247,7 @@ async fn overload(
     duration: Duration,
 ) -> anyhow::Result<String> {
     let baseline = run_callers(access, request, BASELINE_CALLERS, duration).await?;
-    let capacity = baseline.latencies.len() as f64 / duration.as_secs_f64();
+    let capacity = baseline.times.len() as f64 / duration.as_secs_f64();
     let before = max_rss_mib(&members.pids());
     let callers = (capacity * REQUEST_TIMEOUT.as_secs_f64()) as usize * factor;
     let callers = callers.clamp(BASELINE_CALLERS * factor, 40_000);
@@ -345,7 +256,7 @@ async fn overload(
         let pids = members.pids();
         loop {
             peak = peak.max(max_rss_mib(&pids));
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            sleep(Duration::from_millis(100)).await;
         }
     };
     let run = async {
@@ -358,7 +269,7 @@ async fn overload(
         results = run => results,
         () = watch_memory => unreachable!("it never ends"),
     };
-    let (overloaded, mut normal) = (overloaded?, normal?);
+    let overloaded = overloaded?;
     for (error, count) in overloaded.errors.iter().take(6) {
         println!("        {count} times {error}");
     }
@@ -371,10 +282,9 @@ async fn overload(
     );
     Ok(format!(
         "{capacity:.0} requests/s with {BASELINE_CALLERS} callers; with {callers}: {:.0}/s answered, {:.0}/s failed; memory \
-         {before:.0} -> {peak:.0} MiB; normal clients: {}",
-        overloaded.latencies.len() as f64 / duration.as_secs_f64(),
-        overloaded.failed as f64 / duration.as_secs_f64(),
-        normal.summary()
+         {before:.0} -> {peak:.0} MiB; normal clients: {normal}",
+        overloaded.times.len() as f64 / duration.as_secs_f64(),
+        overloaded.failed.len() as f64 / duration.as_secs_f64(),
     ))
 }
 
@@ -392,10 +302,7 @@ async fn write_sorted_keys(access: &Access) -> anyhow::Result<()> {
 }
 
 /// Checks that normal clients are served without errors after an overload.
-async fn check_recovery(access: &Access, duration: Duration) -> anyhow::Result<String> {
+async fn check_recovery(access: &Access, duration: Duration) -> anyhow::Result<Calls> {
     access.wait_for_leader(3, Duration::from_secs(60)).await?;
-    let mut results = run_normal_clients(access, duration).await?;
-    let summary = results.summary();
-    ensure!(results.failed == 0, "{summary}: {:?}", results.errors);
-    Ok(summary)
+    run_normal_clients(access, duration).await.check()
 }

@@ -1,10 +1,11 @@
 //! A kube-apiserver in front of a cluster, and the controllers that may use it.
 
 use super::histogram::Histogram;
-use crate::bench::kubernetes::cluster::Cluster;
 use crate::harness::api_server::{get, launch};
 use crate::harness::process::BackgroundProcess;
-use anyhow::ensure;
+use crate::harness::servers::Servers;
+use crate::harness::wait::retry;
+use anyhow::Context;
 use kube::Client;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -35,10 +36,10 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    pub async fn start(program: &Path, cluster: &Cluster) -> anyhow::Result<ApiServer> {
-        let files @ [ca, certificate, key] = cluster.tls.client_files();
-        let setup = ApiServerSetup::new(cluster.directory.path(), Some(files))?;
-        let endpoints = cluster.servers.access().endpoints.join(",");
+    pub async fn start(program: &Path, servers: &Servers) -> anyhow::Result<ApiServer> {
+        let files @ [ca, certificate, key] = servers.tls.as_ref().context("no TLS")?.client_files();
+        let setup = ApiServerSetup::new(&servers.directory, Some(files))?;
+        let endpoints = servers.access().endpoints.join(",");
         let mut command = setup.command(program)?;
         command
             .arg(format!("--etcd-servers={endpoints}"))
@@ -64,18 +65,9 @@ impl ApiServer {
         let mut command = Command::new(program);
         command.arg("--kubeconfig").arg(&kubeconfig).arg("--secure-port=0");
         let process = BackgroundProcess::start(command, &kubeconfig.with_file_name(format!("{name}.log")))?;
-        let (lease, started) = (
-            format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}"),
-            Instant::now(),
-        );
-        while get(&self.client, &lease).await.is_err() {
-            ensure!(
-                started.elapsed() < START_TIMEOUT,
-                "{name} does not start: {}",
-                process.log_tail(3)
-            );
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        let lease = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{name}");
+        let started = retry(START_TIMEOUT, || get(&self.client, &lease)).await;
+        started.with_context(|| format!("{name} does not start: {}", process.log_tail(3)))?;
         self.processes.push(process);
         Ok(())
     }

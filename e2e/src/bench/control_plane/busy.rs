@@ -2,12 +2,12 @@
 
 use super::cost::{Cost, Meter};
 use super::load::RENEWAL_INTERVAL;
-use super::{Rounds, Row, Side, kube_program};
-use crate::bench::kubernetes::load::quantile;
+use super::{Rounds, Row, Side, kube_program, lists};
 use crate::bench::{Options, Output};
 use crate::harness::process::Programs;
-use anyhow::{Context, ensure};
-use kube::Client;
+use crate::harness::report::quantile;
+use crate::harness::servers::Servers;
+use anyhow::Context;
 use nix::sys::signal::Signal;
 use serde::Serialize;
 use std::path::Path;
@@ -16,6 +16,7 @@ use std::time::Duration;
 const PODS_PER_NODE: u32 = 20;
 /// Two intervals between compactions.
 const STEADY_TIME: Duration = Duration::from_secs(40);
+const LIST_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Serialize)]
 struct Steady {
@@ -25,6 +26,10 @@ struct Steady {
     storage_p99_ms: f64,
     request_p99_ms: f64,
     errors_after_kill: usize,
+    list_median_ms: f64,
+    list_p99_ms: f64,
+    /// Lists that succeeded in a run in which the leader was killed.
+    lists_around_kill: usize,
 }
 
 const STEADY_ROWS: &[Row<Steady>] = &[
@@ -42,6 +47,9 @@ const STEADY_ROWS: &[Row<Steady>] = &[
     ("API errors when the leader is killed", |round| {
         round.errors_after_kill as f64
     }),
+    ("median of a consistent list, ms", |round| round.list_median_ms),
+    ("p99 of them, ms", |round| round.list_p99_ms),
+    ("lists checked around a kill", |round| round.lists_around_kill as f64),
 ];
 
 #[derive(Debug, Serialize)]
@@ -82,7 +90,7 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
         );
         report.check(
             &format!("round {round}"),
-            Ok("no request failed before the leader was killed"),
+            Ok("no request failed before the leader was killed, and no list lacked a write"),
         );
     }
     steady.print(options.output, &format!("{nodes} nodes"), STEADY_ROWS);
@@ -96,9 +104,9 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let mut restarts = Rounds::new();
     for round in 1..=options.rounds.max(1) {
         let mut measure = async |side: &Side| {
-            let meter = Meter::start(&side.cluster.servers)?;
+            let meter = Meter::start(&side.servers)?;
             let api_server = side.start_api_server(&program).await?;
-            let member = meter.read(&side.cluster.servers).await?;
+            let member = meter.read(&side.servers).await?;
             if round == options.rounds.max(1) {
                 let name = format!("{}: every object is as it was written", side.name);
                 report.check(&name, side.load.verify(&api_server.client).await);
@@ -126,53 +134,49 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
 
 async fn measure_steady(side: &mut Side, program: &Path) -> anyhow::Result<Steady> {
     let api_server = side.start_api_server(program).await?;
-    let (client, servers) = (&api_server.client, &side.cluster.servers);
+    let (client, servers) = (&api_server.client, &side.servers);
     // Opens connections, and reads the Leases whose renewals failed in the previous round.
     side.load.run(client, RENEWAL_INTERVAL, true).await;
-    side.load.take_calls();
     let (earlier_calls, meter) = (api_server.storage_calls().await?, Meter::start(servers)?);
     // The last pods are deleted after the time, and do not count for the cost.
     let cost = async {
         tokio::time::sleep(STEADY_TIME).await;
         meter.read(servers).await
     };
-    let ((), member) = tokio::join!(side.load.run(client, STEADY_TIME, true), cost);
+    let (calls, member) = tokio::join!(side.load.run(client, STEADY_TIME, true), cost);
     let storage_calls = api_server.storage_calls().await?.since(&earlier_calls);
-    let mut calls = side.load.take_calls();
-    ensure!(
-        calls.errors.is_empty(),
-        "{}: {} requests failed, the first with: {}. If this machine cannot sustain the load, lower --nodes",
-        side.name,
-        calls.errors.len(),
-        calls.errors[0],
-    );
+    let advice = format!("{}: if this machine cannot sustain the load, lower --nodes", side.name);
+    let calls = calls.check().context(advice)?;
+
+    // A write to the listed resource also ends the wait of a list, so the timed lists have few of them.
+    let [lists, writes] = lists::run(client, LIST_TIME, 100).await.context(side.name)?;
+    let lists = writes.check().and(lists.check()).context(side.name)?;
+    let after_kill = kill_leader_during(&mut side.servers, side.load.run(client, RENEWAL_INTERVAL, true)).await?;
+    let checked = kill_leader_during(&mut side.servers, lists::run(client, RENEWAL_INTERVAL, 4)).await?;
     Ok(Steady {
         requests_per_second: calls.times.len() as f64 / STEADY_TIME.as_secs_f64(),
         member: member?,
         storage_mean_ms: storage_calls.mean_ms(),
         storage_p99_ms: storage_calls.quantile_ms(0.99),
-        request_p99_ms: quantile(&mut calls.times, 0.99),
-        errors_after_kill: count_errors_after_kill(side, client).await?,
+        request_p99_ms: quantile(&calls.times, 0.99),
+        errors_after_kill: after_kill.failed.len(),
+        list_median_ms: quantile(&lists.times, 0.5),
+        list_p99_ms: quantile(&lists.times, 0.99),
+        lists_around_kill: checked.context(side.name)?[0].times.len(),
     })
 }
 
 /// Kills the leader under load, and starts it again afterwards.
-async fn count_errors_after_kill(side: &mut Side, client: &Client) -> anyhow::Result<usize> {
-    let (servers, timeout) = (&mut side.cluster.servers, Duration::from_secs(60));
-    let access = servers.access();
-    let endpoint = access.wait_for_leader(3, timeout).await?.endpoint;
-    let leader = access
-        .endpoints
-        .iter()
-        .position(|other| *other == endpoint)
-        .context("an unknown leader")?;
+async fn kill_leader_during<T>(servers: &mut Servers, load: impl Future<Output = T>) -> anyhow::Result<T> {
+    let timeout = Duration::from_secs(60);
+    let leader = servers.leader(timeout).await?;
     let kill = async {
         tokio::time::sleep(Duration::from_secs(2)).await;
         servers.stop(leader, Signal::SIGKILL).await
     };
-    let ((), killed) = tokio::join!(side.load.run(client, RENEWAL_INTERVAL, true), kill);
+    let (outcome, killed) = tokio::join!(load, kill);
     killed?;
     servers.start(leader)?;
-    access.wait_for_leader(3, timeout).await?;
-    Ok(side.load.take_calls().errors.len())
+    servers.leader(timeout).await?;
+    Ok(outcome)
 }

@@ -4,33 +4,26 @@
 
 use super::ledger::{self, Ledger, State};
 use super::objects::{self, Kind, VERSION};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use crate::harness::generator::{Calls, Pace, generate, repeat};
+use crate::harness::lock;
 use http::Method;
 use kube::Client;
 use kube::api::PartialObjectMeta;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
 
 /// A kubelet's interval and timeout.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 /// A pod is created after this many renewals. With 5,000 nodes, these are ten a second.
-const RENEWALS_PER_POD: u32 = 50;
+const RENEWALS_PER_POD: usize = 50;
 const POD_STEP: Duration = Duration::from_secs(1);
 /// Concurrent requests while objects are first created.
 const CREATORS: usize = 32;
-
-/// What the clients have noticed.
-#[derive(Debug, Default)]
-pub struct Calls {
-    /// Of the successful requests.
-    pub times: Vec<Duration>,
-    pub errors: Vec<String>,
-}
 
 #[derive(Default)]
 struct Record {
@@ -56,20 +49,15 @@ impl Load {
     }
 
     fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.record)
     }
 
     fn next_number(&self) -> u64 {
         self.counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn node_name(&self, n: u32) -> String {
-        format!("node-{}", n % self.nodes)
-    }
-
-    /// Returns the calls since the last time.
-    pub fn take_calls(&self) -> Calls {
-        std::mem::take(&mut self.record().calls)
+    fn node_name(&self, n: usize) -> String {
+        format!("node-{}", n % self.nodes as usize)
     }
 
     /// Compares all objects with what was written.
@@ -85,40 +73,30 @@ impl Load {
                 .await?;
             self.renew(client, &name).await
         };
-        stream::iter(0..self.nodes)
-            .map(create)
-            .buffer_unordered(CREATORS)
-            .try_collect()
-            .await
+        repeat(self.nodes as usize, CREATORS, create).await
     }
 
     pub async fn create_pods(&self, client: &Client, count: u32) -> anyhow::Result<()> {
-        let create = async |n| self.create_pod(client, n).await.map(drop);
-        stream::iter(0..count)
-            .map(create)
-            .buffer_unordered(CREATORS)
-            .try_collect()
-            .await
+        repeat(count as usize, CREATORS, |n| self.create_pod(client, n)).await
     }
 
-    /// Sends the load for some time, and then waits for the requests that have started. Their errors are in [`Load::take_calls`].
-    pub async fn run(self: &Arc<Load>, client: &Client, time: Duration, has_pods: bool) {
-        let (mut watches, mut requests) = (JoinSet::new(), JoinSet::new());
+    /// Sends the load for some time, and then waits for the requests that have started. Returns all requests.
+    pub async fn run(&self, client: &Client, time: Duration, has_pods: bool) -> Calls {
+        self.record().calls = Calls::default();
+        let mut watches = JoinSet::new();
         // Those of the node controller, the scheduler and the controller manager.
         for kind in [Kind::Lease, Kind::Node, Kind::Pod, Kind::Pod] {
             watches.spawn(watch(client.clone(), kind));
         }
-        let (started, interval) = (Instant::now(), RENEWAL_INTERVAL / self.nodes);
-        for n in (0..).take_while(|n| *n * interval < time) {
-            sleep_until(started + n * interval).await;
-            let (load, own_client) = (Arc::clone(self), client.clone());
-            requests.spawn(async move { load.renew(&own_client, &load.node_name(n)).await });
-            if has_pods && n % RENEWALS_PER_POD == 0 {
-                let (load, own_client) = (Arc::clone(self), client.clone());
-                requests.spawn(async move { load.run_pod(&own_client, n).await });
-            }
-        }
-        requests.join_all().await;
+        let call = async |n| {
+            let (node, has_pod) = (self.node_name(n), has_pods && n % RENEWALS_PER_POD == 0);
+            let pod = async { if has_pod { self.run_pod(client, n).await } else { Ok(()) } };
+            let (renewal, pod) = tokio::join!(self.renew(client, &node), pod);
+            renewal.and(pod)
+        };
+        let pace = Pace::Every(RENEWAL_INTERVAL / self.nodes, MissedTickBehavior::Burst);
+        generate(pace, sleep(time), call).await;
+        std::mem::take(&mut self.record().calls)
     }
 
     async fn renew(&self, client: &Client, node: &str) -> anyhow::Result<()> {
@@ -136,7 +114,7 @@ impl Load {
         Ok(())
     }
 
-    async fn create_pod(&self, client: &Client, node: u32) -> anyhow::Result<String> {
+    async fn create_pod(&self, client: &Client, node: usize) -> anyhow::Result<String> {
         let name = format!(
             "shop-7d9f8c6b5d-{:08x}",
             self.next_number().wrapping_mul(0x9e37_79b1) as u32
@@ -147,7 +125,7 @@ impl Load {
     }
 
     /// Creates a pod, changes it twice, and deletes it.
-    async fn run_pod(&self, client: &Client, node: u32) -> anyhow::Result<()> {
+    async fn run_pod(&self, client: &Client, node: usize) -> anyhow::Result<()> {
         let name = self.create_pod(client, node).await?;
         for method in [Method::PATCH, Method::PATCH, Method::DELETE] {
             sleep(POD_STEP).await;
@@ -199,10 +177,8 @@ impl Load {
             Ok(Err(error)) => Err(anyhow::Error::from(error)),
             Err(elapsed) => Err(elapsed.into()),
         };
-        match &result {
-            Ok(_) => self.record().calls.times.push(started.elapsed()),
-            Err(error) => self.record().calls.errors.push(error.to_string()),
-        }
+        let error = result.as_ref().err().map(ToString::to_string);
+        self.record().calls.record(started.elapsed(), error);
         result
     }
 }

@@ -6,7 +6,7 @@ use super::load::RENEWAL_INTERVAL;
 use super::{Rounds, Row, Side, kube_program};
 use crate::bench::{Options, Output};
 use crate::harness::process::Programs;
-use anyhow::ensure;
+use anyhow::Context;
 use std::time::Duration;
 
 const NODES: u32 = 20;
@@ -64,10 +64,8 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
 }
 
 async fn measure(side: &Side, api_server: &ApiServer) -> anyhow::Result<Cost> {
-    side.load.take_calls();
-    let meter = Meter::start(&side.cluster.servers)?;
-    side.load.run(&api_server.client, ROUND_TIME, false).await;
-    let errors = side.load.take_calls().errors;
-    ensure!(errors.is_empty(), "{}: requests failed: {errors:?}", side.name);
-    meter.read(&side.cluster.servers).await
+    let meter = Meter::start(&side.servers)?;
+    let calls = side.load.run(&api_server.client, ROUND_TIME, false).await;
+    calls.check().context(side.name)?;
+    meter.read(&side.servers).await
 }

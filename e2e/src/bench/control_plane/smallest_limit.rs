@@ -31,7 +31,7 @@ pub async fn find(side: &mut Side, program: &Path, report: &Report) -> Option<u6
 }
 
 async fn attempt(side: &mut Side, program: &Path, limit_mib: u64) -> anyhow::Result<()> {
-    let servers = &mut side.cluster.servers;
+    let servers = &mut side.servers;
     let members = 0..servers.members.len();
     for n in members.clone() {
         servers.stop(n, Signal::SIGKILL).await?;
@@ -43,29 +43,14 @@ async fn attempt(side: &mut Side, program: &Path, limit_mib: u64) -> anyhow::Res
     }
 
     let serve = async {
-        side.cluster
-            .servers
-            .access()
-            .wait_for_leader(3, ATTEMPT_TIMEOUT)
-            .await?;
+        side.servers.access().wait_for_leader(3, ATTEMPT_TIMEOUT).await?;
         let api_server = side.start_api_server(program).await?;
-        side.load.take_calls();
-        side.load.run(&api_server.client, RENEWAL_INTERVAL, true).await;
-        let errors = side.load.take_calls().errors;
-        ensure!(
-            errors.is_empty(),
-            "{} requests failed, the first with: {}",
-            errors.len(),
-            errors[0]
-        );
-        Ok(())
+        let calls = side.load.run(&api_server.client, RENEWAL_INTERVAL, true).await;
+        calls.check().map(drop)
     };
     let killed = async {
         loop {
-            ensure!(
-                side.cluster.servers.oom_kills()? == earlier_kills,
-                "a member was killed"
-            );
+            ensure!(side.servers.oom_kills()? == earlier_kills, "a member was killed");
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     };

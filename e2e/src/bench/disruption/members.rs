@@ -41,10 +41,9 @@ impl Event {
 }
 
 pub async fn measure(programs: &Programs, server: &Path, event: Event) -> anyhow::Result<Outcome> {
-    let temp = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
     // The check would reject a removal in the first five seconds.
     let flags = ["--strict-reconfig-check=false"];
-    let mut servers = Servers::new(temp.path(), &vec![server.to_owned(); 3], &flags)?;
+    let mut servers = Servers::temporary(server, 3, &flags, false)?;
     servers.start_all().await?;
     let access = servers.access();
     let leader = access.wait_for_leader(3, Duration::from_secs(20)).await?;
@@ -57,7 +56,7 @@ pub async fn measure(programs: &Programs, server: &Path, event: Event) -> anyhow
     if matches!(event, Event::KillLeader | Event::FreezeLeader) {
         endpoints.retain(|endpoint| *endpoint != leader.endpoint);
     }
-    let client_env = temp.path().join("client.env");
+    let client_env = servers.directory.join("client.env");
     std::fs::write(
         &client_env,
         format!("export ETCDCTL_ENDPOINTS={}\n", endpoints.join(",")),
@@ -66,7 +65,7 @@ pub async fn measure(programs: &Programs, server: &Path, event: Event) -> anyhow
     let signal_leader = |signal| {
         let position = access.endpoints.iter().position(|url| *url == leader.endpoint);
         let pid = position.and_then(|n| servers.pid(n));
-        let is_sent = pid.is_some_and(|pid| signal_user_of(temp.path(), pid, signal));
+        let is_sent = pid.is_some_and(|pid| signal_user_of(&servers.directory, pid, signal));
         ensure!(is_sent, "the leader is not running");
         Ok(())
     };

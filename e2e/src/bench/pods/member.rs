@@ -2,21 +2,21 @@
 //!
 //! It is alone so that its database fits in the page cache. Otherwise the figures would be those of the disk.
 
-use crate::bench::kubernetes::load::{ApiServers, Figures, Kind, Pace, TIMEOUT};
+use crate::bench::api_load::{ApiLoad, Figures, KUBERNETES, TIMEOUT};
+use crate::harness::access::verify_snapshot;
 use crate::harness::process::{cpu_seconds, own_memory_mib};
-use crate::harness::servers::{self, Servers, Tls};
+use crate::harness::servers::{self, Servers};
+use crate::harness::wait::poll;
 use anyhow::{Context, ensure};
 use etcd_client::{Client, MemberAddOptions};
-use futures_util::FutureExt as _;
 use nix::sys::signal::Signal;
-use ring::digest;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 const POD_BYTES: usize = 15_000;
 const WRITE_TIME: Duration = Duration::from_secs(18);
 /// The load while a new member catches up. 5,000 nodes renew their Leases at this rate.
-const WRITES_PER_SECOND: u32 = 500;
+const WRITES_PER_SECOND: Option<u32> = Some(500);
 /// What a member misses while it is away.
 const MISSED_BYTES: f64 = 200e6;
 /// For this long after it has sent a snapshot, etcd keeps all entries in memory.
@@ -43,40 +43,30 @@ pub struct Member {
     servers: Servers,
     /// Joins `servers` in [`Member::add_learner`].
     learner: Option<servers::Member>,
-    api_servers: ApiServers,
-    _directory: tempfile::TempDir,
+    load: ApiLoad,
 }
 
 impl Member {
     pub async fn fill(program: &Path, mb: usize, has_tls: bool) -> anyhow::Result<Member> {
         // The disk may still be writing for the previous member.
         nix::unistd::sync();
-        let directory = tempfile::Builder::new().prefix("quorate-e2e-").tempdir()?;
-        let tls = has_tls.then(|| Tls::generate(directory.path())).transpose()?;
         let quota = format!("--quota-backend-bytes={}", (3 * mb).max(8192) << 20);
-        let programs = [program.to_owned(), program.to_owned()];
-        let mut servers = Servers::with_tls(directory.path(), &programs, &[&quota], tls)?;
+        let mut servers = Servers::temporary(program, 2, &[&quota], has_tls)?;
         servers.mixes_thread_layouts = false;
         let learner = servers.members.pop();
         servers.start_all().await?;
 
         eprintln!("    writing {mb} MB of pods");
-        let api_servers = ApiServers::create(&servers, Kind::pods(POD_BYTES, mb * 1_000_000)).await?;
-        Ok(Member {
-            servers,
-            learner,
-            api_servers,
-            _directory: directory,
-        })
+        let mut workload = KUBERNETES;
+        workload.pod_bytes = POD_BYTES;
+        workload.pods = (mb * 1_000_000 / POD_BYTES).div_ceil(workload.writers).max(1);
+        let load = ApiLoad::create(&servers.access(), workload).await?;
+        Ok(Member { servers, learner, load })
     }
 
     async fn client(&self) -> anyhow::Result<Client> {
         let access = self.servers.access();
         access.client_for(&access.endpoints[..1], TIMEOUT).await
-    }
-
-    fn cpu_seconds(&self) -> f64 {
-        self.servers.pids().into_iter().filter_map(cpu_seconds).sum()
     }
 
     pub fn own_memory_mib(&self) -> anyhow::Result<f64> {
@@ -90,35 +80,28 @@ impl Member {
 
     /// Writes as fast as possible, with watches and compactions.
     pub async fn write(&mut self) -> anyhow::Result<Figures> {
-        let pace = Pace {
-            writes_per_second: None,
-            compacts: true,
-        };
-        let work = tokio::time::sleep(WRITE_TIME).map(Ok);
-        let figures = self
-            .api_servers
-            .write_during(self.servers.pids(), None, pace, work)
-            .await?;
+        let work = self.load.compact_for(WRITE_TIME);
+        let figures = self.load.write_during(self.servers.pids(), None, None, work).await?;
         // Compactions that are still running would count as the cost of the next step.
-        self.api_servers.compact_all().await?;
+        self.load.compact_all().await?;
         Ok(figures)
     }
 
     /// The mean cost of several passes over all data, with the database in the page cache.
     pub async fn read(&self, passes: usize, pass: impl AsyncFn(&Member) -> anyhow::Result<()>) -> anyhow::Result<Cost> {
         self.hash().await?;
-        let (started, cpu_before) = (Instant::now(), self.cpu_seconds());
+        let (started, cpu_before) = (Instant::now(), self.servers.cpu_seconds());
         for _ in 0..passes {
             pass(self).await?;
         }
         Ok(Cost {
             seconds: started.elapsed().as_secs_f64() / passes as f64,
-            cpu_seconds: (self.cpu_seconds() - cpu_before) / passes as f64,
+            cpu_seconds: (self.servers.cpu_seconds() - cpu_before) / passes as f64,
         })
     }
 
     pub async fn list(&self) -> anyhow::Result<()> {
-        self.api_servers.list_pods().await
+        self.load.list_pods().await
     }
 
     pub async fn hash(&self) -> anyhow::Result<()> {
@@ -126,34 +109,15 @@ impl Member {
         Ok(())
     }
 
-    /// Verifies a snapshot without storing it. Its last message is the checksum of the others.
     pub async fn snapshot(&self) -> anyhow::Result<()> {
-        let mut stream = self.client().await?.snapshot().await?;
-        let mut last = stream.message().await?.context("the snapshot is empty")?;
-        let mut hash = digest::Context::new(&digest::SHA256);
-        while let Some(message) = stream.message().await? {
-            hash.update(last.blob());
-            last = message;
-        }
-        ensure!(
-            hash.finish().as_ref() == last.blob(),
-            "the snapshot does not match its checksum"
-        );
-        Ok(())
+        verify_snapshot(&mut self.client().await?).await
     }
 
     /// From the start of the process until it serves a linearizable read.
     pub async fn restart(&mut self) -> anyhow::Result<Cost> {
-        self.servers.stop(0, Signal::SIGTERM).await?;
-        let started = Instant::now();
-        self.servers.start(0)?;
-        while let Err(error) = self.client().await?.get("any", None).await {
-            ensure!(started.elapsed() < TIMEOUT, "the member does not serve: {error}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
         Ok(Cost {
-            seconds: started.elapsed().as_secs_f64(),
-            cpu_seconds: self.cpu_seconds(),
+            seconds: self.servers.restart(0, TIMEOUT).await?.as_secs_f64(),
+            cpu_seconds: self.servers.cpu_seconds(),
         })
     }
 
@@ -182,11 +146,7 @@ impl Member {
             }
             Ok(())
         };
-        let pace = Pace {
-            writes_per_second: None,
-            compacts: false,
-        };
-        self.api_servers.write_during(Vec::new(), None, pace, work).await?;
+        self.load.write_during(Vec::new(), None, None, work).await?;
 
         let missed_bytes = written().await? - before;
         Ok((self.catch_up(|servers| servers.start(1)).await?, missed_bytes))
@@ -195,19 +155,18 @@ impl Member {
     /// Starts the learner under load, and waits until it has caught up. The cost includes both members, and the writes.
     async fn catch_up(&mut self, start: impl FnOnce(&mut Servers) -> anyhow::Result<()>) -> anyhow::Result<CatchUp> {
         let (mut leader, mut learner) = (self.client().await?, self.learner_client().await?);
-        let (started, cpu_before) = (Instant::now(), self.cpu_seconds());
+        let (started, cpu_before) = (Instant::now(), self.servers.cpu_seconds());
         start(&mut self.servers)?;
-        let pace = Pace {
-            writes_per_second: Some(WRITES_PER_SECOND),
-            compacts: false,
-        };
         let work = wait_until_caught_up(&mut leader, &mut learner);
-        let writes = self.api_servers.write_during(Vec::new(), None, pace, work).await?;
+        let writes = self
+            .load
+            .write_during(Vec::new(), None, WRITES_PER_SECOND, work)
+            .await?;
 
         Ok(CatchUp {
             cost: Cost {
                 seconds: started.elapsed().as_secs_f64(),
-                cpu_seconds: self.cpu_seconds() - cpu_before,
+                cpu_seconds: self.servers.cpu_seconds() - cpu_before,
             },
             leader_cpu_seconds: self.servers.pid(0).and_then(cpu_seconds).unwrap_or_default() - cpu_before,
             received_bytes: sum(&self.servers.members[1], "etcd_network_peer_received_bytes_total").await?,
@@ -222,25 +181,14 @@ impl Member {
 
     pub async fn check_learner(&self) -> anyhow::Result<()> {
         let (mut leader, mut learner) = (self.client().await?, self.learner_client().await?);
-        let started = Instant::now();
 
         // etcd's learners do not serve HashKV.
         wait_until_caught_up(&mut leader, &mut learner).await?;
         let id = learner.status().await?.header().context("no header")?.member_id();
-        while let Err(error) = leader.member_promote(id).await {
-            ensure!(
-                started.elapsed() < CATCH_UP_TIMEOUT,
-                "cannot promote the new member: {error}"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        while let Err(error) = learner.get("any", None).await {
-            ensure!(
-                started.elapsed() < CATCH_UP_TIMEOUT,
-                "the new member does not serve: {error}"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let promote = async || Ok(leader.clone().member_promote(id).await?);
+        poll(POLL_INTERVAL, CATCH_UP_TIMEOUT, promote).await?;
+        let read = async || Ok(learner.clone().get("any", None).await?);
+        poll(POLL_INTERVAL, CATCH_UP_TIMEOUT, read).await?;
         let (expected, found) = tokio::try_join!(leader.hash_kv(0), learner.hash_kv(0))?;
         ensure!(found.hash() == expected.hash(), "the new member has another hash");
         Ok(())
@@ -249,10 +197,7 @@ impl Member {
 
 /// The sum of a metric over all its labels.
 async fn sum(member: &servers::Member, name: &str) -> anyhow::Result<f64> {
-    let metrics = member.metrics().await?;
-    let series = metrics.lines().filter(|line| line.starts_with(name));
-    let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-    values.reduce(|a, b| a + b).with_context(|| format!("no metric {name}"))
+    member.metric(name).await?.with_context(|| format!("no metric {name}"))
 }
 
 /// Waits until the learner is less than one poll behind the leader.

@@ -1,7 +1,7 @@
 //! Draws the README's chart from the JSON output of `bench --only volumes`.
 
 use super::{BUSY, Figures, QUIET};
-use crate::bench::median;
+use crate::harness::report::median;
 use anyhow::Context;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

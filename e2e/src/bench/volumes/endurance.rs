@@ -2,13 +2,12 @@
 //!
 //! The load runs in periods with one compaction each. A follower is killed in the second period, and replaced in the third.
 
-use super::load::Load;
-use super::{BUSY, Case, Cluster, nodes};
+use super::{AGEING_ROUNDS, BUSY, Case, Cluster, nodes};
 use crate::bench::Options;
-use crate::bench::kubernetes::load::quantile;
 use crate::harness::access::Access;
 use crate::harness::mount_namespace::rerun_in_namespace;
 use crate::harness::process::Programs;
+use crate::harness::report::quantile;
 use crate::harness::servers::Servers;
 use anyhow::{Context, ensure};
 use etcd_client::MemberAddOptions;
@@ -17,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const PERIODS: u32 = 6;
 const CASE: Case = Case {
-    workload: nodes(10_000, 200, 200.0, 300_000),
+    load: nodes(10_000, 0.1, 200, Some(200.0), 300_000),
     ..BUSY
 };
 const DOWNTIME: Duration = Duration::from_secs(10);
@@ -30,45 +29,43 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     let mut report = options.output.report("bench, 200 writes a second on 120 IOPS");
     let mut cluster = Cluster::start(programs, &programs.server, &[], &CASE).await?;
     let mut access = cluster.servers.access();
-    let leader = access.wait_for_leader(3, DOWNTIME).await?.endpoint;
-    let victim = access.endpoints.iter().position(|endpoint| *endpoint != leader);
-    let victim = victim.context("no follower")?;
+    let victim = usize::from(cluster.servers.leader(DOWNTIME).await? == 0);
     // A write that is sent to a member while it is killed must fail.
     access.endpoints.remove(victim);
-    let mut load = Load::prepare(&access, CASE.workload).await?;
+    let load = CASE.load.prepare(&access).await?;
     // The first compaction follows at once. The second one removes this history.
-    load.age().await;
+    load.age(CASE.load.age / AGEING_ROUNDS).await?;
+    let _watches = load.watch().await?;
     cluster.limit_volumes().await?;
     let mut client = access.client().await?;
     let term = client.status().await?.raft_term();
-    let mut compactor = load.compactor.clone();
     let length = Duration::from_secs(options.seconds) / PERIODS;
     for period in 1..=PERIODS {
         let started = Instant::now();
-        let ((mut times, failed), compaction, fault, stalls) = tokio::join!(
-            load.run_until(started + length),
-            async { compactor.compact().await.map(|()| started.elapsed()) },
+        let (calls, compaction, fault, stalls) = tokio::join!(
+            load.write_until(CASE.load.rate, started + length),
+            async { load.compact_previous().await.map(|()| started.elapsed()) },
             disturb(period, &mut cluster.servers, victim, &access, started + length),
             watch_for_stalls(&access, started + length),
         );
         let status = client.status().await?;
         let outcome = (|| {
             let (compaction, fault, ()) = (compaction?, fault?, stalls?);
-            ensure!(failed == 0, "{failed} writes have failed");
+            let times = calls.check()?.times;
             ensure!(status.raft_term() == term, "the leader has changed");
             ensure!(compaction < length, "the compaction took {compaction:.0?}");
             Ok(format!(
                 "{} writes, median {:.0} ms, p99 {:.0} ms; compaction {compaction:.0?}; file {} MiB, RSS {:.0} MiB{fault}",
                 times.len(),
-                quantile(&mut times, 0.5),
-                quantile(&mut times, 0.99),
+                quantile(&times, 0.5),
+                quantile(&times, 0.99),
                 status.db_size() >> 20,
                 cluster.rss_mib(),
             ))
         })();
         report.check(&format!("period {period}"), outcome);
     }
-    let verified = cluster.verify_and_stop(&mut load).await;
+    let verified = cluster.verify_and_stop(&load).await;
     report.check("the data", verified.map(|()| "no acknowledged write is lost"));
     Ok(report.finish())
 }

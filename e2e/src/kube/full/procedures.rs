@@ -2,6 +2,7 @@
 
 use super::record::connect;
 use super::{Full, NAMESPACE, TIMEOUT};
+use crate::harness::wait::until;
 use crate::kube::cluster::Pod;
 use crate::kube::continuous::wait_for_archive;
 use crate::kube::plugin::Plugin;
@@ -77,7 +78,7 @@ impl Full {
             ensure!(holds(&status), "{}; restored: {}", status["plan"], status["restored"]);
             Ok(status)
         };
-        self.cluster.k8s.wait_until(TIMEOUT, what, probe).await
+        until(TIMEOUT, what, probe).await
     }
 
     async fn wait_for_source(&self, source: &str) -> anyhow::Result<()> {
@@ -95,10 +96,7 @@ impl Full {
             }
             Ok(())
         };
-        self.cluster
-            .k8s
-            .wait_until(TIMEOUT, "all members have caught up", catch_up)
-            .await?;
+        until(TIMEOUT, "all members have caught up", catch_up).await?;
 
         self.cluster
             .change_data(pods, |data| Ok(std::fs::remove_dir_all(data)?))
@@ -207,10 +205,7 @@ impl Full {
             );
             Ok(())
         };
-        self.cluster
-            .k8s
-            .wait_until(TIMEOUT, "the data is salvaged", approve)
-            .await?;
+        until(TIMEOUT, "the data is salvaged", approve).await?;
         self.edit(json!({"recovery": null})).await
     }
 

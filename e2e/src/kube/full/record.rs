@@ -1,8 +1,9 @@
 //! Fills a cluster with values of mixed sizes, and keeps a record of them.
 
 use super::TIMEOUT;
-use crate::bench::kubernetes::load::Values;
+use crate::bench::api_load::Values;
 use crate::harness::access::Access;
+use crate::harness::wait::until;
 use crate::kube::cluster::{Cluster, count_prefix};
 use anyhow::Context;
 use etcd_client::{Client, GetOptions, Txn, TxnOp};
@@ -31,7 +32,7 @@ fn key(number: usize) -> String {
 /// kube-proxy may not know the current members yet.
 pub(super) async fn connect(cluster: &Cluster) -> anyhow::Result<Client> {
     let connect = || async { cluster.access().await?.client().await };
-    cluster.k8s.wait_until(TIMEOUT, "a client connects", connect).await
+    until(TIMEOUT, "a client connects", connect).await
 }
 
 impl Record {
@@ -61,11 +62,11 @@ impl Record {
         }
 
         loop {
-            let mut percent = self.share(cluster, &members).await?;
+            let mut percent = self.share(&members).await?;
             if percent >= FULL_PERCENT - 15 {
                 // The size lacks what is not committed to the file yet, and the quota must not be exceeded.
                 tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-                percent = self.share(cluster, &members).await?;
+                percent = self.share(&members).await?;
             }
             if percent >= FULL_PERCENT {
                 return Ok(percent);
@@ -75,13 +76,13 @@ impl Record {
             self.versions.resize(added.end, 0);
             let writes = added
                 .step_by(WRITE_KEYS)
-                .map(|first| self.write(cluster, &client, first..first + WRITE_KEYS));
+                .map(|first| self.write(&client, first..first + WRITE_KEYS));
             futures_util::future::try_join_all(writes).await?;
         }
     }
 
     /// The size of the largest database, in percent of the quota.
-    async fn share(&self, cluster: &Cluster, members: &[Client]) -> anyhow::Result<usize> {
+    async fn share(&self, members: &[Client]) -> anyhow::Result<usize> {
         let largest = || async {
             let statuses = members.iter().map(async |member| member.clone().status().await);
             let statuses = futures_util::future::join_all(statuses).await;
@@ -92,14 +93,14 @@ impl Record {
                 .max()
                 .context("no member responds")
         };
-        let bytes = cluster.k8s.wait_until(TIMEOUT, "the size is read", largest).await?;
+        let bytes = until(TIMEOUT, "the size is read", largest).await?;
         Ok(usize::try_from(bytes)? * 100 / self.quota_bytes)
     }
 
     /// Gives the first keys new values. Returns the revision.
     pub async fn rewrite(&mut self, cluster: &Cluster, count: usize) -> anyhow::Result<i64> {
         self.versions[..count].iter_mut().for_each(|version| *version += 1);
-        self.write(cluster, &connect(cluster).await?, 0..count).await
+        self.write(&connect(cluster).await?, 0..count).await
     }
 
     /// Deletes the last tenth of the keys.
@@ -111,7 +112,7 @@ impl Record {
         Ok(())
     }
 
-    async fn write(&self, cluster: &Cluster, client: &Client, numbers: Range<usize>) -> anyhow::Result<i64> {
+    async fn write(&self, client: &Client, numbers: Range<usize>) -> anyhow::Result<i64> {
         let write = || async {
             let puts = numbers
                 .clone()
@@ -119,7 +120,7 @@ impl Record {
             let response = client.clone().txn(Txn::new().and_then(Vec::from_iter(puts))).await?;
             Ok(response.header().context("no header")?.revision())
         };
-        cluster.k8s.wait_until(TIMEOUT, "a write commits", write).await
+        until(TIMEOUT, "a write commits", write).await
     }
 
     /// Describes the first difference between the record and one of these members.

@@ -1,6 +1,7 @@
 //! A real Prometheus with the chart's rules. Its alerts and the dashboard are compared with what clients have seen.
 
 use crate::harness::process::{BackgroundProcess, run};
+use crate::harness::wait::until;
 use crate::kube::kubernetes::Kubernetes;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
@@ -49,7 +50,7 @@ impl Prometheus {
         let process = BackgroundProcess::start(command, &directory.path().join("log")).context("install prometheus")?;
         let mut discovery = JoinSet::new();
         discovery.spawn(discover(k8s.clone(), targets));
-        k8s.wait_until(RESOLVE_TIMEOUT, "the operator is scraped", || async {
+        until(RESOLVE_TIMEOUT, "the operator is scraped", || async {
             query("quorate_leader == 1", SystemTime::now())
                 .await?
                 .pop()
@@ -74,13 +75,12 @@ impl Prometheus {
         let firing = format!(r#"alertstate="firing", namespace="{namespace}""#);
         let pages = format!(r#"ALERTS{{{firing}, severity="critical"}}"#);
         let current = format!(r#"ALERTS{{{firing}, alertname!~"{LASTING}"}}"#);
-        self.k8s
-            .wait_until(RESOLVE_TIMEOUT, "the alerts end", || async {
-                let alerts = query(&current, SystemTime::now()).await?;
-                ensure!(alerts.is_empty(), "{alerts:?}");
-                Ok(())
-            })
-            .await?;
+        until(RESOLVE_TIMEOUT, "the alerts end", || async {
+            let alerts = query(&current, SystemTime::now()).await?;
+            ensure!(alerts.is_empty(), "{alerts:?}");
+            Ok(())
+        })
+        .await?;
         let length = |outage: &Range<SystemTime>| outage.end.duration_since(outage.start).unwrap_or_default();
         for outage in outages.iter().filter(|outage| length(outage) > PAGES_AFTER) {
             let alerts = query(&pages, outage.start + PAGES_AFTER).await?;
@@ -120,13 +120,12 @@ impl Prometheus {
         ] {
             let mut panels = dashboard["panels"].as_array().into_iter().flatten();
             let panel = panels.find(|panel| panel["title"] == title).context(title)?;
-            self.k8s
-                .wait_until(RESOLVE_TIMEOUT, title, || async {
-                    let color = color(panel, namespace, at.unwrap_or_else(SystemTime::now)).await?;
-                    ensure!(color == expected, "it is {color} instead of {expected}");
-                    Ok(())
-                })
-                .await?;
+            until(RESOLVE_TIMEOUT, title, || async {
+                let color = color(panel, namespace, at.unwrap_or_else(SystemTime::now)).await?;
+                ensure!(color == expected, "it is {color} instead of {expected}");
+                Ok(())
+            })
+            .await?;
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ impl Clients {
         tasks.spawn(keep(access.clone(), lease.id(), outages_sender));
         Ok(Clients {
             namespace: cluster.namespace.clone(),
-            load: Load::start(Target::Fixed(access.clone()), prefix, WRITE_INTERVAL, PATIENCE)?,
+            load: Load::with_timeout(Target::Fixed(access.clone()), prefix, WRITE_INTERVAL, PATIENCE)?,
             access,
             watched,
             outages,

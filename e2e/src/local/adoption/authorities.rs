@@ -52,12 +52,7 @@ pub async fn separate(programs: &Programs) -> anyhow::Result<String> {
         );
     }
     let access = client.access(adoption.local.access()?.endpoints);
-    access
-        .client()
-        .await?
-        .put("a", "b", None)
-        .await
-        .context("a client with the old files")?;
+    access.put("a", "b").await.context("a client with the old files")?;
     adoption.old.stop_all().await?;
     Ok("a wrong peer CA stops it first".to_owned())
 }
@@ -132,12 +127,7 @@ pub async fn kubeadm(programs: &Programs) -> anyhow::Result<String> {
         .wait_for_log("peer CA: the old CA is no longer trusted", TIMEOUT)
         .await?;
     let access = tls.access(adoption.local.access()?.endpoints);
-    access
-        .client()
-        .await?
-        .put("a", "b", None)
-        .await
-        .context("the API server's certificate")?;
+    access.put("a", "b").await.context("the API server's certificate")?;
     adoption.old.stop_all().await?;
 
     let runbook = include_str!("../../../../docs/runbooks/control-plane.md");

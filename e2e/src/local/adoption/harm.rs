@@ -75,12 +75,7 @@ pub async fn new_members_killed(programs: &Programs) -> anyhow::Result<String> {
         for member in adoption.local.member_names() {
             adoption.local.signal(&member, Signal::SIGKILL);
         }
-        let load = Load::start(
-            Target::Fixed(adoption.old.access()),
-            "after/",
-            INTERVAL,
-            Duration::from_secs(3),
-        )?;
+        let load = Load::start(Target::Fixed(adoption.old.access()), "after/", INTERVAL)?;
         load.wait_for_write(TIMEOUT).await?;
         load.stop().await;
         adoption.old.stop_all().await?;

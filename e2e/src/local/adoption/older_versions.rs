@@ -7,7 +7,6 @@ use crate::harness::local::Status;
 use crate::harness::process::Programs;
 use crate::harness::servers::Tls;
 use anyhow::{Context, ensure};
-use std::time::Duration;
 
 pub async fn adopt(programs: &Programs) -> anyhow::Result<String> {
     let mut adoption = Adoption::prepare(programs, "etcd-3.5", 3, None)?;
@@ -15,7 +14,7 @@ pub async fn adopt(programs: &Programs) -> anyhow::Result<String> {
     wait(&adoption.local, "Joined", 5).await?;
     let members = adoption.local.status().context("no status")?.members;
     ensure!(members.iter().all(|m| m.version.starts_with("3.5.")), "{members:?}");
-    let load = Load::start(adoption.local.target(), "load/", INTERVAL, Duration::from_secs(3))?;
+    let load = Load::start(adoption.local.target(), "load/", INTERVAL)?;
     load.wait_for_write(TIMEOUT).await?;
     adoption.write(PLAIN, "goal: Replace")?;
     adoption.finished().await?;

@@ -6,7 +6,7 @@ use crate::harness::process::{BackgroundProcess, Programs, run};
 use crate::harness::report::Report;
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::process::Command;
 
 /// The project's own S3 server.
@@ -26,27 +26,20 @@ impl ObjectStore {
             .args(["local", "object-store", "--bucket", "backups", "--dir"])
             .arg(&root);
         let server = BackgroundProcess::start(command, &local.scratch("objects.log"))?;
-        let end = Instant::now() + TIMEOUT;
-        loop {
+        let announced = async || {
             let log = server.log();
-            if let (Some(start), Some(stop)) = (log.find("---\n"), log.find("serving")) {
-                let endpoint = log
-                    .split("endpoint: ")
-                    .nth(1)
-                    .and_then(|rest| rest.lines().next())
-                    .context("no endpoint was printed")?
-                    .to_owned();
-                let secret = log.get(start..stop).unwrap_or_default().to_owned();
-                return Ok(ObjectStore {
-                    _server: server,
-                    secret,
-                    endpoint,
-                    root,
-                });
-            }
-            ensure!(Instant::now() < end, "the object store does not serve: {log}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            let (start, stop) = log.find("---\n").zip(log.find("serving")).context(log.clone())?;
+            let endpoint = log.split("endpoint: ").nth(1).and_then(|rest| rest.lines().next());
+            let endpoint = endpoint.context("no endpoint was printed")?.to_owned();
+            Ok((log.get(start..stop).unwrap_or_default().to_owned(), endpoint))
+        };
+        let (secret, endpoint) = local.retry(TIMEOUT, announced).await?;
+        Ok(ObjectStore {
+            _server: server,
+            secret,
+            endpoint,
+            root,
+        })
     }
 
     fn backup(&self, name: &str, bucket: &str, secret: &str) -> String {

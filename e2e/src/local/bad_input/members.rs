@@ -1,7 +1,6 @@
 //! Members whose data directory, port or disk is not usable.
 
 use super::{TIMEOUT, check_contains, files, single_line};
-use crate::harness::load::Load;
 use crate::harness::local::{LocalCluster, Status};
 use crate::harness::process::Programs;
 use crate::harness::tmpfs::Tmpfs;
@@ -130,12 +129,7 @@ pub async fn full_disks(programs: &Programs, count: usize) -> anyhow::Result<Str
     }
     local.start_operator()?;
     local.wait_settled(3, TIMEOUT).await?;
-    let load = Load::start(
-        local.target(),
-        "load/",
-        Duration::from_millis(20),
-        Duration::from_secs(5),
-    )?;
+    let load = local.start_load("load/", Duration::from_millis(20))?;
     load.wait_for_write(TIMEOUT).await?;
     for disk in &disks {
         disk.fill()?;

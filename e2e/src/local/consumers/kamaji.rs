@@ -3,9 +3,10 @@
 //! The calls follow internal/datastore/etcd.go in Kamaji's source, the certificate follows internal/crypto/crypto.go,
 //! and the flags follow internal/builders/controlplane/deployment.go.
 
-use super::retry;
+use super::TIMEOUT;
 use crate::harness::local::LocalCluster;
 use crate::harness::process::{CommandOutput, run};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -187,7 +188,7 @@ impl Tenant {
     pub async fn wait_for_compaction(&self, revision: i64) -> anyhow::Result<String> {
         let read = format!("get {} --rev={revision}", self.prefix());
         let compacted = "etcdserver: mvcc: required revision has been compacted";
-        retry(async || self.client.expect_error(&read, compacted).await).await?;
+        until(TIMEOUT, "a compaction", || self.client.expect_error(&read, compacted)).await?;
         Ok(format!("revision {revision} is gone"))
     }
 }

@@ -3,9 +3,10 @@
 //! Invariant: when the value is dropped, Patroni and PostgreSQL are stopped.
 
 use super::writer::{Writer, Writes};
-use super::{PAGE, TIMEOUT, read_source, retry};
+use super::{PAGE, TIMEOUT, read_source};
 use crate::harness::local::LocalCluster;
 use crate::harness::process::{BackgroundProcess, other_pids, run, signal_user_of, uses_directory};
+use crate::harness::wait::until;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use nix::unistd::{Uid, User};
@@ -152,14 +153,11 @@ impl Sql {
     }
 
     async fn wait_for(&self, condition: &str) -> anyhow::Result<()> {
-        retry(async || {
-            ensure!(
-                self.query(&format!("select {condition}")).await? == "t",
-                "not true: {condition}"
-            );
+        let holds = async || {
+            ensure!(self.query(&format!("select {condition}")).await? == "t", "not true");
             Ok(())
-        })
-        .await
+        };
+        until(TIMEOUT, condition, holds).await
     }
 }
 
@@ -217,7 +215,8 @@ impl Patroni {
         let start = Instant::now();
         self.primary.process.stop(Signal::SIGTERM, TIMEOUT).await?;
         let Node { sql, process, .. } = &self.replica;
-        let write = retry(async || sql.query("insert into writes values (-1)").await).await;
+        let write = || sql.query("insert into writes values (-1)");
+        let write = until(TIMEOUT, "a write succeeds", write).await;
         write.with_context(|| process.log_tail(10))?;
         Ok(format!("{:.1?}", start.elapsed()))
     }

@@ -1,10 +1,9 @@
 //! Compares each member's health checks with the result of a write, once a second.
 
 use crate::harness::access::Access;
+use crate::harness::gateway::fetch;
 use futures_util::future::join_all;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 /// For a write and for a check, as for the steady client's calls.
@@ -46,13 +45,6 @@ async fn writes(access: &Access, endpoint: &str) -> bool {
 }
 
 async fn passes(endpoint: &str, path: &str) -> bool {
-    let get = async {
-        let mut stream = TcpStream::connect(endpoint.trim_start_matches("http://")).await?;
-        let request = format!("GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await?;
-        anyhow::Ok(response.split(' ').nth(1) == Some("200"))
-    };
-    matches!(timeout(TIMEOUT, get).await, Ok(Ok(true)))
+    let get = fetch(endpoint.trim_start_matches("http://"), "GET", path, "");
+    matches!(timeout(TIMEOUT, get).await, Ok(Ok(_)))
 }

@@ -15,17 +15,15 @@ mod watchers;
 mod workload;
 
 use super::data::Data;
-use super::requests::kv;
 use super::{BURST_TIMEOUT, Request, bystander};
-use crate::harness::access::Access;
-use crate::harness::process::{Programs, own_memory_mib};
+use crate::harness::access::{Access, kv};
+use crate::harness::process::{Programs, own_memory_mib, raise_file_limit};
 use crate::harness::report::Report;
 use crate::harness::servers::Servers;
 use crate::harness::slow_link::{SlowLink, Speed};
 use anyhow::{Context, ensure};
 use etcd_client::{DeleteOptions, WatchOptions};
 use futures_util::future::{join_all, try_join_all};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rand::rngs::StdRng;
@@ -113,34 +111,18 @@ pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<boo
     Ok(report.finish())
 }
 
-fn raise_file_limit() -> anyhow::Result<()> {
-    let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    Ok(setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max)?)
-}
-
 async fn run(programs: &Programs, mix: &Mix, limit: u64) -> anyhow::Result<String> {
-    let directory = tempfile::tempdir()?;
     // The clients compete with the members for the processor.
     let flags = ["--election-timeout=5000"];
-    let mut servers = Servers::new(directory.path(), &vec![programs.server.clone(); 3], &flags)?;
+    let mut servers = Servers::temporary(&programs.server, 3, &flags, false)?;
     servers.add_memory_groups()?;
     servers.limit_memory(limit)?;
     servers.start_all().await?;
 
-    let all = servers.access();
-    let endpoint = all.wait_for_leader(3, BURST_TIMEOUT).await?.endpoint;
-    let leader = all
-        .endpoints
-        .iter()
-        .position(|other| *other == endpoint)
-        .context("no leader")?;
-    let access = Access::plain(vec![endpoint]);
+    let (all, leader) = (servers.access(), servers.leader(BURST_TIMEOUT).await?);
+    let access = Access::plain(vec![all.endpoints[leader].clone()]);
     let data = Data::write(&access, DATA_BYTES, mix.value_bytes).await?;
-    access
-        .client()
-        .await?
-        .put("large", vec![1; LARGE_VALUE_BYTES], None)
-        .await?;
+    access.put("large", vec![1; LARGE_VALUE_BYTES]).await?;
 
     let follower = Pid::from_raw(servers.pid((leader + 1) % 3).context("no follower")?);
     kill(follower, Signal::SIGSTOP)?;

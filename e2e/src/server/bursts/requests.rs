@@ -2,13 +2,13 @@
 
 use super::BURST_TIMEOUT;
 use super::data::{Data, PREFIX, PREFIX_END};
-use crate::harness::access::Access;
+use crate::harness::access::{Access, kv, verify_snapshot};
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use etcd_client::{
-    Client, DeleteOptions, GetOptions, KvClient, LeaseTimeToLiveOptions, SortOrder, SortTarget, Txn, TxnOp,
-    TxnOpResponse, WatchOptions,
+    Client, DeleteOptions, GetOptions, LeaseTimeToLiveOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse,
+    WatchOptions,
 };
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -95,7 +95,7 @@ impl Request {
                 keys.sort();
                 right_keys(keys.iter().map(Vec::as_slice))
             }
-            Request::Snapshot => return snapshot(&mut client).await,
+            Request::Snapshot => return verify_snapshot(&mut client).await,
             Request::JsonList => json(&endpoint, data, "kv/range", range, "/kvs").await?,
             Request::JsonTxn => {
                 let request = json!({"success": [{"request_range": range}]});
@@ -124,10 +124,6 @@ pub async fn refused_write(access: &Access) -> anyhow::Result<String> {
     ensure!(format!("{:?}", status.code()) == "ResourceExhausted", "{status}");
     ensure!(client.get("refused", None).await?.count() == 0, "the write was applied");
     Ok(status.message().to_owned())
-}
-
-pub(super) fn kv(client: &Client) -> KvClient {
-    client.kv_client().max_decoding_message_size(usize::MAX)
 }
 
 fn all() -> GetOptions {
@@ -195,22 +191,6 @@ async fn watch(client: &Client, data: Data, revision: i64) -> anyhow::Result<usi
         )?;
     }
     Ok(next)
-}
-
-async fn snapshot(client: &mut Client) -> anyhow::Result<()> {
-    let (mut chunks, mut digest) = (
-        client.snapshot().await?,
-        ring::digest::Context::new(&ring::digest::SHA256),
-    );
-    let mut last = Vec::new();
-    while let Some(chunk) = chunks.message().await? {
-        digest.update(&std::mem::replace(&mut last, chunk.blob().to_vec()));
-    }
-    ensure!(
-        digest.finish().as_ref() == last,
-        "the snapshot does not end with its digest"
-    );
-    Ok(())
 }
 
 /// `list` points to the keys or events in each line of the response.

@@ -124,10 +124,7 @@ impl Cluster {
 
     /// Returns the index of the killed member.
     pub async fn kill_leader(&mut self) -> anyhow::Result<usize> {
-        let leader = self.servers.access().wait_for_leader(MEMBERS, TIMEOUT).await?;
-        let members = &self.servers.members;
-        let index = members.iter().position(|member| member.client_url == leader.endpoint);
-        let index = index.context("the leader is not a member")?;
+        let (index, members) = (self.servers.leader(TIMEOUT).await?, &self.servers.members);
 
         self.errors.add_calls(&members[index].metrics().await?);
         if self.servers.user.is_some() {

@@ -36,27 +36,27 @@ pub async fn inject(
     if let Some(k8s) = with_nodes {
         deployment::restart(k8s).await?;
     }
-    let first = leader(members).await?;
+    let first = members.leader(LEADER_TIMEOUT).await?;
     let killed = progress.requests.elapsed();
     members.stop(first, Signal::SIGKILL).await?;
     tokio::time::sleep(DOWNTIME).await;
     members.start(first)?;
-    leader(members).await?;
+    members.leader(LEADER_TIMEOUT).await?;
     tokio::time::sleep(PAUSE).await;
     wait_for_objects(progress, total / 3 * 2).await;
-    let second = leader(members).await?;
+    let second = members.leader(LEADER_TIMEOUT).await?;
     let pid = members.pid(second).context("the leader is not running")?;
     let stopped = progress.requests.elapsed();
     kill(Pid::from_raw(pid), Signal::SIGSTOP)?;
     tokio::time::sleep(STALL).await;
     kill(Pid::from_raw(pid), Signal::SIGCONT)?;
-    leader(members).await?;
+    members.leader(LEADER_TIMEOUT).await?;
     tokio::time::sleep(PAUSE).await;
-    let third = leader(members).await?;
+    let third = members.leader(LEADER_TIMEOUT).await?;
     let hung = progress.requests.elapsed();
     disks[third].hang(HANG)?;
     disks[third].wait_until_it_responds().await?;
-    let successor = leader(members).await?;
+    let successor = members.leader(LEADER_TIMEOUT).await?;
     Ok(format!(
         "leader m{first} killed for {DOWNTIME:?} at {killed:.1} s, leader m{second} stopped for {STALL:?} at {stopped:.1} s, \
          disk of leader m{third} hung for {HANG:?} at {hung:.1} s, m{successor} leads after it"
@@ -67,16 +67,4 @@ async fn wait_for_objects(progress: &Progress, count: usize) {
     while progress.created.load(Ordering::Relaxed) < count {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-}
-
-/// Index of the leader, once all members agree on it.
-async fn leader(members: &Servers) -> anyhow::Result<usize> {
-    let count = members.members.len();
-    let leader = members.access().wait_for_leader(count, LEADER_TIMEOUT).await;
-    let leader = leader.with_context(|| members.log_tail())?;
-    members
-        .members
-        .iter()
-        .position(|member| member.client_url == leader.endpoint)
-        .context("the leader is not a member of this suite")
 }

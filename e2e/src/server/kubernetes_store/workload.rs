@@ -1,8 +1,9 @@
 //! Objects that are created, changed, deleted, listed and watched through both API servers.
 
-use super::requests::{ApiServers, RequestOutcome, Requests, has_code, lock};
+use super::requests::{ApiServers, RequestOutcome, Requests, has_code};
 use super::secrets::PLAIN_TEXT;
 use super::watch::{ChangeType, WatchLog, follow, revision};
+use crate::harness::lock;
 use anyhow::{Context, bail};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -48,8 +48,7 @@ async fn there_and_back(programs: &Programs, version: &str, has_v2_keys: bool) -
     }
     switch.fill().await?;
     let access = switch.servers.access();
-    let (interval, timeout) = (Duration::from_millis(50), Duration::from_secs(3));
-    let load = Load::start(Target::Fixed(access.clone()), "load/", interval, timeout)?;
+    let load = Load::start(Target::Fixed(access.clone()), "load/", Duration::from_millis(50))?;
     let (changed, joined) = match (version, has_v2_keys) {
         ("3.4", true) => (REFUSES_KEYS, WAITS_FOR_OLD),
         ("3.4", false) => (WAITS_FOR_OLD, WAITS_FOR_OLD),

@@ -2,10 +2,11 @@
 
 use crate::harness::process::{self, Programs};
 use crate::harness::servers::Servers;
+use crate::harness::wait::retry;
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -62,15 +63,7 @@ impl<'a> Switch<'a> {
     /// Writes enough keys for a snapshot.
     pub async fn fill(&self) -> anyhow::Result<()> {
         for n in 0..KEYS {
-            let put = async || {
-                Ok(self
-                    .servers
-                    .access()
-                    .client()
-                    .await?
-                    .put(format!("key/{n}"), "", None)
-                    .await?)
-            };
+            let put = async || self.servers.access().put(&format!("key/{n}"), "").await;
             self.retry(put).await?;
         }
         Ok(())
@@ -233,13 +226,8 @@ impl<'a> Switch<'a> {
     }
 
     async fn retry<T>(&self, attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let end = Instant::now() + TIMEOUT;
-        loop {
-            match attempt().await {
-                Err(_) if Instant::now() < end => tokio::time::sleep(Duration::from_millis(200)).await,
-                result => return result.with_context(|| self.servers.log_tail()),
-            }
-        }
+        let result = retry(TIMEOUT, || attempt()).await;
+        result.with_context(|| self.servers.log_tail())
     }
 
     async fn run(&self, etcdctl: &Path, arguments: &[&str]) -> anyhow::Result<String> {

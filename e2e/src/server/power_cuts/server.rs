@@ -50,7 +50,7 @@ async fn run_cluster(server: &Path, root: &Path, kind: Kind, members: usize, cut
         servers.start_all().await?;
         check_writes(&summaries, &servers).await?;
         let target = Target::Fixed(servers.access());
-        let load = Load::start(
+        let load = Load::with_timeout(
             target,
             &format!("cut{cut}/"),
             Duration::from_millis(2),

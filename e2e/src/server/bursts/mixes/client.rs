@@ -1,21 +1,15 @@
 //! The calls of a workload, over gRPC or the JSON gateway.
 
 use super::super::BURST_TIMEOUT;
-use super::super::requests::kv;
 use super::workload::{ListForm, Protocol, Wrapping};
-use crate::harness::access::Access;
-use anyhow::{Context, ensure};
+use crate::harness::access::{Access, kv};
+use crate::harness::gateway::JsonClient;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use etcd_client::{
     CompactionOptions, Compare, CompareOp, DeleteOptions, GetOptions, LeaseGrantOptions, LeaseTimeToLiveOptions,
     PutOptions, SortOrder, SortTarget, Txn, TxnOp,
 };
-use http_body_util::{BodyExt, Full};
-use hyper::body::{Bytes, Incoming};
-use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 use std::ops::Range;
 
@@ -283,42 +277,5 @@ fn json_txn(requests: &[Request], wrapping: Wrapping) -> String {
             let guard = json!({"request_put": {"key": STANDARD.encode(GUARD_KEY)}});
             format!(r#"{{"compare":[{always}],"success":[{operations},{guard}]}}"#)
         }
-    }
-}
-
-/// Uses HTTP/1.1, with a connection for each call in progress.
-#[derive(Clone)]
-pub struct JsonClient {
-    http: legacy::Client<HttpConnector, Full<Bytes>>,
-    endpoint: String,
-}
-
-impl JsonClient {
-    pub fn new(access: &Access) -> JsonClient {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        JsonClient {
-            http: legacy::Client::builder(TokioExecutor::new()).build(connector),
-            endpoint: access.endpoints[0].clone(),
-        }
-    }
-
-    /// Returns the body of a successful response.
-    pub async fn open(&self, path: &str, body: String) -> anyhow::Result<Incoming> {
-        let request = http::Request::post(format!("{}/v3/{path}", self.endpoint)).body(body.into())?;
-        let response = self.http.request(request).await.with_context(|| path.to_owned())?;
-        let (status, mut body) = (response.status(), response.into_body());
-        ensure!(
-            status.is_success(),
-            "{path}: {:?}",
-            (&mut body).collect().await?.to_bytes()
-        );
-        Ok(body)
-    }
-
-    async fn call(&self, path: &str, body: String) -> anyhow::Result<()> {
-        let mut body = self.open(path, body).await?;
-        while body.frame().await.transpose()?.is_some() {}
-        Ok(())
     }
 }

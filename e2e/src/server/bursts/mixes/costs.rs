@@ -9,7 +9,7 @@
 use super::super::bystander;
 use super::session::Session;
 use super::workload::Workload;
-use crate::harness::process::{Programs, cpu_seconds, own_memory_mib};
+use crate::harness::process::{Programs, cpu_seconds, own_memory_mib, raise_file_limit};
 use crate::harness::report::Report;
 use crate::harness::servers::Servers;
 use anyhow::{Context, anyhow};
@@ -19,8 +19,7 @@ use std::time::{Duration, Instant};
 
 const CPU_RATIO_MAX: f64 = 1.25;
 const WAIT_RATIO_MAX: f64 = 2.0;
-/// Smaller differences are noise, in seconds. The kernel counts CPU time in hundredths, and the bystander shares the
-/// disk and the CPUs with the workload's clients.
+/// Smaller differences are noise, in seconds. The bystander shares the disk and the CPUs with the workload's clients.
 const CPU_FLOOR: f64 = 0.1;
 const WAIT_FLOOR: f64 = 0.25;
 /// How often a loss must occur in a row.
@@ -78,7 +77,7 @@ struct Rival {
 
 pub async fn suite(programs: &Programs, options: &Options) -> anyhow::Result<bool> {
     let mut report = Report::new("costs beside the previous release and etcd");
-    super::raise_file_limit()?;
+    raise_file_limit()?;
     let rivals = [
         ("previous", options.previous.clone()),
         ("etcd", programs.upstream("etcd")?),
@@ -185,8 +184,7 @@ async fn run(server: &Path, workload: &Workload, verbose: bool) -> anyhow::Resul
     if verbose {
         println!("{}, limit in MiB: {:?}", server.display(), workload.memory_mib);
     }
-    let directory = tempfile::tempdir()?;
-    let mut servers = Servers::new(directory.path(), &[server.to_owned()], &[])?;
+    let mut servers = Servers::temporary(server, 1, &[], false)?;
     servers.mixes_thread_layouts = false;
     if let Some(limit) = workload.memory_mib {
         servers.add_memory_groups()?;
@@ -218,8 +216,7 @@ async fn run(server: &Path, workload: &Workload, verbose: bool) -> anyhow::Resul
     }
     Ok(match (rounds, cpu_seconds(pid)) {
         (Ok(rounds), Some(cpu)) => Outcome::Served(Cost {
-            // A ratio needs more than zero, which is less than the kernel can count.
-            cpu: (cpu - cpu_at_start).max(0.01),
+            cpu: cpu - cpu_at_start,
             wait: rounds.slowest.as_secs_f64(),
         }),
         (Err(error), _) => Outcome::Failed(format!("{error:#}")),

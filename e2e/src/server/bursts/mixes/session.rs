@@ -5,9 +5,9 @@ use super::model::Model;
 use super::watchers::Watchers;
 use super::workload::{ListForm, Operation, Protocol, Wrapping};
 use crate::harness::access::Access;
+use crate::harness::generator::repeat;
 use anyhow::Context;
 use futures_util::future::try_join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -140,9 +140,8 @@ impl Session {
             Protocol::Json => (1, JSON_CONNECTIONS),
         };
         let clients = try_join_all((0..connections).map(|_| Client::connect(&self.access, protocol))).await?;
-        let calls = requests.chunks(1).zip(clients.iter().cycle());
-        let calls = calls.map(|(request, client)| client.send(request, wrapping));
-        stream::iter(calls).buffer_unordered(concurrency).try_collect().await
+        let call = |n: usize| clients[n % connections].send(&requests[n..=n], wrapping);
+        repeat(requests.len(), concurrency, call).await
     }
 
     async fn list(
@@ -215,18 +214,11 @@ async fn fill(
         prev_kv: false,
     };
     let puts: Vec<_> = keys.clone().map(put).collect();
-    let txns = puts.chunks((TXN_BYTES / value_bytes).clamp(1, TXN_OPERATIONS));
-    let calls = txns.map(|puts| client.send(puts, Wrapping::Txn));
-    stream::iter(calls)
-        .buffer_unordered(CONCURRENT_TXNS)
-        .try_collect()
-        .await
+    let txns = Vec::from_iter(puts.chunks((TXN_BYTES / value_bytes).clamp(1, TXN_OPERATIONS)));
+    repeat(txns.len(), CONCURRENT_TXNS, |n| client.send(txns[n], Wrapping::Txn)).await
 }
 
 async fn for_leases(client: &Client, numbers: Range<usize>, call: impl Fn(i64) -> LeaseCall) -> anyhow::Result<()> {
-    let calls = numbers.map(|number| client.lease(call(number as i64 + 1)));
-    stream::iter(calls)
-        .buffer_unordered(CONCURRENT_LEASE_CALLS)
-        .try_collect()
-        .await
+    let call = |n| client.lease(call((numbers.start + n) as i64 + 1));
+    repeat(numbers.len(), CONCURRENT_LEASE_CALLS, call).await
 }

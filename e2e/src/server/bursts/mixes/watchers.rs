@@ -1,9 +1,10 @@
 //! The watchers of one operation. They read all the time, and count their events.
 
 use super::super::BURST_TIMEOUT;
-use super::client::{JsonClient, encoded_key, key};
+use super::client::{encoded_key, key};
 use super::workload::{Protocol, Watch};
 use crate::harness::access::Access;
+use crate::harness::gateway::JsonClient;
 use anyhow::{Context, bail, ensure};
 use etcd_client::{WatchFilterType, WatchOptions};
 use http_body_util::BodyExt;
