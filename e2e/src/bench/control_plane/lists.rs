@@ -15,11 +15,12 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 /// Lists come at random times, so that they do not keep step with the API server's timers.
-const LISTS: Pace = Pace::Random(400, 40.0);
-const WRITES: Pace = Pace::Every(Duration::from_millis(10), MissedTickBehavior::Burst);
+const LISTS: Pace = Pace::Random(40, 40.0);
+/// The callers are few, because each call in progress needs a TLS connection, whose handshake would delay the others.
+const WRITES: Pace = Pace::Random(32, 100.0);
 /// The number of ConfigMaps, which are listed, and of Secrets.
 const OBJECTS: usize = 11;
 
