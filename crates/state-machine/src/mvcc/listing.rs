@@ -328,8 +328,12 @@ mod tests {
         let reader = filled(100).1.reader();
         let mut expected = reader.range(&all_keys(101, 0)).unwrap().kvs;
         expected.iter_mut().for_each(|kv| kv.value.clear());
-        // The first 50 keys have changed since.
-        let forgotten = expected.iter().filter(|kv| kv.lease != 0 && kv.key < "k50").count();
+        let view = reader.view();
+        let forgotten = expected.iter().filter(|kv| {
+            let now = view.get(&kv.key).unwrap();
+            kv.lease != 0 && now.is_none_or(|now| now.mod_revision != kv.mod_revision)
+        });
+        let forgotten = forgotten.count();
         assert!(forgotten > 10);
 
         RECORDS_READ.set(0);
