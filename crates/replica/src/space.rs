@@ -15,7 +15,7 @@ mod facts;
 mod floods;
 mod overdraft;
 mod pages;
-pub(crate) mod resources;
+mod resources;
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ use self::floods::Floods;
 use self::overdraft::{Overdraft, Verdict};
 use self::pages::Pages;
 pub(crate) use self::pages::must_pause as must_pause_defragmentation;
-use self::resources::Sizes;
+use self::resources::Survey;
 
 /// The share that the largest writes leave to smaller ones. It falls with the logarithm of the size, to 0.
 const RESERVE_PERCENT: u64 = 5;
@@ -182,8 +182,8 @@ impl Space {
 
 /// Decisions.
 impl Space {
-    /// Runs on every tick, and after every measurement. `survey` is called only near the quota.
-    pub fn decide(&mut self, facts: &Facts, survey: impl FnOnce() -> Sizes, now: Uptime) -> Vec<Step> {
+    /// Runs on every tick, and after every measurement.
+    pub fn decide(&mut self, facts: &Facts, survey: &impl Survey, now: Uptime) -> Vec<Step> {
         let (usage, mut steps) = (self.usage(&facts.file), Vec::new());
         match usage.as_ref().filter(|usage| self.needs_cut(facts, usage)) {
             Some(usage) => {

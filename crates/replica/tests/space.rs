@@ -741,6 +741,22 @@ fn member_that_has_restarted_refuses_the_largest_resource_except_pods() {
 }
 
 #[test]
+fn restart_refuses_the_same_floods_and_no_larger_resource() {
+    let floods = [EVENTS, "/team/a/example.org/reports/"];
+    let mut cluster = kubernetes(quota_only);
+    cluster.fill("/registry/configmaps/", 77, 7000);
+    cluster.flood(&floods, 100, 7000);
+    assert_eq!(cluster.refused(), floods);
+
+    cluster.world.ticks(60 * SECOND);
+    cluster.world.crash(cluster.leader);
+    cluster.world.restart(cluster.leader);
+    cluster.world.elect();
+    cluster.world.ticks(SECOND);
+    assert_eq!(cluster.refused(), floods);
+}
+
+#[test]
 fn nothing_is_refused_without_a_flood_of_kubernetes() {
     let switched_off: fn(&mut Config) = |config| {
         quota_only(config);

@@ -16,7 +16,7 @@ use state_machine::quota::Quota;
 use super::Replica;
 use super::background::InternalProposal;
 use crate::io::{JobKind, Output, SpaceEvent};
-use crate::space::{Basis, Facts, File, Owner, Room, Source, Step, resources};
+use crate::space::{Basis, Facts, File, Owner, Room, Source, Step};
 
 /// kube-apiserver writes this key before each of its compactions.
 const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
@@ -159,7 +159,7 @@ impl<D: Disk> Replica<D> {
             return;
         }
         let (facts, keys) = (self.space_facts(), self.state.reader());
-        for step in self.space.decide(&facts, || resources::sizes(&keys.view()), now) {
+        for step in self.space.decide(&facts, &keys, now) {
             self.take_space_step(step, now);
         }
         self.observe_alarms(Source::Log, now);

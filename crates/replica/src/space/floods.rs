@@ -3,7 +3,8 @@
 //! Invariants:
 //! - A resource is refused only while live data is near the quota, and after the live keys have grown. Pages that
 //!   compactions have left half empty refuse nothing.
-//! - Nothing is stored. A member that starts with a full database has seen no growth, and takes the largest resource.
+//! - Nothing is stored. A member that starts with a full database has seen no growth, and judges by the newest keys.
+//!   It refuses as many resources at once as it would have by then, or each restart would let a flood grow further.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use bytes::Bytes;
 
 use super::Step;
 use super::facts::{Facts, NEAR_PERCENT, SHORT_PERCENT, Usage, share};
-use super::resources::{Sizes, built_in_name};
+use super::resources::{Sizes, Survey, built_in_name};
 
 /// Each time the live data has grown by this share of the quota, one more resource is refused. The refusals end this
 /// far below [`SHORT_PERCENT`].
@@ -23,7 +24,7 @@ const GROWTH_PER_FLOOD: u64 = 10;
 const NEVER_REFUSED: [&[u8]; 2] = [b"masterleases", b"ranges"];
 /// Nodes depend on these. They are refused only if they are most of the data that counts.
 const NODES: [&[u8]; 2] = [b"leases", b"minions"];
-/// These are large in a healthy cluster, so their size alone shows no flood.
+/// These are large in a healthy cluster, and pods are replaced all the time, so neither size nor age shows a flood.
 const USUALLY_LARGE: [&[u8]; 2] = [b"pods", b"secrets"];
 
 #[derive(Debug, Default)]
@@ -48,8 +49,7 @@ impl Floods {
         (self.past, self.density) = (Past::Unknown, None);
     }
 
-    /// `survey` is called only if the sizes are needed.
-    pub fn decide(&mut self, facts: &Facts, usage: Option<&Usage>, survey: impl FnOnce() -> Sizes) -> Option<Step> {
+    pub fn decide(&mut self, facts: &Facts, usage: Option<&Usage>, survey: &impl Survey) -> Option<Step> {
         let count = self.refused.len();
         match usage {
             _ if !facts.refuses_floods || !facts.file.is_near_quota() => self.far_below(),
@@ -64,7 +64,7 @@ impl Floods {
         self.past = Past::FarBelow;
     }
 
-    fn judge(&mut self, facts: &Facts, usage: &Usage, survey: impl FnOnce() -> Sizes) {
+    fn judge(&mut self, facts: &Facts, usage: &Usage, survey: &impl Survey) {
         // During a compaction, the index lacks records whose pages are still in use.
         if usage.is_settled {
             self.density = Some(usage.density(&facts.records));
@@ -87,29 +87,40 @@ impl Floods {
             return;
         }
 
-        let sizes = survey();
-        let flood = match &self.past {
-            _ if !is_short => None,
-            Past::FarBelow => None,
-            Past::Unknown => self.choose(
-                live_bytes,
-                |prefix| {
-                    let is_usual = built_in_name(prefix).is_some_and(|name| USUALLY_LARGE.contains(&name));
-                    if is_usual { 0 } else { sizes[prefix] }
-                },
-                &sizes,
-            ),
-            Past::Surveyed(total, before) => self.choose(
-                live_bytes - total,
-                |prefix| sizes[prefix].saturating_sub(before.get(prefix).copied().unwrap_or(0)),
-                &sizes,
-            ),
-        };
-        if has_ended {
-            self.refused.clear();
+        let sizes = survey.sizes();
+        match &self.past {
+            _ if has_ended => self.refused.clear(),
+            Past::Unknown if is_short => {
+                let count = 1 + (live_pages - usage.percent(SHORT_PERCENT)) / usage.percent(STEP_PERCENT).max(1);
+                let grown_bytes = ((live_pages - usage.percent(NEAR_PERCENT)) as f64 / density) as u64;
+                self.refuse_without_past(count as usize, &survey.newest(grown_bytes), &sizes);
+            }
+            Past::Surveyed(total, before) => {
+                let growth = |prefix: &Bytes| sizes[prefix].saturating_sub(before.get(prefix).copied().unwrap_or(0));
+                let flood = self.choose(live_bytes - total, growth, &sizes);
+                self.refused.extend(flood);
+            }
+            Past::Unknown | Past::FarBelow => {}
         }
-        self.refused.extend(flood);
         self.past = Past::Surveyed(live_bytes, sizes);
+    }
+
+    /// Refuses up to `count` resources that have most of the `newest` keys, or else the largest one.
+    fn refuse_without_past(&mut self, count: usize, newest: &Sizes, sizes: &Sizes) {
+        let is_usual = |prefix: &Bytes| built_in_name(prefix).is_some_and(|name| USUALLY_LARGE.contains(&name));
+        let choose = |floods: &Floods, parts: &Sizes| {
+            let part = |prefix: &Bytes| if is_usual(prefix) { 0 } else { parts[prefix] };
+            floods.choose(parts.values().sum(), part, parts)
+        };
+        while self.refused.len() < count
+            && let Some(flood) = choose(self, newest)
+        {
+            self.refused.insert(flood);
+        }
+        if self.refused.is_empty() {
+            let largest = choose(self, sizes);
+            self.refused.extend(largest);
+        }
     }
 
     /// The resource with the largest part of `total_bytes` that may be refused.

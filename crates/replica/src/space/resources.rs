@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use disk::Disk;
 use proto::range::prefix_end;
-use state_machine::mvcc::{KeyRange, ReadView};
+use state_machine::mvcc::{KeyRange, KvReader, ReadView};
 
 const DEFAULT_ROOT: &[u8] = b"/registry/";
 const ROOT_MARK: &[u8] = b"namespaces/kube-system";
@@ -16,11 +16,51 @@ const ROOT_MARK: &[u8] = b"namespaces/kube-system";
 const ROOT_SEARCH_MAX: usize = 2_000;
 /// The most that are listed in a root or an API group.
 const DIRECTORY_ENTRIES_MAX: usize = 10_000;
+/// The most keys of one resource whose age is compared.
+const SAMPLES_MAX: u64 = 1024;
 
 /// The size of the live keys of each resource, by its prefix with the final slash.
 pub(crate) type Sizes = BTreeMap<Bytes, u64>;
 
-pub(crate) fn sizes<D: Disk>(view: &ReadView<D>) -> Sizes {
+pub(crate) trait Survey {
+    fn sizes(&self) -> Sizes;
+    /// The part of each resource in the most recently created keys, which have this size together. It visits every key.
+    fn newest(&self, bytes: u64) -> Sizes;
+}
+
+impl<D: Disk> Survey for KvReader<D> {
+    fn sizes(&self) -> Sizes {
+        sizes(&self.view())
+    }
+
+    fn newest(&self, mut bytes: u64) -> Sizes {
+        let view = self.view();
+        let (mut parts, mut samples) = (sizes(&view), Vec::new());
+        for prefix in parts.keys() {
+            let end = prefix_end(prefix);
+            let totals = view.totals(KeyRange::new(prefix, &end));
+            let keys = totals.keys as u64;
+            let (stride, mut seen) = (keys.div_ceil(SAMPLES_MAX), 0_u64);
+            view.for_each_creation(KeyRange::new(prefix, &end), |created| {
+                if seen.is_multiple_of(stride) {
+                    samples.push((created, prefix.clone(), totals.live_bytes / keys * stride));
+                }
+                seen += 1;
+            });
+        }
+
+        parts.values_mut().for_each(|part| *part = 0);
+        samples.sort_unstable();
+        for (_, prefix, sample_bytes) in samples.into_iter().rev() {
+            let counted = sample_bytes.min(bytes);
+            *parts.entry(prefix).or_default() += counted;
+            bytes -= counted;
+        }
+        parts
+    }
+}
+
+fn sizes<D: Disk>(view: &ReadView<D>) -> Sizes {
     let list = |prefix: &[u8]| directories(view, prefix, &mut { DIRECTORY_ENTRIES_MAX });
     let mut sizes = Sizes::new();
     for directory in roots(view).iter().flat_map(|root| list(root)) {

@@ -261,6 +261,12 @@ impl<D: Disk> ReadView<D> {
         found.pop().map(|entry| entry.key)
     }
 
+    /// Passes the create revision of each key to `visit`. Reads only the index.
+    pub fn for_each_creation(&self, range: KeyRange<'_>, mut visit: impl FnMut(i64)) {
+        self.index
+            .for_each(range, self.current, 0, false, |_, write| visit(write.created));
+    }
+
     /// Like [`ReadView::all`], but reads only the index, so values are missing.
     pub fn all_without_values(&self, range: KeyRange<'_>) -> Vec<KeyValue> {
         let (found, _) = self.index.select(range, self.current, 0, false);
