@@ -228,6 +228,16 @@ fn loop_beside_live_data_raises_no_alarm() {
 }
 
 #[test]
+fn loop_fits_beside_97_percent_of_live_data() {
+    let mut cluster = Cluster::new(1, disposable);
+    // The last keys are not in the file yet.
+    cluster.fill("live/", 95, 7000);
+    cluster.world.ticks(SECOND);
+    assert_eq!(cluster.percent_in_use(), 97);
+    assert!((0..100).all(|_| cluster.write(cluster.leader, "hot", 10_000)));
+}
+
+#[test]
 fn newest_history_is_always_kept() {
     let (mut cluster, bytes) = (Cluster::new(1, disposable), 20_000);
     cluster.fill("live/", 70, 7000);

@@ -137,9 +137,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn end_defragmentation(&mut self, result: Result<(), String>, now: Uptime) {
-        // During a compaction, the index lacks records whose pages are still in use.
-        let (facts, shows_density) = (self.space_facts(), result.is_ok() && !self.has_unfinished_compaction());
-        self.space.pages.ended(&facts, shows_density, now);
+        self.space.pages.ended(self.state.backend().size(), result.is_ok(), now);
         self.space.expect_change(0);
 
         let defragmentation = &mut self.defragmentation;

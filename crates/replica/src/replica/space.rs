@@ -131,6 +131,7 @@ impl<D: Disk> Replica<D> {
             refuses_floods: self.config.quota_compaction && self.is_kubernetes(),
             auto_defrag: self.config.auto_defrag,
             is_defragmenting: self.defragmentation.is_under_way(),
+            is_compacting: self.has_unfinished_compaction(),
             has_snapshot: self.state.backend().db().has_open_stream(),
             is_disk_full: self.space_work.is_disk_full,
             is_commit_overdue: self.is_database_commit_overdue(),

@@ -11,6 +11,8 @@ use super::Step;
 use super::facts::{Facts, SHORT_PERCENT, Usage};
 
 const KEPT_PERCENT: u64 = 5;
+/// A cut reads the whole database, so it must free this share of the quota, unless it may end an alarm.
+const HISTORY_PERCENT_MIN: u64 = 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Cuts {
@@ -88,7 +90,11 @@ impl Cuts {
         let pages = |record_bytes: u64| (record_bytes as f64 * usage.density(now)) as u64;
         let live_bytes = pages(now.live_stored_bytes());
         let may_end_alarm = facts.has_alarm && usage.is_short() && live_bytes < usage.percent(SHORT_PERCENT);
-        let gain_min = if may_end_alarm { 0 } else { facts.file.gain_min() };
+        let gain_min = if may_end_alarm {
+            0
+        } else {
+            usage.percent(HISTORY_PERCENT_MIN)
+        };
 
         let change = now.stored_bytes.abs_diff(then.stored_bytes) + now.live_bytes.abs_diff(then.live_bytes);
         let worthwhile = cut.filter(|cut| pages(cut.history_bytes) >= gain_min && live_bytes < usage.quota_bytes);

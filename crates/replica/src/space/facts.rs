@@ -11,8 +11,6 @@ use crate::config::AutoDefrag;
 
 /// From this share of the quota on, a file is near the quota. Its free pages are measured, and the usual alerts fire.
 pub(super) const NEAR_PERCENT: u64 = 80;
-/// A cut or a defragmentation reads the whole database, so it must free this share of the quota.
-const GAIN_PERCENT_MIN: u64 = 2;
 /// The size of one commit, by which the file can exceed the quota in any case.
 const EXCESS_BYTES_MAX: u64 = 64 << 20;
 const EXCESS_PERCENT_MAX: u64 = 25;
@@ -35,6 +33,7 @@ pub(crate) struct Facts {
     pub refuses_floods: bool,
     pub auto_defrag: AutoDefrag,
     pub is_defragmenting: bool,
+    pub is_compacting: bool,
     /// A snapshot is being sent, and pins its pages.
     pub has_snapshot: bool,
     pub is_disk_full: bool,
@@ -60,10 +59,6 @@ impl File {
     /// The size if the changes in memory found no free page.
     pub fn largest_size(&self) -> u64 {
         self.size + self.uncommitted_bytes
-    }
-
-    pub fn gain_min(&self) -> u64 {
-        share(self.quota_bytes.unwrap_or(self.size), GAIN_PERCENT_MIN)
     }
 
     pub fn is_near_quota(&self) -> bool {

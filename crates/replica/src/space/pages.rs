@@ -14,6 +14,8 @@ use crate::config::AutoDefrag;
 const NEAR_QUOTA_DELAY: Duration = Duration::from_secs(60);
 /// The same for other files. Kubernetes compacts every five minutes, and fills the free pages again in between.
 const ROUTINE_DELAY: Duration = Duration::from_secs(3600);
+/// A defragmentation reads and writes the whole file, so it must gain this share of the quota.
+const GAIN_PERCENT_MIN: u64 = 3;
 /// The size of merged pages relative to their records, until a defragmentation has shown it.
 const PAGES_PERCENT: u64 = 115;
 
@@ -25,6 +27,8 @@ pub(crate) struct Pages {
     is_last_current: bool,
     /// See [`PAGES_PERCENT`].
     pages_percent: Option<u64>,
+    /// A defragmentation has merged the pages, and their size is not measured yet.
+    are_just_merged: bool,
 }
 
 /// The last defragmentation, unless it has started during a compaction and so has missed some of its pages.
@@ -40,6 +44,10 @@ pub(crate) fn must_pause(facts: &Facts) -> bool {
     facts.is_disk_full || facts.has_snapshot
 }
 
+fn gain_min(facts: &Facts) -> u64 {
+    share(facts.file.quota_bytes.unwrap_or(facts.file.size), GAIN_PERCENT_MIN)
+}
+
 impl Pages {
     /// A defragmentation starts, by the member's decision or for a client.
     pub fn started(&mut self, compacted: i64, is_compacting: bool) {
@@ -48,16 +56,11 @@ impl Pages {
         self.half_free_since = None;
     }
 
-    /// It `shows_density` if it has succeeded, and the index has all records whose pages are in use.
-    pub fn ended(&mut self, facts: &Facts, shows_density: bool, now: Uptime) {
-        let file = facts.file;
+    pub fn ended(&mut self, file_bytes: u64, has_succeeded: bool, now: Uptime) {
         if let Some(last) = &mut self.last {
-            last.result = Some((file.size, now));
+            last.result = Some((file_bytes, now));
         }
-        // A small file says little about a full one.
-        if shows_density && file.size_in_use >= facts.file.gain_min() {
-            self.pages_percent = Some((100 * file.size_in_use).div_ceil(facts.records.stored_bytes.max(1)));
-        }
+        self.are_just_merged = has_succeeded;
     }
 
     fn has_done_its_best(&self, facts: &Facts) -> bool {
@@ -87,11 +90,18 @@ impl Pages {
         let is_half_free = in_use < size / 2 && !facts.is_defragmenting;
         self.half_free_since = is_half_free.then(|| self.half_free_since.unwrap_or(now));
 
+        // During a compaction, the index lacks records whose pages are still in use. A small file says little about a
+        // full one. Uncommitted records count, or merged pages would seem sparse as soon as those are written.
+        if !facts.is_compacting && std::mem::take(&mut self.are_just_merged) && in_use >= gain_min(facts) {
+            let bytes = in_use + facts.file.uncommitted_bytes;
+            self.pages_percent = Some((100 * bytes).div_ceil(facts.records.stored_bytes.max(1)));
+        }
+
         let last = self.last.filter(|last| last.compacted == facts.compacted);
         self.is_last_current = last.and_then(|last| last.result).is_some_and(|(size_then, at)| {
             // A reader or a full disk may have kept it from shrinking the file.
-            let may_retry = now >= at + NEAR_QUOTA_DELAY && in_use + facts.file.gain_min() <= size;
-            size < size_then + facts.file.gain_min() && !may_retry
+            let may_retry = now >= at + NEAR_QUOTA_DELAY && in_use + gain_min(facts) <= size;
+            size < size_then + gain_min(facts) && !may_retry
         });
     }
 
@@ -102,7 +112,7 @@ impl Pages {
         if file.is_near_quota() {
             return now >= since + NEAR_QUOTA_DELAY;
         }
-        let is_worthwhile = file.size.saturating_sub(file.size_in_use) >= facts.file.gain_min();
+        let is_worthwhile = file.size.saturating_sub(file.size_in_use) >= gain_min(facts);
         facts.auto_defrag == AutoDefrag::On && is_worthwhile && now >= since + ROUTINE_DELAY
     }
 
@@ -118,6 +128,6 @@ impl Pages {
     /// Compactions leave pages partly empty, and a defragmentation merges them.
     fn are_sparse(&self, facts: &Facts) -> bool {
         let merged_bytes = share(facts.records.stored_bytes, self.pages_percent.unwrap_or(PAGES_PERCENT));
-        facts.compacted > 0 && facts.file.size_in_use >= merged_bytes + facts.file.gain_min()
+        facts.compacted > 0 && facts.file.size_in_use >= merged_bytes + gain_min(facts)
     }
 }
