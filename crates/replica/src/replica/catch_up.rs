@@ -27,11 +27,6 @@ use crate::io::{JobKind, Output};
 use crate::log::BlockReport;
 use crate::space::share;
 
-/// A small cloud volume cannot keep up this rate. Faster reads come from the page cache, or from a disk with time to
-/// spare.
-const FAST_BYTES_PER_SECOND: f64 = 128e6;
-/// The most that slow reads are held against later ones.
-const LATENESS_MAX: Duration = Duration::from_millis(50);
 /// Applying a byte of entries takes as long as receiving so many in a snapshot.
 const SNAPSHOT_BYTES_PER_ENTRY_BYTE: u64 = 3;
 /// A snapshot of a file above this share of the quota may not fit on the follower's volume, beside its own database.
@@ -49,10 +44,6 @@ pub(super) struct CatchUp {
     /// Some followers need entries from the disk.
     pub has_followers: bool,
     rest: Rest,
-    /// How far the last reads are behind [`FAST_BYTES_PER_SECOND`].
-    lateness: Duration,
-    /// When the current read ends at that rate.
-    read_due_at: Uptime,
     /// The value of `Backend::written_bytes` when the last read has started, and when it was last seen to change.
     written_bytes: u64,
     written_at: Uptime,
@@ -138,23 +129,18 @@ impl<D: Disk> Replica<D> {
             catch_up.written_at = now;
         }
         let can_wait = now < catch_up.written_at + IDLE_TIME && written_since < missing.bytes() / 2;
-        if can_wait && !catch_up.lateness.is_zero() && catch_up.rest.is_due(now) {
+        if can_wait && catch_up.rest.is_due(now) {
             return;
         }
 
         catch_up.written_bytes = written_bytes;
-        catch_up.read_due_at = now + Duration::from_secs_f64(missing.bytes() as f64 / FAST_BYTES_PER_SECOND);
-        catch_up.rest.start_job(now);
+        catch_up.rest.start_read(missing.bytes(), now);
         let job = self.raft.storage_mut().start_reading(missing);
         self.start_database_job(JobKind::LogBlock(job));
     }
 
     pub(super) fn log_block_done(&mut self, report: BlockReport, now: Uptime) -> Result<(), Fatal> {
-        let catch_up = &mut self.catch_up;
-        catch_up.lateness = (now + catch_up.lateness)
-            .saturating_sub(catch_up.read_due_at)
-            .min(LATENESS_MAX);
-        catch_up.rest.finish_job(now);
+        self.catch_up.rest.finish_read(now);
         if let Err(reason) = self.raft.storage_mut().finish_reading(report) {
             self.outputs.push_back(Output::EntriesUnavailable(reason));
         }
