@@ -161,6 +161,8 @@ pub enum Output<D: Disk> {
 /// What a member does, or leaves to its user, to free space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SpaceEvent {
+    /// It has proposed a compaction. Until this is handled, no job removes the history that has filled the quota.
+    CutProposed,
     /// The cluster has accepted its compaction.
     HistoryCut {
         revision: i64,

@@ -18,6 +18,7 @@ mod log_messages;
 mod observer;
 mod outputs;
 mod shared;
+mod space_events;
 mod threads;
 mod waiters;
 mod waiting_writes;
@@ -35,6 +36,7 @@ use replica::{DatabaseJob, Fatal, Input, LogWriter, PersistJob, Replica};
 use tokio::sync::oneshot;
 
 use self::drain::Drain;
+use self::space_events::CutReports;
 use self::waiters::Waiters;
 use self::waiting_writes::WaitingWrites;
 use crate::config::ThreadLayout;
@@ -128,6 +130,7 @@ pub fn start(
         settings,
         waiters: Waiters::default(),
         waiting_writes: WaitingWrites::default(),
+        cuts: CutReports::default(),
         log: log.jobs,
         database: database.jobs,
         database_jobs,
@@ -229,6 +232,7 @@ struct RunLoop {
     settings: Settings,
     waiters: Waiters,
     waiting_writes: WaitingWrites,
+    cuts: CutReports,
     log: mpsc::Sender<PersistJob>,
     database: mpsc::Sender<DatabaseJob<RealDisk>>,
     /// Database jobs that have not finished.

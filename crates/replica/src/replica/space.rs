@@ -227,6 +227,7 @@ impl<D: Disk> Replica<D> {
             }),
             ..Default::default()
         };
+        self.outputs.push_back(Output::Space(SpaceEvent::CutProposed));
         self.propose_internal(InternalProposal::QuotaCompaction { revision }, request, now);
         self.space_work.cut_proposed_at = Some(now);
     }

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use proto::quoratepb::HistoryCut;
 use proto::range::prefix_end;
 use replica::state_machine::mvcc::KeyRange;
 
@@ -27,32 +26,16 @@ impl RevisionTimes {
     }
 
     /// `None` if the revision is older than the first sample.
-    fn age(&self, revision: i64, now: Instant) -> Option<Duration> {
+    pub fn age(&self, revision: i64, now: Instant) -> Option<Duration> {
         self.0.front().filter(|(_, first)| *first <= revision)?;
         let reached = self.0.iter().find(|(_, sampled)| *sampled >= revision);
         Some(reached.map_or(Duration::ZERO, |(at, _)| now.saturating_duration_since(*at)))
     }
-
-    /// Describes a cut up to `revision`. `history_bytes` returns the size of the history in a range of keys.
-    pub fn describe(
-        &self,
-        revision: i64,
-        current: i64,
-        now: Instant,
-        history_bytes: impl Fn(KeyRange<'_>) -> u64,
-    ) -> HistoryCut {
-        HistoryCut {
-            age_seconds: 0,
-            kept_revisions: u64::try_from(current - revision).unwrap_or(0),
-            kept_seconds: self.age(revision, now).map_or(0, |age| age.as_secs().max(1)),
-            source: source(history_bytes).unwrap_or_default().into(),
-        }
-    }
 }
 
 /// The key, or else the prefix, with more than half of the history. Such a range contains the median of the history, so
-/// a bisection finds it without visiting the keys.
-fn source(history_bytes: impl Fn(KeyRange<'_>) -> u64) -> Option<Vec<u8>> {
+/// a bisection finds it without visiting the keys. `history_bytes` returns the size of the history in a range of keys.
+pub(super) fn source(history_bytes: impl Fn(KeyRange<'_>) -> u64) -> Option<Vec<u8>> {
     let half = history_bytes(KeyRange::From(b"")) / 2;
     let mut key = Vec::new();
     while key.len() < load_tables::NAME_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Writes that wait for room in the quota, and reports on what the replica does to make it.
+//! Writes that wait for room in the quota.
 //!
 //! Invariants:
 //! - The smallest write goes first, and writes of one size keep their order.
@@ -8,21 +8,17 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use replica::state_machine::Error as Refusal;
-use replica::{AutoDefrag, Fatal, Input, Room, SpaceEvent};
+use replica::{AutoDefrag, Fatal, Input, Room};
 use tokio::sync::oneshot;
 
 use super::RunLoop;
-use super::cuts::RevisionTimes;
 use crate::error::Error;
 use crate::memory::{Charge, Fraction};
 
 const WAITING_SHARE: Fraction = Fraction(1, 4);
 /// The memory of a waiting call besides its request.
 const CALL_BYTES: u64 = 1024;
-/// A client in a loop can cause several compactions a second.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct WaitingWrites {
@@ -30,8 +26,6 @@ pub(super) struct WaitingWrites {
     writes: BTreeMap<(u64, u64), WaitingWrite>,
     arrived: u64,
     bytes: u64,
-    cut_logged_at: Option<Instant>,
-    revision_times: RevisionTimes,
 }
 
 struct WaitingWrite {
@@ -118,86 +112,9 @@ impl RunLoop {
         self.settings.metrics.frees_space.set(frees_space.into());
 
         let revision = status.revision.load(Ordering::Relaxed);
-        self.waiting_writes.revision_times.sample(now, revision);
+        self.cuts.revision_times.sample(now, revision);
 
         let is_disk_full = status.waiting_for_space.load(Ordering::Relaxed) > 0;
         self.feed(Input::DiskFull(is_disk_full))
-    }
-
-    fn publish_floods(&self, prefixes: &[Bytes]) {
-        let status = &self.shared.status;
-        let before = std::mem::replace(&mut *status.floods.lock(), prefixes.into());
-        status.has_floods.store(!prefixes.is_empty(), Ordering::Relaxed);
-
-        let started = prefixes.iter().filter(|prefix| !before.contains(prefix));
-        for prefix in started.map(|prefix| String::from_utf8_lossy(prefix)) {
-            self.settings.metrics.resource_refused.with(&[&prefix]).set(1);
-            tracing::warn!(
-                %prefix,
-                "refusing new keys of a resource that fills the quota; delete some of its objects with kubectl, or raise \
-                 --quota-backend-bytes"
-            );
-        }
-        let ended = before.iter().filter(|prefix| !prefixes.contains(prefix));
-        for prefix in ended.map(|prefix| String::from_utf8_lossy(prefix)) {
-            self.settings.metrics.resource_refused.with(&[&prefix]).set(0);
-            tracing::info!(%prefix, "accepting new keys of a resource again");
-        }
-    }
-
-    pub(super) fn report_space_event(&mut self, event: SpaceEvent) {
-        let (metrics, backend) = (&self.settings.metrics, self.replica.state().backend());
-        let (current_db_size_bytes, current_db_size_in_use_bytes) = (backend.size(), backend.size_in_use());
-        match event {
-            SpaceEvent::HistoryCut { revision } => {
-                metrics.quota_compactions.inc();
-                let (now, keys) = (Instant::now(), self.replica.state().reader());
-                let times = &self.waiting_writes.revision_times;
-                let mut cut = times.describe(revision, keys.current_revision(), now, |range| {
-                    keys.totals(range).history_bytes()
-                });
-                // A cut that closely follows another one may find too little history to tell its source.
-                let mut last_cut = self.shared.status.last_cut.lock();
-                if let Some((at, last)) = last_cut.take()
-                    && cut.source.is_empty()
-                    && now < at + LOG_INTERVAL
-                {
-                    cut.source = last.source;
-                }
-                let source = cut.source.clone();
-                *last_cut = Some((now, cut));
-                drop(last_cut);
-
-                let logged_at = &mut self.waiting_writes.cut_logged_at;
-                if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-                    *logged_at = Some(now);
-                    tracing::warn!(
-                        compact_revision = revision,
-                        most_history = %String::from_utf8_lossy(&source),
-                        current_db_size_in_use_bytes,
-                        "compacted the history early, because the database is near its quota; look for a client that \
-                         writes in a loop, or raise --quota-backend-bytes"
-                    );
-                }
-            }
-            SpaceEvent::Refused(prefixes) => self.publish_floods(&prefixes),
-            SpaceEvent::DefragmentationStarted => {
-                metrics.background_defragmentations.inc();
-                tracing::info!(
-                    current_db_size_bytes,
-                    current_db_size_in_use_bytes,
-                    "starting background defragmentation"
-                );
-            }
-            SpaceEvent::AlarmWithoutCause => tracing::warn!(
-                current_db_size_bytes,
-                "a NOSPACE alarm is raised, but this member's database has room; to accept writes again, run: etcdctl \
-                 alarm disarm"
-            ),
-            SpaceEvent::DefragmentationEnded(Ok(())) => {
-                tracing::info!(current_db_size_bytes, "finished background defragmentation");
-            }
-            SpaceEvent::DefragmentationEnded(Err(error)) => tracing::warn!(error, "background defragmentation failed"),
-        }
     }
 }
