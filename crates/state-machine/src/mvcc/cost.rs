@@ -6,7 +6,7 @@ use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 
 use super::index::{KeyRange, Totals};
 use super::read::ReadView;
-use super::selection::{bytes_per_key, fetch_limit};
+use super::selection::{batch_bytes, bytes_per_key, fetch_limit};
 
 /// Visiting a key in the index counts as reading this many bytes.
 pub const KEY_BYTES: u64 = 32;
@@ -108,7 +108,7 @@ impl<D: Disk> ReadView<D> {
         // At an earlier revision, the keys of the whole range are counted whatever the limit is.
         let counting_bytes = if is_past { keys as u64 / PAST_KEYS_PER_BYTE } else { 0 };
         ReadCost {
-            memory_bytes: kept * (bytes_per_key(request) + sorted_value_bytes),
+            memory_bytes: kept * (bytes_per_key(request) + sorted_value_bytes) + batch_bytes(request, selected),
             returned_bytes: returned as u64 * if request.keys_only { KEY_BYTES } else { record_bytes },
             scanned_bytes: selected as u64 * scanned_per_key + counting_bytes,
             keys: if is_past { keys } else { selected },

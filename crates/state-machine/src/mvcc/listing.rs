@@ -324,6 +324,26 @@ mod tests {
     }
 
     #[test]
+    fn order_by_value_spans_batches_and_keeps_equal_values_in_key_order() {
+        const KEYS: usize = 20_000;
+        let mut backend = Backend::open(MemoryDisk::new(0), Path::new("/db"), Options::default()).unwrap();
+        let (mut store, _) = Store::open(&backend).unwrap();
+        let mut txn = store.write(&mut backend);
+        for n in (0..KEYS).map(|n| n * 7919 % KEYS) {
+            txn.put(format!("k{n:05}").into(), format!("{:04}", n % 6000).into(), 0);
+        }
+        txn.end();
+
+        let request = RangeRequest {
+            sort_target: SortTarget::Value.into(),
+            ..all_keys(0, 5)
+        };
+        let first = store.reader().range(&request).unwrap().kvs;
+        let keys = Vec::from_iter(first.into_iter().map(|kv| kv.key));
+        assert_eq!(keys, ["k00000", "k06000", "k12000", "k18000", "k00001"]);
+    }
+
+    #[test]
     fn old_keys_only_range_reads_only_the_records_with_forgotten_leases() {
         let reader = filled(100).1.reader();
         let mut expected = reader.range(&all_keys(101, 0)).unwrap().kvs;

@@ -17,12 +17,50 @@ use super::read::ReadView;
 use super::records::{Record, Rows, decode_each};
 use crate::error::Error;
 
+/// An order by value reads so many records together, in file order, because the pages of neighbouring keys are scattered.
+const VALUE_BATCH_KEYS: usize = 16_384;
+
 /// A key that may be returned.
 struct Candidate<R, T> {
     rank: R,
     /// The position in key order, which decides between equal ranks.
     position: usize,
     row: T,
+}
+
+/// The first rows in a sort order, of those that were added.
+struct Ranking<R, T> {
+    candidates: Vec<Candidate<R, T>>,
+    limit: usize,
+    is_descending: bool,
+}
+
+impl<R: Ord, T> Ranking<R, T> {
+    fn add(&mut self, rank: R, position: usize, row: T) {
+        // At twice the limit, the worse half is dropped. This bounds the memory at a constant average cost per key.
+        if self.candidates.len() / 2 >= self.limit {
+            let order = Self::order(self.is_descending);
+            self.candidates.select_nth_unstable_by(self.limit, order);
+            self.candidates.truncate(self.limit);
+        }
+        self.candidates.push(Candidate { rank, position, row });
+    }
+
+    fn into_rows(mut self) -> Vec<T> {
+        self.candidates.sort_unstable_by(Self::order(self.is_descending));
+        let first = self.candidates.into_iter().take(self.limit);
+        let mut rows: Vec<T> = first.map(|candidate| candidate.row).collect();
+        rows.shrink_to_fit();
+        rows
+    }
+
+    fn order(is_descending: bool) -> impl Fn(&Candidate<R, T>, &Candidate<R, T>) -> Ordering {
+        move |a, b| {
+            let by_rank = a.rank.cmp(&b.rank);
+            let by_rank = if is_descending { by_rank.reverse() } else { by_rank };
+            by_rank.then(a.position.cmp(&b.position))
+        }
+    }
 }
 
 /// The memory that a selection needs for each key that it keeps, without a value by which it is sorted.
@@ -39,6 +77,14 @@ pub(super) fn bytes_per_key(request: &RangeRequest) -> u64 {
     };
     // A list that grows is copied, and the allocator may keep its earlier memory.
     2 * (row + rank) as u64
+}
+
+/// The memory for the keys whose values an order by value reads together.
+pub(super) fn batch_bytes(request: &RangeRequest, keys: usize) -> u64 {
+    match request.sort_target() {
+        SortTarget::Value => keys.min(VALUE_BATCH_KEYS) as u64 * bytes_per_key(request),
+        _ => 0,
+    }
 }
 
 impl<D: Disk> ReadView<D> {
@@ -95,22 +141,18 @@ struct Selection<'a, D: Disk> {
 }
 
 impl<D: Disk> Selection<'_, D> {
-    fn rows<T>(&mut self, row: impl Fn(&Bytes, Modification) -> T) -> Result<Vec<T>, Error> {
-        let view = self.view;
+    fn rows<T: Clone>(&mut self, row: impl Fn(&Bytes, Modification) -> T) -> Result<Vec<T>, Error> {
         let rank: fn(usize, &Modification) -> i64 = match self.request.sort_target() {
             _ if is_in_key_order(self.request) => return Ok(self.in_key_order(row)),
-            // The value is copied, because it would keep its whole page in memory.
-            SortTarget::Value => {
-                return self.sorted(row, |_, change| {
-                    Ok(Box::<[u8]>::from(view.load(change)?.value.as_ref()))
-                });
-            }
+            SortTarget::Value => return self.in_value_order(row),
             SortTarget::Key => |position, _| position as i64,
             SortTarget::Version => |_, change| change.version,
             SortTarget::Create => |_, change| change.created,
             SortTarget::Mod => |_, change| change.revision.main,
         };
-        self.sorted(row, |position, change| Ok(rank(position, change)))
+        let mut ranking = self.ranking();
+        self.visit_matches(|position, key, change| ranking.add(rank(position, &change), position, row(key, change)));
+        Ok(ranking.into_rows())
     }
 
     fn in_key_order<T>(&mut self, row: impl Fn(&Bytes, Modification) -> T) -> Vec<T> {
@@ -123,43 +165,39 @@ impl<D: Disk> Selection<'_, D> {
         rows
     }
 
-    fn sorted<R: Ord, T>(
-        &mut self,
-        row: impl Fn(&Bytes, Modification) -> T,
-        rank: impl Fn(usize, &Modification) -> Result<R, Error>,
-    ) -> Result<Vec<T>, Error> {
-        let (limit, is_descending) = (self.limit(), self.request.sort_order() == SortOrder::Descend);
-        let compare = |a: &Candidate<R, T>, b: &Candidate<R, T>| -> Ordering {
-            let by_rank = if is_descending {
-                b.rank.cmp(&a.rank)
-            } else {
-                a.rank.cmp(&b.rank)
-            };
-            by_rank.then(a.position.cmp(&b.position))
+    fn in_value_order<T: Clone>(&mut self, row: impl Fn(&Bytes, Modification) -> T) -> Result<Vec<T>, Error> {
+        let (view, mut ranking) = (self.view, self.ranking());
+        let mut rank_batch = |records: &[Record], rows: &[(usize, T)]| {
+            decode_each(&view.records, records, |in_batch, kv| {
+                let (position, row) = rows[in_batch].clone();
+                // The value is copied, because it would keep its whole page in memory.
+                ranking.add(Box::<[u8]>::from(kv.value.as_ref()), position, row);
+            })
         };
 
-        let (mut candidates, mut result) = (Vec::new(), Ok(()));
-        self.visit_matches(|position, key, modification| {
-            // At twice the limit, the worse half is dropped. This bounds the memory at a constant average cost per key.
-            if candidates.len() / 2 >= limit {
-                candidates.select_nth_unstable_by(limit, compare);
-                candidates.truncate(limit);
-            }
-            if result.is_ok() {
-                let row = row(key, modification);
-                result = rank(position, &modification).map(|rank| candidates.push(Candidate { rank, position, row }));
+        let (mut records, mut rows, mut result) = (Vec::new(), Vec::new(), Ok(()));
+        self.visit_matches(|position, key, change| {
+            records.push(Record::from(change));
+            rows.push((position, row(key, change)));
+            if records.len() == VALUE_BATCH_KEYS {
+                if result.is_ok() {
+                    result = rank_batch(&records, &rows);
+                }
+                records.clear();
+                rows.clear();
             }
         });
         result?;
+        rank_batch(&records, &rows)?;
+        Ok(ranking.into_rows())
+    }
 
-        candidates.sort_unstable_by(compare);
-        let mut rows: Vec<T> = candidates
-            .into_iter()
-            .take(limit)
-            .map(|candidate| candidate.row)
-            .collect();
-        rows.shrink_to_fit();
-        Ok(rows)
+    fn ranking<R, T>(&self) -> Ranking<R, T> {
+        Ranking {
+            candidates: Vec::new(),
+            limit: self.limit(),
+            is_descending: self.request.sort_order() == SortOrder::Descend,
+        }
     }
 
     /// Visits the keys that pass the filters, in key order, and sets `count` and `more`.
