@@ -260,10 +260,10 @@ fn follower_gets_the_cheaper_of_entries_and_a_snapshot() {
         config.state.quota = Quota::Bytes(12_000_000);
     };
     for (configure, megabytes, entries, snapshots) in [
-        (little_memory as fn(&mut Config), 10, 5300, 1),
-        (little_memory, 20, 5300, 0),
+        (little_memory as fn(&mut Config), 10, 7500, 1),
+        (little_memory, 30, 7500, 0),
         (little_memory, 0, 4500, 0),
-        (near_quota, 10, 5300, 0),
+        (near_quota, 10, 7500, 0),
     ] {
         let (mut world, [_, behind, _]) = far_behind(configure, megabytes, entries);
         let received = snapshots_after_return(&mut world, behind);
@@ -273,7 +273,7 @@ fn follower_gets_the_cheaper_of_entries_and_a_snapshot() {
 
 #[test]
 fn entries_follow_a_failed_snapshot_and_the_next_absence_gets_another() {
-    let (mut world, [old, behind, leader]) = far_behind(little_memory, 0, 5300);
+    let (mut world, [old, behind, leader]) = far_behind(little_memory, 0, 7500);
     // A new leader has no match index to go back to.
     transfer(&mut world, old, leader);
     world.transfers = Transfers::Fail;
@@ -282,14 +282,14 @@ fn entries_follow_a_failed_snapshot_and_the_next_absence_gets_another() {
 
     world.transfers = Transfers::Succeed;
     world.cut.insert(behind);
-    fill_log_in_batches(&mut world, leader, 5300);
+    fill_log_in_batches(&mut world, leader, 7500);
     world.ticks(11);
     assert_eq!(snapshots_after_return(&mut world, behind), 1);
 }
 
 #[test]
 fn member_serves_at_once_if_its_snapshot_contains_its_attributes() {
-    let (mut world, [_, behind, _]) = far_behind(little_memory, 0, 5300);
+    let (mut world, [_, behind, _]) = far_behind(little_memory, 0, 7500);
     world.crash(behind);
     world.nodes.get_mut(&behind).unwrap().published = false;
     world.restart(behind);
@@ -322,6 +322,23 @@ fn only_slow_reads_rest_while_clients_write() {
         let is_behind = world.node(behind).replica.applied() < world.node(leader).replica.applied();
         assert_eq!(is_behind, rests);
     }
+}
+
+#[test]
+fn slow_disk_sends_entries_although_a_snapshot_is_smaller() {
+    let (mut world, [leader, behind, _]) = far_behind(little_memory, 0, 7500);
+    world.slow.insert(leader);
+    world.cut.clear();
+    for _ in 0..100 {
+        // Each read takes a tick.
+        world.tick();
+        if !world.node(leader).commits.is_empty() {
+            world.commit(leader);
+        }
+    }
+    let applied = world.node(leader).replica.applied();
+    assert_eq!(world.node(behind).replica.applied(), applied);
+    assert_eq!(world.snapshots_sent, 0);
 }
 
 #[test]

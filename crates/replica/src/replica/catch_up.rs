@@ -85,7 +85,9 @@ impl<D: Disk> Replica<D> {
         let (log, size) = (self.raft.storage(), self.state.backend().size());
         let is_far_behind = (log.stored.base()..self.last_old_entry().min(log.recent_base())).contains(&last);
         let fits = |quota_bytes| size <= share(quota_bytes, SNAPSHOT_PERCENT_MAX);
+        // The reads of a snapshot do not rest, so the first blocks of entries must show that the disk can spare them.
         is_far_behind
+            && self.catch_up.rest.is_disk_fast()
             && !self.transfers.was_tried(id)
             && self.quota_bytes().is_none_or(fits)
             && last < log.stored.base_within(size / SNAPSHOT_BYTES_PER_ENTRY_BYTE)
@@ -134,7 +136,7 @@ impl<D: Disk> Replica<D> {
         }
 
         catch_up.written_bytes = written_bytes;
-        catch_up.rest.start_read(missing.bytes(), now);
+        catch_up.rest.start_read(now);
         let job = self.raft.storage_mut().start_reading(missing);
         self.start_database_job(JobKind::LogBlock(job));
     }

@@ -3,7 +3,8 @@
 //! A small cloud volume saves up a few operations while it is idle. Short reads with rests between them therefore hardly
 //! delay the log, whereas continuous ones make every write wait in a queue.
 //!
-//! Invariant: a few slow reads cause no rest. A rest lasts until the next tick, which is very long for a fast disk.
+//! Invariant: a single slow read causes no rest, because it may just have waited for a commit. A rest lasts until the next
+//! tick, which is very long for a fast disk.
 
 use std::time::Duration;
 
@@ -13,43 +14,48 @@ use state_machine::Uptime;
 const TIME_PER_WORK: u32 = 5;
 /// Shorter rests add up until they are worth waiting for a tick.
 const REST_MIN: Duration = Duration::from_millis(20);
-/// A small cloud volume cannot keep up this rate.
-const FAST_BYTES_PER_SECOND: f64 = 128e6;
-/// A disk counts as slow from the time that its reads are this far behind that rate, until they have made up for it.
-const LATENESS_MAX: Duration = Duration::from_millis(50);
-/// It takes at least so many reads to get there, because one may just have waited for a commit.
-const SLOW_READS_MIN: u32 = 4;
+/// A write waits for about one read, so shorter ones do little harm. Two such reads in a row show a slow disk.
+const SLOW_READ_TIME: Duration = Duration::from_millis(12);
+/// So many quick reads in a row show a fast disk. A small volume has saved up operations for fewer.
+const QUICK_READS_MIN: u32 = 3;
+/// Rests make most reads of a slow disk quick, so it takes more to show that it is fast again.
+const QUICK_READS_AFTER_RESTS: u32 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Rest {
     read_started: Uptime,
-    /// When the current read ends at [`FAST_BYTES_PER_SECOND`].
-    read_due_at: Uptime,
-    lateness: Duration,
+    was_last_read_slow: bool,
+    /// How many of the last reads were quick.
+    quick_reads: u32,
     is_disk_slow: bool,
     /// Until then, the reads so far have used up their share.
     until: Uptime,
 }
 
 impl Rest {
-    pub fn start_read(&mut self, bytes: u64, now: Uptime) {
-        self.read_due_at = now + Duration::from_secs_f64(bytes as f64 / FAST_BYTES_PER_SECOND);
+    pub fn start_read(&mut self, now: Uptime) {
         // A read that could not wait is no reason to rest for longer afterwards.
         (self.read_started, self.until) = (now, self.until.clamp(now, now + REST_MIN));
     }
 
     pub fn finish_read(&mut self, now: Uptime) {
-        self.until += now.saturating_sub(self.read_started) * TIME_PER_WORK;
+        let read_time = now.saturating_sub(self.read_started);
+        self.until += read_time * TIME_PER_WORK;
 
-        let lateness = (now + self.lateness).saturating_sub(self.read_due_at);
-        self.lateness = lateness
-            .min(self.lateness + LATENESS_MAX / SLOW_READS_MIN)
-            .min(LATENESS_MAX);
-        self.is_disk_slow = self.lateness == LATENESS_MAX || (self.is_disk_slow && !self.lateness.is_zero());
+        let is_slow = read_time >= SLOW_READ_TIME;
+        self.quick_reads = if is_slow { 0 } else { self.quick_reads.saturating_add(1) };
+        let stays_slow = self.is_disk_slow && self.quick_reads < QUICK_READS_AFTER_RESTS;
+        self.is_disk_slow = stays_slow || (is_slow && self.was_last_read_slow);
+        self.was_last_read_slow = is_slow;
     }
 
     pub fn is_due(&self, now: Uptime) -> bool {
         self.is_disk_slow && self.until > now + REST_MIN
+    }
+
+    /// Whether the last reads have shown that the disk needs no rests.
+    pub fn is_disk_fast(&self) -> bool {
+        !self.is_disk_slow && self.quick_reads >= QUICK_READS_MIN
     }
 }
 
@@ -57,11 +63,11 @@ impl Rest {
 mod tests {
     use super::*;
 
-    /// Whether a rest is due after each of these reads of 512 kB.
+    /// Whether a rest is due after each of these reads.
     fn rests_after(millis: &[u64]) -> Vec<bool> {
         let (mut rest, mut now) = (Rest::default(), Uptime::ZERO);
         let read = |millis: &u64| {
-            rest.start_read(512_000, now);
+            rest.start_read(now);
             now += Duration::from_millis(*millis);
             rest.finish_read(now);
             rest.is_due(now)
@@ -71,8 +77,11 @@ mod tests {
 
     #[test]
     fn only_a_disk_that_keeps_being_slow_rests() {
-        assert!(!rests_after(&[200, 1, 6, 7, 2, 1, 5, 1, 30, 2]).contains(&true));
-        assert_eq!(rests_after(&[20, 20, 20, 20, 5]), [false, false, false, true, true]);
-        assert_eq!(rests_after(&[[20; 20], [1; 20]].concat()).last(), Some(&false));
+        assert!(!rests_after(&[200, 1, 6, 7, 10, 8, 7, 30, 2]).contains(&true));
+        assert_eq!(rests_after(&[20, 20, 5]), [false, true, true]);
+
+        let rested_volume = [&[20, 20][..], &[5; 40], &[20], &[5; 40]].concat();
+        assert_eq!(rests_after(&rested_volume).last(), Some(&true));
+        assert_eq!(rests_after(&[[20; 70], [5; 70]].concat()).last(), Some(&false));
     }
 }
