@@ -1,4 +1,4 @@
-//! The cost of a continuous backup: the members' CPU time with a recorder, and time and memory of the commands that read the archive.
+//! The cost of a continuous backup: the members' CPU time with a recorder, and time and memory of the commands that read a cluster or its archive.
 //!
 //! Invariant: times are printed, never asserted.
 
@@ -34,15 +34,8 @@ impl<'a> Bench<'a> {
     async fn write(&self, total: i64, rate: u32) -> anyhow::Result<()> {
         let mut command = Command::new(self.programs.upstream("benchmark")?);
         command.arg(format!("--endpoints={}", self.cluster.access()?.endpoints.join(",")));
-        command.args([
-            "--conns=9",
-            "--clients=300",
-            "put",
-            "--key-size=16",
-            "--val-size=256",
-            "--key-space-size=10000",
-            "--sequential-keys",
-        ]);
+        command.args("--conns=9 --clients=300 put --key-size=16 --val-size=256 --key-space-size=10000".split(' '));
+        command.arg("--sequential-keys");
         command.args([format!("--total={total}"), format!("--rate={rate}")]);
         run(command, TIMEOUT).await?.success().map(drop)
     }
@@ -78,12 +71,6 @@ impl<'a> Bench<'a> {
             .iter()
             .filter_map(|name| cpu_seconds(self.cluster.pid(name)?))
             .sum()
-    }
-
-    async fn measure(&self, arguments: &[&str]) -> anyhow::Result<Usage> {
-        let mut command = Command::new(&self.programs.quorate);
-        command.args(arguments);
-        measure(command).await
     }
 }
 
@@ -124,45 +111,36 @@ pub async fn suite(programs: &Programs, rounds: usize) -> anyhow::Result<bool> {
     for size in SIZES {
         let access = bench.cluster.access()?;
         bench.write(size - access.revision().await?, 0).await?;
-        access
-            .client()
-            .await?
-            .delete("", Some(DeleteOptions::new().with_all_keys()))
-            .await?;
-        bench.record(true).await?;
-        let replay = bench
-            .measure(&[
-                "download",
-                "--source",
-                &source,
-                "--output-file",
-                &into,
-                "--at",
-                &size.to_string(),
-            ])
-            .await?;
-        let undelete = bench
-            .measure(&[
-                "undelete",
-                "--prefix=",
-                "--settle=0s",
-                "--stored",
-                "--yes",
-                "--dir",
-                &directory,
-            ])
-            .await?;
-        access.client().await?.put("probe", "", None).await?;
-        let history = bench
-            .measure(&["history", "probe", "--stored", "--dir", &directory])
-            .await?;
-        for (name, usage) in [("restore", replay), ("undelete", undelete), ("history", history)] {
+        let time = async |name: &str, arguments: String| {
+            let mut command = Command::new(&programs.quorate);
+            command.args(arguments.split(' '));
+            let Usage { seconds, peak_mib, .. } = measure(command).await?;
             report.figure(
                 &format!("{name}, {size} revisions"),
-                format!("{:.2} s, {:.0} MiB", usage.seconds, usage.peak_mib),
+                format!("{seconds:.2} s, {peak_mib:.0} MiB"),
             );
+            anyhow::Ok(seconds)
+        };
+        for line in ["status", "top", "top --prefix=0", "diff --prefix= --from=1"] {
+            time(line, format!("{line} --dir={directory}")).await?;
         }
-        let (ours, theirs) = (size as f64 / replay.seconds, api_rate(programs).await?);
+
+        let mut client = access.client().await?;
+        client.delete("", Some(DeleteOptions::new().with_all_keys())).await?;
+        bench.record(true).await?;
+        let replay = time(
+            "restore",
+            format!("download --source={source} --output-file={into} --at={size}"),
+        )
+        .await?;
+        time(
+            "undelete",
+            format!("undelete --prefix= --settle=0s --stored --yes --dir={directory}"),
+        )
+        .await?;
+        client.put("probe", "", None).await?;
+        time("history", format!("history probe --stored --dir={directory}")).await?;
+        let (ours, theirs) = (size as f64 / replay, api_rate(programs).await?);
         report.figure(
             "replay against the API",
             format!("{:.0}x: {ours:.0} and {theirs:.0} revisions/s", ours / theirs),

@@ -6,7 +6,7 @@
 
 use super::report::quantile;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt as _, TryStreamExt as _};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -30,15 +30,30 @@ pub struct Calls {
     pub failed: Vec<Duration>,
     /// The number of calls with each error.
     pub errors: BTreeMap<String, usize>,
+    /// The numbers of the successful calls.
+    pub succeeded: Vec<usize>,
+    /// The longest time in which no call succeeded.
+    pub longest_pause: Duration,
+    last_success: Option<Instant>,
 }
 
 impl Calls {
     pub fn record(&mut self, time: Duration, error: Option<String>) {
+        let now = Instant::now();
+        self.longest_pause = self
+            .longest_pause
+            .max(now - *self.last_success.get_or_insert(now - time));
         let Some(error) = error else {
+            self.last_success = Some(now);
             return self.times.push(time);
         };
         self.failed.push(time);
         *self.errors.entry(error).or_default() += 1;
+    }
+
+    fn record_numbered(&mut self, number: usize, time: Duration, error: Option<String>) {
+        self.succeeded.extend(error.is_none().then_some(number));
+        self.record(time, error);
     }
 
     /// Fails if a call has failed.
@@ -80,13 +95,13 @@ where
     let wait = |number, last_time| after(pause(number, last_time), number);
     let timed = |number| {
         let (started, call) = (Instant::now(), call(number));
-        async move {
+        call.map(move |result| {
             (
-                call.await.err().map(|error| format!("{error:#}")),
+                result.err().map(|error| format!("{error:#}")),
                 number,
                 started.elapsed(),
             )
-        }
+        })
     };
 
     let mut waiting: FuturesUnordered<_> = (0..callers).map(|number| wait(number, Duration::ZERO)).collect();
@@ -102,13 +117,13 @@ where
             }
             Some(number) = waiting.next() => running.push(timed(number)),
             Some((error, number, time)) = running.next() => {
-                calls.record(time, error);
+                calls.record_numbered(number, time, error);
                 waiting.extend((callers > 0).then(|| wait(number + callers, time)));
             }
         }
     }
-    while let Some((error, _, time)) = running.next().await {
-        calls.record(time, error);
+    while let Some((error, number, time)) = running.next().await {
+        calls.record_numbered(number, time, error);
     }
     calls
 }
@@ -184,6 +199,7 @@ mod tests {
             };
             let calls = generate(pace, all_started(), call).await;
             assert!(calls.times.len() >= concurrency - 1 && calls.errors["refused"] == 1);
+            assert!(calls.succeeded.contains(&0) && !calls.succeeded.contains(&1));
         }
     }
 }

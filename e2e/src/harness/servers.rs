@@ -105,12 +105,14 @@ impl Tls {
     /// Generates the files for members with these names or addresses.
     pub fn generate_for(directory: &Path, names: &[String]) -> anyhow::Result<Tls> {
         use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
-        let ca_key = KeyPair::generate()?;
+        // The curve of the operator's certificates.
+        let generate_key = || KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+        let ca_key = generate_key()?;
         let mut ca = CertificateParams::new(Vec::new())?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(rcgen::DnType::CommonName, "e2e");
         let (ca_cert, ca_key_pem) = (ca.self_signed(&ca_key)?, ca_key.serialize_pem());
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let mut leaf = CertificateParams::new(names)?;
         leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let cert = leaf.signed_by(&key, &Issuer::new(ca, ca_key))?;

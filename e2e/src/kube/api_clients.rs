@@ -4,6 +4,7 @@
 
 use super::apiserver::config_maps;
 use super::kubernetes::Kubernetes;
+use crate::harness::generator::{Background, Pace};
 use crate::harness::lock;
 use crate::harness::wait::retry;
 use anyhow::{Context, bail, ensure};
@@ -12,16 +13,15 @@ use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::watcher::{self, Event};
 use kube::runtime::{WatchStreamExt, watcher as watch};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 
 const COUNTER: &str = "counter";
-/// Between two writes.
-const INTERVAL: Duration = Duration::from_millis(50);
+const PACE: Pace = Pace::Callers(1, Duration::from_millis(50));
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Passes connections to one API server.
@@ -29,7 +29,7 @@ pub struct LoadBalancer {
     port: u16,
     backend: Arc<AtomicU16>,
     connections: Arc<Mutex<JoinSet<()>>>,
-    task: JoinHandle<()>,
+    _task: JoinSet<()>,
 }
 
 impl LoadBalancer {
@@ -38,7 +38,8 @@ impl LoadBalancer {
         let port = listener.local_addr()?.port();
         let (backend, connections) = (Arc::new(AtomicU16::new(backend)), Arc::<Mutex<JoinSet<()>>>::default());
         let (current, open) = (Arc::clone(&backend), Arc::clone(&connections));
-        let task = tokio::spawn(async move {
+        let mut task = JoinSet::new();
+        task.spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
                 let port = current.load(Ordering::SeqCst);
                 lock(&open).spawn(async move {
@@ -53,7 +54,7 @@ impl LoadBalancer {
             port,
             backend,
             connections,
-            task,
+            _task: task,
         })
     }
 
@@ -64,23 +65,15 @@ impl LoadBalancer {
     }
 }
 
-impl Drop for LoadBalancer {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 #[derive(Debug, Default)]
 struct Observed {
-    acknowledged: Vec<u64>,
     /// Errors of calls that were sent a second time.
     retried: Vec<String>,
-    /// Errors of calls that failed twice.
-    failed: Vec<String>,
+    last_write: Option<Instant>,
     /// Between two acknowledgements, since the last [`ApiClients::take_longest_gap`].
     longest_gap: Duration,
     /// Values that the informer received.
-    received: Vec<u64>,
+    received: Vec<usize>,
     /// How often the informer had to list the objects.
     lists: usize,
 }
@@ -88,23 +81,21 @@ struct Observed {
 /// Running clients. They stop when this value is dropped.
 pub struct ApiClients {
     observed: Arc<Mutex<Observed>>,
-    stop: Arc<AtomicBool>,
-    writer: JoinHandle<()>,
-    informer: JoinHandle<()>,
+    writer: Background,
+    _informer: JoinSet<()>,
 }
 
 impl ApiClients {
     pub async fn start(k8s: &Kubernetes, balancer: &LoadBalancer) -> anyhow::Result<ApiClients> {
-        let (observed, stop) = (Arc::<Mutex<Observed>>::default(), Arc::<AtomicBool>::default());
         let maps = config_maps(k8s, balancer.port).await?;
         write(&maps, 0).await.context("the first write")?;
-        let informer = tokio::spawn(inform(maps.clone(), Arc::clone(&observed)));
-        let writer = tokio::spawn(write_all(maps, Arc::clone(&observed), Arc::clone(&stop)));
+        let (observed, mut informer) = (Arc::<Mutex<Observed>>::default(), JoinSet::new());
+        lock(&observed).last_write = Some(Instant::now());
+        informer.spawn(inform(maps.clone(), Arc::clone(&observed)));
         Ok(ApiClients {
-            observed,
-            stop,
-            writer,
-            informer,
+            observed: Arc::clone(&observed),
+            writer: Background::start(PACE, move |n| write_twice(maps.clone(), n + 1, Arc::clone(&observed))),
+            _informer: informer,
         })
     }
 
@@ -114,12 +105,12 @@ impl ApiClients {
     }
 
     /// Stops the writer. Checks that the informer has received every acknowledged value in order.
-    pub async fn finish(mut self) -> anyhow::Result<String> {
-        self.stop.store(true, Ordering::SeqCst);
-        (&mut self.writer).await?;
+    pub async fn finish(self) -> anyhow::Result<String> {
+        let writes = self.writer.stop().await;
+        let acknowledged = Vec::from_iter(writes.succeeded.iter().map(|n| n + 1));
         let is_complete = async || {
             let observed = lock(&self.observed);
-            let (informer, writer) = (observed.received.last(), observed.acknowledged.last());
+            let (informer, writer) = (observed.received.last(), acknowledged.last());
             ensure!(
                 informer >= writer,
                 "the informer is at {informer:?}, the writer at {writer:?}"
@@ -128,43 +119,29 @@ impl ApiClients {
         };
         retry(Duration::from_secs(60), is_complete).await?;
         let observed = lock(&self.observed);
-        ensure!(!observed.acknowledged.is_empty(), "no write was acknowledged");
+        ensure!(!acknowledged.is_empty(), "no write was acknowledged");
         if let Some(pair) = observed.received.windows(2).find(|pair| pair[0] >= pair[1]) {
             bail!("the informer received {pair:?}");
         }
         // A list skips values between two watches.
         let first = observed.received.first().copied().unwrap_or_default();
-        let mut expected = observed.acknowledged.iter().filter(|value| **value >= first);
+        let mut expected = acknowledged.iter().filter(|value| **value >= first);
         if observed.lists == 1
             && let Some(missing) = expected.find(|value| observed.received.binary_search(value).is_err())
         {
             bail!("the informer did not receive {missing}");
         }
+        let (retried, received, lists) = (&observed.retried, observed.received.len(), observed.lists);
         Ok(format!(
-            "API clients: {} writes, {} calls retried{}, {} failed twice{}; the informer received {} changes after {} list(s)",
-            observed.acknowledged.len(),
-            observed.retried.len(),
-            example(&observed.retried),
-            observed.failed.len(),
-            example(&observed.failed),
-            observed.received.len(),
-            observed.lists
+            "API clients: {writes} {:?}, {} retried (first: {:?}); the informer received {received} changes after {lists} list(s)",
+            writes.errors,
+            retried.len(),
+            retried.first()
         ))
     }
 }
 
-impl Drop for ApiClients {
-    fn drop(&mut self) {
-        self.writer.abort();
-        self.informer.abort();
-    }
-}
-
-fn example(errors: &[String]) -> String {
-    errors.first().map_or(String::new(), |first| format!(" ({first})"))
-}
-
-async fn write(maps: &Api<ConfigMap>, value: u64) -> anyhow::Result<()> {
+async fn write(maps: &Api<ConfigMap>, value: usize) -> anyhow::Result<()> {
     let map = serde_json::json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": COUNTER }, "data": { "value": value.to_string() },
     });
@@ -175,32 +152,16 @@ async fn write(maps: &Api<ConfigMap>, value: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn write_all(maps: Api<ConfigMap>, observed: Arc<Mutex<Observed>>, stop: Arc<AtomicBool>) {
-    let mut last = Instant::now();
-    for value in 1.. {
-        if stop.load(Ordering::SeqCst) {
-            return;
-        }
-        let mut result = write(&maps, value).await;
-        if let Err(first) = result {
-            lock(&observed).retried.push(format!("{first:#}"));
-            tokio::time::sleep(RETRY_PAUSE).await;
-            let again = write(&maps, value).await;
-            result = again.map_err(|second| anyhow::anyhow!("{first:#}, then {second:#}"));
-        }
-        {
-            let mut observed = lock(&observed);
-            match result {
-                Ok(()) => {
-                    observed.acknowledged.push(value);
-                    observed.longest_gap = observed.longest_gap.max(last.elapsed());
-                    last = Instant::now();
-                }
-                Err(error) => observed.failed.push(format!("{error:#}")),
-            }
-        }
-        tokio::time::sleep(INTERVAL).await;
+async fn write_twice(maps: Api<ConfigMap>, value: usize, observed: Arc<Mutex<Observed>>) -> anyhow::Result<()> {
+    if let Err(first) = write(&maps, value).await {
+        lock(&observed).retried.push(format!("{first:#}"));
+        tokio::time::sleep(RETRY_PAUSE).await;
+        write(&maps, value).await.context(format!("{first:#}, then"))?;
     }
+    let mut observed = lock(&observed);
+    let gap = observed.last_write.replace(Instant::now()).map(|last| last.elapsed());
+    observed.longest_gap = observed.longest_gap.max(gap.unwrap_or_default());
+    Ok(())
 }
 
 async fn inform(maps: Api<ConfigMap>, observed: Arc<Mutex<Observed>>) {

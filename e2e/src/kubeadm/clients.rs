@@ -89,9 +89,8 @@ async fn write_all(api: Api<ConfigMap>, prefix: String, record: Arc<Mutex<Record
         let (api, record, name, start) = (&api, &record, format!("{prefix}-{number}"), Instant::now());
         async move {
             let (result, mut record) = (create(api, &name).await, lock(record));
-            record
-                .statistics
-                .record(start.elapsed(), result.as_ref().err().map(ToString::to_string));
+            let error = result.as_ref().err().map(ToString::to_string);
+            record.statistics.record(start.elapsed(), error);
             record.acknowledged.insert(name, result?);
             Ok(())
         }
@@ -123,8 +122,8 @@ impl Clients {
 
     /// Describes the writes since the previous call.
     pub fn take_statistics(&self) -> String {
-        let Calls { times, failed, errors } = std::mem::take(&mut lock(&self.record).statistics);
-        let (failed, all) = (failed.len(), [times, failed].concat());
+        let calls = std::mem::take(&mut lock(&self.record).statistics);
+        let (failed, errors, all) = (calls.failed.len(), calls.errors, [calls.times, calls.failed].concat());
         let (sent, slowest) = (all.len(), quantile(&all, 1.0));
         format!("{failed} of {sent} failed, the slowest took {slowest:.0} ms; {errors:?}")
     }

@@ -66,7 +66,7 @@ async fn run(programs: &Programs, options: &Options, report: &mut Report) -> any
     // A lease that Patroni no longer renews must have time to expire.
     tokio::time::sleep(patroni::LEASE_TTL + Duration::from_secs(5)).await;
 
-    let (sql_writes, api_writes) = (sql_writer.stop().await?, api_writer.stop().await?);
+    let (sql_writes, api_writes) = (sql_writer.stop().await, api_writer.stop().await);
     let current = patroni.leadership(&local).await?;
     report.check_that("Patroni does not fail over", current == leadership, current);
     report.check("SQL writes continue", patroni.check_writes(&sql_writes).await);

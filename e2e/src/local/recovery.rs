@@ -1,16 +1,15 @@
 //! Recovery of a lost quorum, and of a cluster that lost all data: unless the loss is proven, a plan is published, and only
 //! the acknowledgement of exactly this plan starts it.
 
+use crate::harness::generator::{Background, Pace};
 use crate::harness::load::Summary;
-use crate::harness::local::{LocalCluster, Status, StatusRecovery, backup_document};
+use crate::harness::local::{LocalCluster, Status, StatusRecovery, backup_document, read_status};
 use crate::harness::process::Programs;
 use crate::harness::report::Report;
 use anyhow::{Context, bail, ensure};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,40 +31,13 @@ pub async fn suite(programs: &Programs) -> anyhow::Result<bool> {
     Ok(report.finish())
 }
 
-/// Records every published status, to check that the cluster was never reported as available.
-struct AvailabilityMonitor {
-    stop: Arc<AtomicBool>,
-    task: tokio::task::JoinHandle<Vec<Status>>,
-}
-
-impl AvailabilityMonitor {
-    fn start(local: &LocalCluster) -> AvailabilityMonitor {
-        let stop = Arc::new(AtomicBool::new(false));
-        let (stopped, path) = (Arc::clone(&stop), local.status_path());
-        let task = tokio::spawn(async move {
-            let mut statuses = Vec::new();
-            while !stopped.load(Ordering::Relaxed) {
-                statuses.extend(crate::harness::local::read_status(&path));
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            statuses
-        });
-        AvailabilityMonitor { stop, task }
-    }
-
-    /// Returns the number of checked statuses.
-    async fn check_never_available(self) -> anyhow::Result<usize> {
-        self.stop.store(true, Ordering::Relaxed);
-        let statuses = self.task.await?;
-        if let Some(status) = statuses.iter().find(|s| s.phase == "Running" || s.is("Available")) {
-            bail!(
-                "the phase was {} with Available={}",
-                status.phase,
-                status.is("Available")
-            );
-        }
-        Ok(statuses.len())
-    }
+/// Reads the published status until it is stopped. A call fails if the cluster is reported as available.
+fn monitor_availability(local: &LocalCluster) -> Background {
+    let path = local.status_path();
+    Background::start(Pace::Callers(1, Duration::from_millis(50)), move |_| {
+        let available = read_status(&path).filter(|status| status.phase == "Running" || status.is("Available"));
+        std::future::ready(available.map_or(Ok(()), |status| bail!("available in the phase {}", status.phase)))
+    })
 }
 
 /// Replaces data directories by links to mount points without a disk, and kills the members.
@@ -191,7 +163,7 @@ async fn unreachable_disks(programs: &Programs) -> anyhow::Result<String> {
     local
         .wait_until("noticed", TIMEOUT, |status| !status.is("Available"))
         .await?;
-    let monitor = AvailabilityMonitor::start(&local);
+    let monitor = monitor_availability(&local);
     let plan = wait_for_plan(&local).await?;
     let planned = start.elapsed();
     ensure!(
@@ -205,7 +177,7 @@ async fn unreachable_disks(programs: &Programs) -> anyhow::Result<String> {
     // The hash of another plan approves nothing.
     local.write_spec("replicas: 3\nrecovery:\n  acknowledge: \"0123456789abcdef\"")?;
     check_waits(&local, &plan, Duration::from_secs(5)).await?;
-    let statuses = monitor.check_never_available().await?;
+    let statuses = monitor.stop().await.check()?.times.len();
 
     // The disks come back, and the old cluster continues.
     mount_disks(&local, &others)?;
@@ -388,7 +360,7 @@ async fn from_backup(programs: &Programs) -> anyhow::Result<String> {
     local
         .wait_until("noticed", TIMEOUT, |status| !status.is("Available"))
         .await?;
-    let monitor = AvailabilityMonitor::start(&local);
+    let monitor = monitor_availability(&local);
     let plan = wait_for_plan(&local).await?;
     ensure!(
         plan.plan.contains("backup kept")
@@ -399,7 +371,7 @@ async fn from_backup(programs: &Programs) -> anyhow::Result<String> {
     check_waits(&local, &plan, Duration::from_secs(5)).await?;
     local.write_spec("replicas: 3\nrecovery:\n  acknowledge: \"0123456789abcdef\"")?;
     check_waits(&local, &plan, Duration::from_secs(3)).await?;
-    let statuses = monitor.check_never_available().await?;
+    let statuses = monitor.stop().await.check()?.times.len();
     local.write_spec(&format!("replicas: 3\nrecovery:\n  acknowledge: {:?}", plan.hash))?;
     let recovered = wait_recovered(&local, &before).await?;
     let new_revision = check_restored(&local, last_revision).await?;

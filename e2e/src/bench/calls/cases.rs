@@ -8,8 +8,8 @@ use crate::harness::watcher::Stream;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use etcd_client::{
-    Compare, CompareOp, DeleteOptions, GetOptions, LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, Permission,
-    ResignOptions, SortOrder, SortTarget, Txn, TxnOp, WatchFilterType, WatchOptions,
+    AlarmAction, AlarmType, Compare, CompareOp, DeleteOptions, GetOptions, LeaseGrantOptions, LeaseTimeToLiveOptions,
+    LockOptions, Permission, ResignOptions, SortOrder, SortTarget, Txn, TxnOp, WatchFilterType, WatchOptions,
 };
 use std::time::Duration;
 
@@ -31,6 +31,10 @@ pub const GROUPS: &[Group] = &[
     Group { name: "expiry",          size: 200,    setup: Setup::Single,  cases: expiry },
     Group { name: "locks",           size: 20,     setup: Setup::Single,  cases: locks },
     Group { name: "follower",        size: 200,    setup: Setup::Cluster, cases: follower },
+    Group { name: "starts",          size: 10_000, setup: Setup::Cluster, cases: starts },
+    Group { name: "checks",          size: 1,      setup: Setup::Checks,  cases: checks },
+    Group { name: "distant leader",  size: 4,      setup: Setup::Distant { uses_leader: true },  cases: distance },
+    Group { name: "distant follower", size: 4,     setup: Setup::Distant { uses_leader: false }, cases: distance },
 ];
 
 const HOUR: i64 = 3600;
@@ -42,6 +46,7 @@ fn keys(n: usize) -> Vec<Case> {
     let list = |name, count, options: GetOptions| read(name, count, 1, async move |r, _| r.get(PREFIX, options.clone()).await);
     let range = |name, count, width| read(name, count, 4, async move |r, i| r.get(&key(somewhere(i)), GetOptions::new().with_range(key(somewhere(i) + width))).await);
     let compare = |name, compare: Compare| step(name, 2, 1, async move |r, _| r.client(0).txn(Txn::new().when([compare.clone().with_prefix()]).and_then([TxnOp::put("x", "", None)])).await);
+    let rewritten = (0..n / 10).filter(|i| i * 7919 % n < n / 10).count();
     let http = |path| read(path, 50, 1, async move |r, _| r.http(path).await);
     let gets = move |i: usize| Txn::new().and_then(Vec::from_iter((0..100).map(|j| TxnOp::get(key(somewhere(i * 100 + j)), None))));
     vec![
@@ -75,10 +80,13 @@ fn keys(n: usize) -> Vec<Case> {
         http("/readyz"),
         read("watch from revision 1", 1, 1, async move |r, _| r.replay(0, PREFIX, past().with_prefix(), n + n / 10).await),
         read("watch one key from revision 1", 1, 1, async |r, _| r.replay(0, &key(0), past(), 2).await),
+        read("watch a tenth from revision 1", 5, 1, async move |r, _| r.replay(0, &key(0), past().with_range(key(n / 10)), n / 10 + rewritten).await),
         step("restart", 1, 1, async |r, _| r.restart().await),
         step("compact a tenth", 1, 1, async |r, _| r.compact().await),
         step("delete half", 1, 1, async move |r, _| r.client(0).delete(key(0), Some(DeleteOptions::new().with_range(key(n / 2)))).await),
         step("compact half", 1, 1, async |r, _| r.compact().await),
+        step("50 puts a second afterwards", 100, 1, async |r, i| r.put(i, 5000).await.and(pause(18).await)),
+        read("a second at rest afterwards", 1, 1, async |_, _| pause(1000).await),
         step("defragment", 1, 1, async |r, _| r.client(0).defragment().await),
     ]
 }
@@ -212,6 +220,8 @@ fn connections(n: usize) -> Vec<Case> {
         read("/metrics beside them", 20, 1, async |r, _| r.http("/metrics").await),
         read("gets beside them", 2000, 16, async |r, _| r.get("x", GetOptions::new()).await),
         step("an event for each", n, 50, async |r, i| r.put(i, 10).await.and(r.on_stream(i, async |s| s.receive(1).await).await)),
+        step("", 1, 1, async |r, _| anyhow::Ok(r.streams.take())),
+        step("a burst of puts of 20 kB on one", n, n, async |r, i| r.put(i * CONNECTIONS, 20_000).await),
     ]
 }
 
@@ -305,6 +315,47 @@ fn follower(n: usize) -> Vec<Case> {
         read("renewals", 1, 1, async move |r, _| renew(r, n / 2).await),
         read("TimeToLive", n / 2, 4, async |r, i| r.client(i).lease_time_to_live(lease(i), None).await),
         read("member lists", n / 2, 1, async |r, _| r.client(0).member_list().await),
+    ]
+}
+
+#[rustfmt::skip]
+fn starts(n: usize) -> Vec<Case> {
+    let stop = || step("", 1, 1, async |r, _| r.stop().await);
+    vec![
+        step("a new cluster", 1, 1, async |r, _| r.restart_all(false).await),
+        stop(),
+        step("", n / BATCH, 4, async move |r, i| r.fill(i, n, 0).await),
+        step("a member that has missed small keys", 1, 1, async |r, _| r.restart().await),
+        stop(),
+        step("", n / 10, 64, async |r, i| r.put(i, 10_000).await),
+        step("a member that has missed puts of 10 kB", 1, 1, async |r, _| r.restart().await),
+        step("all members after a crash", 1, 1, async |r, _| r.restart_all(true).await),
+    ]
+}
+
+#[rustfmt::skip]
+fn checks(n: usize) -> Vec<Case> {
+    let load = if n == 1 { "s" } else { "m" };
+    let check = |name| read(name, 1, 1, async move |r, _| r.tool(&format!("etcdctl check {name} --load {load}")).await);
+    vec![check("datascale"), check("perf")]
+}
+
+#[rustfmt::skip]
+fn distance(_: usize) -> Vec<Case> {
+    const CALLS: usize = 15;
+    vec![
+        step("", 1, 1, enable_auth),
+        read("gets", CALLS, 1, async |r, _| r.get("x", GetOptions::new()).await),
+        step("puts", CALLS, 1, async |r, i| r.put(i, 10).await),
+        step("grants", CALLS, 1, async |r, i| grant(r, i, HOUR).await),
+        read("TimeToLive", CALLS, 1, async |r, i| r.client(i).lease_time_to_live(lease(i), None).await),
+        read("renewals", 1, 1, async |r, _| renew(r, CALLS).await),
+        read("lease lists", CALLS, 1, async |r, i| r.client(i).leases().await),
+        step("revocations", CALLS, 1, async |r, i| r.client(i).lease_revoke(lease(i)).await),
+        read("alarm lists", CALLS, 1, async |r, i| r.client(i).alarm(AlarmAction::Get, AlarmType::None, None).await),
+        read("user lists", CALLS, 1, async |r, i| r.client(i).user_list().await),
+        read("member lists", CALLS, 1, async |r, i| r.client(i).member_list().await),
+        read("logins", CALLS, 1, async |r, i| login(r, i, "root").await),
     ]
 }
 

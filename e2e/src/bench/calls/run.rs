@@ -4,6 +4,7 @@ use crate::harness::access::{Access, kv};
 use crate::harness::gateway::JsonClient;
 use crate::harness::generator::repeat;
 use crate::harness::process::Programs;
+use crate::harness::relay::{Links, Network};
 use crate::harness::servers::Servers;
 use crate::harness::usage;
 use crate::harness::watcher::Stream;
@@ -17,7 +18,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::process::Stdio;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -52,8 +53,14 @@ pub enum Setup {
     Jwt,
     /// Three members, whose clients use a follower.
     Cluster,
+    /// Three members, with a round trip of `size` milliseconds between them. The elapsed time counts.
+    Distant {
+        uses_leader: bool,
+    },
     /// Only the CPU time of the tools counts.
     Tools,
+    /// The same, for tools that decide themselves how much they write.
+    Checks,
 }
 
 type Call = dyn for<'a> Fn(&'a Run, usize) -> LocalBoxFuture<'a, anyhow::Result<()>>;
@@ -104,6 +111,9 @@ pub fn key(n: usize) -> String {
 
 pub struct Run {
     servers: Mutex<Servers>,
+    /// The member that is stopped and restarted. In a cluster, it is a follower without clients.
+    spare: usize,
+    _network: Network,
     setup: Setup,
     programs: Programs,
     is_upstream: bool,
@@ -115,10 +125,11 @@ pub struct Run {
 }
 
 impl Run {
-    pub async fn start(programs: &Programs, is_upstream: bool, group: &Group) -> anyhow::Result<Run> {
-        let (setup, etcd) = (group.setup, programs.upstream("etcd")?);
+    pub async fn start(programs: &Programs, is_upstream: bool, setup: Setup, size: usize) -> anyhow::Result<Run> {
+        let etcd = programs.upstream("etcd")?;
         let program = if is_upstream { &etcd } else { &programs.server };
-        let members = if setup == Setup::Cluster { 3 } else { 1 };
+        let is_distant = matches!(setup, Setup::Distant { .. });
+        let members = if is_distant || setup == Setup::Cluster { 3 } else { 1 };
         let mut servers = Servers::temporary(program, members, &FLAGS, setup == Setup::Tls)?;
         servers.mixes_thread_layouts = false;
         if setup == Setup::Jwt {
@@ -126,15 +137,24 @@ impl Run {
             std::fs::write(&key, [b'k'; 32])?;
             servers.add_flags([format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display())]);
         }
+        let mut network = Network::new();
+        network.set(Links::Delayed(Duration::from_millis(size as u64) / 2));
+        for member in servers.members.iter_mut().filter(|_| is_distant) {
+            member.peer_url = network.add_member(member.peer_address(), true).await?;
+        }
         servers.start_all().await?;
-        let mut access = servers.access();
-        access.endpoints = vec![access.endpoints[(servers.leader(TIMEOUT).await? + 1) % members].clone()];
+
+        let (leader, mut access) = (servers.leader(TIMEOUT).await?, servers.access());
+        let used = leader + usize::from(setup != Setup::Distant { uses_leader: true });
+        access.endpoints = vec![access.endpoints[used % members].clone()];
         let mut clients = Vec::new();
         for _ in 0..CONNECTIONS {
             clients.extend(access.clients(TIMEOUT).await?);
         }
         Ok(Run {
             servers: Mutex::new(servers),
+            spare: (leader + 2) % members,
+            _network: network,
             setup,
             programs: programs.clone(),
             is_upstream,
@@ -148,9 +168,12 @@ impl Run {
 
     /// Returns the case's CPU time in milliseconds, including the background work that it causes.
     pub async fn measure(&self, case: &Case) -> anyhow::Result<f64> {
-        let before = self.cpu_ms().await?;
+        let (before, started) = (self.cpu_ms().await?, Instant::now());
         let calls = repeat(case.count, case.callers, |n| (case.call)(self, n));
         tokio::time::timeout(TIMEOUT, calls).await??;
+        if matches!(self.setup, Setup::Distant { .. }) {
+            return Ok(started.elapsed().as_secs_f64() * 1e3);
+        }
 
         // The members are at rest once they use less than a tenth of a core each. A write needs the time for a commit.
         let (servers, pause) = (self.servers.lock().await, if case.has_effect { 0.15 } else { 0.03 });
@@ -170,7 +193,8 @@ impl Run {
         let exited = getrusage(UsageWho::RUSAGE_CHILDREN)?;
         let exited = (exited.user_time() + exited.system_time()).num_microseconds() as f64 / 1e3;
         let members = self.servers.lock().await.cpu_seconds() * 1e3;
-        Ok(exited + if self.setup == Setup::Tools { 0.0 } else { members })
+        let is_tool = matches!(self.setup, Setup::Tools | Setup::Checks);
+        Ok(exited + if is_tool { 0.0 } else { members })
     }
 
     /// Returns the number of listed keys, and the last revision.
@@ -184,7 +208,23 @@ impl Run {
     }
 
     pub async fn restart(&self) -> anyhow::Result<Duration> {
-        self.servers.lock().await.restart(0, TIMEOUT).await
+        self.servers.lock().await.restart(self.spare, TIMEOUT).await
+    }
+
+    pub async fn stop(&self) -> anyhow::Result<()> {
+        self.servers.lock().await.stop(self.spare, Signal::SIGTERM).await
+    }
+
+    /// Kills all members, and starts them again with their data, or as a new cluster.
+    pub async fn restart_all(&self, keeps_data: bool) -> anyhow::Result<()> {
+        let mut servers = self.servers.lock().await;
+        for n in 0..servers.members.len() {
+            servers.stop(n, Signal::SIGKILL).await?;
+            if !keeps_data {
+                std::fs::remove_dir_all(&servers.members[n].data)?;
+            }
+        }
+        servers.start_all().await
     }
 
     /// A GET on a new connection.

@@ -1,9 +1,9 @@
 //! The kube-apiserver of a Kamaji tenant.
 
-use super::TIMEOUT;
 use super::kamaji::Tenant;
-use super::writer::{Writer, Writes};
+use super::{TIMEOUT, writer};
 use crate::harness::api_server::launch;
+use crate::harness::generator::{Background, Calls};
 use crate::harness::process::BackgroundProcess;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ListParams, PostParams};
@@ -33,9 +33,9 @@ impl ApiServer {
     }
 
     /// Creates ConfigMaps whose names are numbers.
-    pub fn start_writer(&self) -> Writer {
+    pub fn start_writer(&self) -> Background {
         let config_maps = self.config_maps.clone();
-        Writer::start(move |number| {
+        writer::start(move |number| {
             let (config_maps, mut object) = (config_maps.clone(), ConfigMap::default());
             object.metadata.name = Some(number.to_string());
             async move {
@@ -46,9 +46,9 @@ impl ApiServer {
     }
 
     /// A write may fail, because the API server does not retry one that a stopping member has interrupted.
-    pub async fn check_writes(&self, writes: &Writes) -> anyhow::Result<String> {
+    pub async fn check_writes(&self, writes: &Calls) -> anyhow::Result<String> {
         let objects = self.config_maps.list(&ListParams::default()).await?.items;
         let numbers = objects.iter().filter_map(|object| object.name_any().parse().ok());
-        writes.check(&numbers.collect())
+        writer::check(writes, &numbers.collect())
     }
 }

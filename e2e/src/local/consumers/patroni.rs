@@ -2,8 +2,9 @@
 //!
 //! Invariant: when the value is dropped, Patroni and PostgreSQL are stopped.
 
-use super::writer::{Writer, Writes};
+use super::writer;
 use super::{PAGE, TIMEOUT, read_source};
+use crate::harness::generator::{Background, Calls};
 use crate::harness::local::LocalCluster;
 use crate::harness::process::{BackgroundProcess, other_pids, run, signal_user_of, uses_directory};
 use crate::harness::wait::until;
@@ -188,17 +189,17 @@ impl Patroni {
     }
 
     /// Inserts rows on the primary.
-    pub async fn start_writer(&self) -> anyhow::Result<Writer> {
+    pub async fn start_writer(&self) -> anyhow::Result<Background> {
         let sql = self.primary.sql.clone();
         sql.query("create table writes (number bigint)").await?;
-        Ok(Writer::start(move |number| {
+        Ok(writer::start(move |number| {
             let (sql, insert) = (sql.clone(), format!("insert into writes values ({number})"));
             async move { sql.query(&insert).await.map(drop) }
         }))
     }
 
     /// Checks that no write has failed, and that the replica has all of them.
-    pub async fn check_writes(&self, writes: &Writes) -> anyhow::Result<String> {
+    pub async fn check_writes(&self, writes: &Calls) -> anyhow::Result<String> {
         ensure!(writes.errors.is_empty(), "writes failed: {:?}", writes.errors);
         let position = self.primary.sql.query("select pg_current_wal_flush_lsn()").await?;
         let replica = &self.replica.sql;
@@ -206,8 +207,8 @@ impl Patroni {
             .wait_for(&format!("pg_last_wal_replay_lsn() >= '{position}'"))
             .await?;
         let rows = replica.query("select number from writes").await?;
-        let stored: BTreeSet<u64> = rows.lines().map(str::parse).collect::<Result<_, _>>()?;
-        writes.check(&stored)
+        let stored: BTreeSet<usize> = rows.lines().map(str::parse).collect::<Result<_, _>>()?;
+        writer::check(writes, &stored)
     }
 
     /// Stops the primary, and waits until the replica accepts a write. This shows that both nodes still use etcd.
