@@ -154,7 +154,7 @@ impl<S: Summary> Tree<S> {
         if to.is_some_and(|to| to <= from) {
             return;
         }
-        let _ = walk_in(&self.root, Some(from), to, None, visitor);
+        let _ = walk_in(&self.root, Some(from), to, visitor);
     }
 
     /// Iterates over the entries, starting at key `from`.
@@ -404,21 +404,18 @@ fn merge_sparse<S: Summary>(children: &mut Sorted<Child<S>>, at: usize) {
     }
 }
 
-/// `upper` is an exclusive upper bound of the keys in this node, if known.
+/// `from` must be less than `to`.
 fn walk_in<S: Summary>(
     node: &Node<S>,
     from: Option<&[u8]>,
     to: Option<&[u8]>,
-    upper: Option<&[u8]>,
     visitor: &mut impl Visitor<S>,
 ) -> ControlFlow<()> {
     match node {
         Node::Leaf(entries) => {
             let (Ok(start) | Err(start)) = from.map_or(Ok(0), |from| entries.position(from));
-            for (key, value) in &entries.items()[start..] {
-                if to.is_some_and(|to| key.as_ref() >= to) {
-                    return ControlFlow::Break(());
-                }
+            let (Ok(end) | Err(end)) = to.map_or(Ok(entries.len()), |to| entries.position(to));
+            for (key, value) in &entries.items()[start..end] {
                 visitor.entry(key, value)?;
             }
         }
@@ -430,15 +427,14 @@ fn walk_in<S: Summary>(
                     return ControlFlow::Break(());
                 }
 
-                // The lower bound is dropped if it excludes no key of this child.
+                // A bound is dropped if it excludes no key of this child. Each comparison follows a pointer to a key.
                 let from = from.filter(|from| i == start && *from > child.first.as_ref());
-                let upper = children.get(i + 1).map(|next| next.first.as_ref()).or(upper);
-                let inside = from.is_none() && to.is_none_or(|to| upper.is_some_and(|upper| upper <= to));
-                let is_summary_enough = inside && visitor.subtree(&child.summary);
+                let to = to.filter(|to| children.get(i + 1).is_none_or(|next| next.first.as_ref() > *to));
+                let is_summary_enough = from.is_none() && to.is_none() && visitor.subtree(&child.summary);
                 if is_summary_enough {
                     continue;
                 }
-                walk_in(&child.node, from, to, upper, visitor)?;
+                walk_in(&child.node, from, to, visitor)?;
             }
         }
     }

@@ -29,10 +29,10 @@ pub(super) struct Sorted<T> {
 fn head(bytes: &[u8]) -> u64 {
     match bytes.first_chunk() {
         Some(chunk) => u64::from_be_bytes(*chunk),
+        // Most keys end within these bytes. A copy into a buffer would call `memcpy`.
         None => {
-            let mut chunk = [0; 8];
-            chunk[..bytes.len()].copy_from_slice(bytes);
-            u64::from_be_bytes(chunk)
+            let shifted = |(at, byte): (usize, &u8)| u64::from(*byte) << (56 - 8 * at);
+            bytes.iter().enumerate().map(shifted).sum()
         }
     }
 }
