@@ -40,8 +40,8 @@ pub(super) struct Window {
     pub end: i64,
     /// In revision order.
     events: Vec<Arc<Event>>,
-    /// The positions of the events, sorted by key.
-    by_key: Vec<usize>,
+    /// The positions of the events, sorted by key. `None` if all watchers have the same keys, and so all events.
+    by_key: Option<Vec<usize>>,
 }
 
 struct Reader<'a, D: Disk> {
@@ -104,21 +104,34 @@ impl Window {
         }
 
         let Reader { end, events, .. } = reader;
-        let mut by_key: Vec<usize> = (0..events.len()).collect();
-        by_key.sort_by_key(|position| &events[*position].kv.key);
+        let has_several_ranges = group.windows(2).any(|pair| pair[0].1.keys != pair[1].1.keys);
+        let by_key = has_several_ranges.then(|| {
+            let mut positions: Vec<usize> = (0..events.len()).collect();
+            positions.sort_by_key(|position| &events[*position].kv.key);
+            positions
+        });
         Ok(Some(Window { end, events, by_key }))
     }
 
     /// The events that a watcher of the group has not received yet, and the number of all events of its keys.
     pub fn events_for(&self, watcher: &Watcher) -> (Vec<Arc<Event>>, usize) {
-        let key = |position: &usize| self.events[*position].kv.key.as_ref();
-        let ((first, _), range) = (watcher.keys.bounds(), watcher.keys.range());
-        let rest = &self.by_key[self.by_key.partition_point(|position| key(position) < first)..];
-        let mut positions = rest[..rest.partition_point(|position| range.contains(key(position)))].to_vec();
-        positions.sort_unstable();
+        let positions = self.positions_for(watcher);
         let events = positions.iter().map(|position| &self.events[*position]);
         let events = events.filter(|event| watcher.wants(event.kv.mod_revision, event.deleted));
         (events.cloned().collect(), positions.len())
+    }
+
+    /// The positions of the events of a watcher's keys, in order.
+    fn positions_for(&self, watcher: &Watcher) -> Vec<usize> {
+        let Some(by_key) = &self.by_key else {
+            return (0..self.events.len()).collect();
+        };
+        let key = |position: &usize| self.events[*position].kv.key.as_ref();
+        let ((first, _), range) = (watcher.keys.bounds(), watcher.keys.range());
+        let rest = &by_key[by_key.partition_point(|position| key(position) < first)..];
+        let mut positions = rest[..rest.partition_point(|position| range.contains(key(position)))].to_vec();
+        positions.sort_unstable();
+        positions
     }
 }
 
