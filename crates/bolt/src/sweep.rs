@@ -116,7 +116,11 @@ impl<'tx, D: Disk> Sweep<'tx, D> {
                     run.end = pair.end;
                 }
             }
-            piece.append(&leaf.data()[run]);
+            // The last run usually covers most of the leaf, whose checksum was verified when it was read.
+            match leaf.digest {
+                Some(digest) => piece.append_piece(Piece::within(leaf.data(), digest.checksum, run)),
+                None => piece.append(&leaf.data()[run]),
+            }
             Ok(())
         };
         let mut whole = Piece::default();
