@@ -12,6 +12,9 @@ use crate::memory::{Flow, SMALL_READ_BYTES};
 /// The frames of a response that wait for the socket, and the buffers of its connection.
 pub(crate) const BUFFER_BYTES: u64 = 512 << 10;
 
+/// Reading this many cached keys takes about as long as the switch to another thread and back.
+const INLINE_KEYS_MAX: usize = 128;
+
 /// The response to a range, a put, a deletion or a transaction.
 #[derive(Debug)]
 pub(crate) struct Reply {
@@ -48,8 +51,8 @@ pub(crate) enum Stage {
 }
 
 impl Member {
-    /// Runs `select` on another thread, and returns its second result too. It may run twice, and takes its view only
-    /// then, so that a waiting request pins no pages.
+    /// Runs `select`, on another thread unless it reads a few cached keys, and returns its second result too. It may
+    /// run several times, and takes its view only then, so that a waiting request pins no pages.
     pub(crate) async fn list<T: Send + 'static>(
         &self,
         Order { client, cost, stage }: Order<'_>,
@@ -63,10 +66,16 @@ impl Member {
 
         // The cost is an estimate. A response that turns out to be large starts again with a reservation.
         if cost.bytes() <= SMALL_READ_BYTES {
-            let result;
-            let may_refuse = stage == Stage::NewRead;
-            (result, select) = self.read_threads.small(may_refuse, move || (select(), select)).await?;
-            let (listing, more) = result?;
+            let inline = (cost.keys <= INLINE_KEYS_MAX).then(|| disk::without_waiting(&select));
+            let (listing, more) = match inline.flatten() {
+                Some(result) => result?,
+                None => {
+                    let result;
+                    let may_refuse = stage == Stage::NewRead;
+                    (result, select) = self.read_threads.small(may_refuse, move || (select(), select)).await?;
+                    result?
+                }
+            };
             if memory_of(&listing).is_none() {
                 return Ok((self.immediate(listing), more));
             }
