@@ -114,6 +114,7 @@ where
         requests: HashMap::new(),
         inbox: Arc::default(),
         mail: Vec::new(),
+        has_yielded: false,
         started: now,
         keepalive: Keepalive::new(options, now),
         timer: Box::pin(tokio::time::sleep(Duration::MAX)),
@@ -181,6 +182,8 @@ struct ConnectionTask<S> {
     /// From those tasks.
     inbox: Arc<Inbox<Mail>>,
     mail: Vec<Mail>,
+    /// The last poll has let other tasks add their mail before the next write.
+    has_yielded: bool,
     started: Instant,
     keepalive: Keepalive,
     timer: Pin<Box<Sleep>>,
@@ -259,7 +262,13 @@ where
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            self.read_mail(cx);
+            // The runtime runs a woken task next, so each event of a fan-out would otherwise need its own write.
+            let may_get_more = self.read_mail(cx) && self.requests.len() > 1;
+            self.has_yielded = may_get_more && !self.has_yielded;
+            if self.has_yielded {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             if let Some(calls) = &mut self.calls {
                 calls.poll(cx, &mut self.http);
             }
@@ -479,9 +488,11 @@ where
         self.requests.insert(stream, request);
     }
 
-    fn read_mail(&mut self, cx: &mut Context<'_>) {
+    /// Returns whether there was any.
+    fn read_mail(&mut self, cx: &mut Context<'_>) -> bool {
         let mut mail = std::mem::take(&mut self.mail);
         self.inbox.poll(cx, &mut mail);
+        let has_mail = !mail.is_empty();
         for mail in mail.drain(..) {
             if let Mail::Head { stream, .. } = &mail
                 && let Some(request) = self.requests.get_mut(stream)
@@ -493,6 +504,7 @@ where
             }
         }
         self.mail = mail;
+        has_mail
     }
 
     /// Returns an error if the client has not answered a ping.
