@@ -200,6 +200,9 @@ async fn run_until_stopped(config: Config) -> ExitCode {
         }
     };
 
+    // The process ends with this function. Freeing the index key by key would only delay that.
+    std::mem::forget(server.member().kv.clone());
+
     let ended = tokio::select! {
         ended = server.ended() => {
             // A member may learn of its removal while its run loop still runs. In all other cases the loop has ended.

@@ -159,7 +159,7 @@ impl Member {
         kind: &'static str,
         caller: &Caller,
         origin: Option<Origin>,
-        mut request: InternalRaftRequest,
+        mut request: Box<InternalRaftRequest>,
     ) -> Result<Response, Error> {
         request.header = Some(caller.request_header()?);
         let started = Instant::now();
@@ -216,7 +216,7 @@ impl Member {
             }),
             ..InternalRaftRequest::default()
         };
-        self.propose("Alarm", &Caller::AuthDisabled, None, request)
+        self.propose("Alarm", &Caller::AuthDisabled, None, request.into())
             .await
             .map(|_| ())
     }

@@ -254,7 +254,7 @@ impl Api {
                     "Authenticate",
                     &Caller::AuthDisabled,
                     self.origin(&Caller::Anonymous),
-                    entry,
+                    entry.into(),
                 )
                 .await?
             {

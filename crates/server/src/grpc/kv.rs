@@ -66,7 +66,7 @@ impl Kv for Api {
             };
             match self
                 .member
-                .propose("Compaction", &caller, self.origin(&caller), request)
+                .propose("Compaction", &caller, self.origin(&caller), request.into())
                 .await?
             {
                 Applied::Compaction(_) => Ok(CompactionResponse {
@@ -166,7 +166,7 @@ impl Api {
         &self,
         kind: &'static str,
         caller: &Caller,
-        request: InternalRaftRequest,
+        request: Box<InternalRaftRequest>,
         permit: Option<Permit>,
     ) -> Result<Reply, Error> {
         let response = self.member.propose(kind, caller, self.origin(caller), request).await?;
@@ -235,7 +235,7 @@ impl Execute for PutRequest {
             put: Some(self),
             ..InternalRaftRequest::default()
         };
-        api.write("Put", caller, request, permit).await
+        api.write("Put", caller, request.into(), permit).await
     }
 
     fn message(response: OpResponse) -> Result<PutResponse, Error> {
@@ -254,7 +254,7 @@ impl Execute for DeleteRangeRequest {
             delete_range: Some(self),
             ..InternalRaftRequest::default()
         };
-        api.write("DeleteRange", caller, request, permit).await
+        api.write("DeleteRange", caller, request.into(), permit).await
     }
 
     fn message(response: OpResponse) -> Result<DeleteRangeResponse, Error> {
@@ -280,7 +280,7 @@ impl Execute for TxnRequest {
             txn: Some(self),
             ..InternalRaftRequest::default()
         };
-        api.write("Txn", caller, request, permit).await
+        api.write("Txn", caller, request.into(), permit).await
     }
 
     fn message(response: OpResponse) -> Result<TxnResponse, Error> {

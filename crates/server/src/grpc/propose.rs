@@ -7,10 +7,10 @@ use crate::handle::Response;
 /// header.
 macro_rules! propose {
     ($api:expr, $caller:expr, $kind:ident, $field:ident: $request:expr) => {{
-        let request = proto::etcdserverpb::InternalRaftRequest {
+        let request = Box::new(proto::etcdserverpb::InternalRaftRequest {
             $field: Some($request),
             ..proto::etcdserverpb::InternalRaftRequest::default()
-        };
+        });
         match $api
             .member
             .propose(stringify!($kind), $caller, $api.origin($caller), request)

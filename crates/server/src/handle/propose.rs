@@ -45,14 +45,15 @@ impl Handle {
     /// Sets the request id (`header.ID`); the caller sets the user name and auth revision. A compaction with `physical`
     /// set returns once the space has been freed in the backend, without a timeout.
     pub async fn propose(&self, request: InternalRaftRequest) -> Result<Response, Error> {
-        self.propose_from(None, request).await
+        self.propose_from(None, Box::new(request)).await
     }
 
-    /// As [`Handle::propose`]. With an origin, the result goes to the audit log.
+    /// As [`Handle::propose`]. With an origin, the result goes to the audit log. The request is boxed, because it has
+    /// room for every kind, and each future that passes it on would have a copy.
     pub async fn propose_from(
         &self,
         origin: Option<Origin>,
-        mut request: InternalRaftRequest,
+        mut request: Box<InternalRaftRequest>,
     ) -> Result<Response, Error> {
         // Revocations free space, so they are accepted with a larger backlog.
         let priority = request.lease_revoke.is_some();

@@ -109,7 +109,7 @@ impl Member {
             downgrade_info_set: Some(DowngradeInfoSetRequest { enabled, ver }),
             ..InternalRaftRequest::default()
         };
-        self.propose("DowngradeInfoSet", caller, origin, request)
+        self.propose("DowngradeInfoSet", caller, origin, request.into())
             .await
             .map(drop)
     }

@@ -43,7 +43,8 @@ impl Member {
         let forward = |client: PeerClient, urls: Vec<String>| async move {
             client.forward_lease_time_to_live(&urls, &request).await
         };
-        let response = self.forward_to_leader(forward, is_lease_not_found).await?;
+        // The future is boxed, so that it does not enlarge each of those that contain it.
+        let response = Box::pin(self.forward_to_leader(forward, is_lease_not_found)).await?;
         response
             .lease_time_to_live_response
             .ok_or(Error::Refused(Refusal::LeaseNotFound))

@@ -70,10 +70,17 @@ impl FamilyEncoder<'_> {
                 self.kind.name()
             );
         }
-        let _ = write!(self.text, "{}{suffix}", self.name);
+        self.text.extend([self.name, suffix]);
         for (i, (label, value)) in labels.iter().enumerate() {
-            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let _ = write!(self.text, "{}{label}=\"{value}\"", if i == 0 { '{' } else { ',' });
+            self.text.extend([if i == 0 { "{" } else { "," }, label, "=\""]);
+            for character in value.chars() {
+                match character {
+                    '\n' => self.text.push_str("\\n"),
+                    '\\' | '"' => self.text.extend(['\\', character]),
+                    _ => self.text.push(character),
+                }
+            }
+            self.text.push('"');
         }
         self.text.push_str(if labels.is_empty() { " " } else { "} " });
         let _ = match value {

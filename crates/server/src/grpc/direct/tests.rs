@@ -44,7 +44,7 @@ async fn enable_auth(member: &Member) {
     requests[3].auth_enable = Some(AuthEnableRequest {});
     for request in requests {
         member
-            .propose("Auth", &Caller::AuthDisabled, None, request)
+            .propose("Auth", &Caller::AuthDisabled, None, request.into())
             .await
             .unwrap();
     }
