@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bolt::Item;
 use bytes::Bytes;
+use foldhash::fast::RandomState;
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use serde::Serialize;
@@ -69,7 +70,7 @@ pub fn status(path: &Path, timeout: Option<Duration>) -> Result<Status, Error> {
 struct Tally {
     status: Status,
     bucket: Bytes,
-    live_keys: HashSet<Bytes>,
+    live_keys: HashSet<Box<[u8]>, RandomState>,
 }
 
 impl Tally {
@@ -104,12 +105,11 @@ impl Tally {
             state_machine::Error::Storage(format!("the record of revision {main}/{sub}: {error}"))
         })?;
 
-        // Copy the key, so that it does not keep a page in memory.
-        let key = Bytes::copy_from_slice(&record.key);
         if tombstone {
-            self.live_keys.remove(&key);
+            self.live_keys.remove(&record.key[..]);
         } else {
-            self.live_keys.insert(key);
+            // The key is copied, so that it does not keep a page in memory.
+            self.live_keys.insert(record.key[..].into());
         }
         Ok(())
     }
