@@ -241,7 +241,7 @@ impl CertificateAuthority {
             Usage::Client | Usage::Connection => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
 
-        let key = KeyPair::generate().map_err(refused)?;
+        let key = generate_key().map_err(refused)?;
         let certificate = params.signed_by(&key, &issuer).map_err(refused)?;
         Ok(Identity {
             certificate: certificate.pem(),
@@ -416,12 +416,18 @@ fn create_ca(name: &str, validity: Duration, now: SystemTime) -> Result<Identity
         KeyUsagePurpose::CrlSign,
         KeyUsagePurpose::DigitalSignature,
     ];
-    let key = KeyPair::generate().map_err(refused)?;
+    let key = generate_key().map_err(refused)?;
     let certificate = params.self_signed(&key).map_err(refused)?;
     Ok(Identity {
         certificate: certificate.pem(),
         key: key.serialize_pem(),
     })
+}
+
+/// The curve is that of our cert-manager certificates. With the library's default, P-384, a handshake takes several
+/// times the CPU time, and all clients of a member reconnect at once when it restarts.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 fn distinguished_name(attribute: DnType, name: &str) -> DistinguishedName {
@@ -467,6 +473,25 @@ mod tests {
     fn rejects_malformed_pem() {
         let error = expiry("-----BEGIN NOTHING", "member a").expect_err("must not parse");
         assert!(error.to_string().contains("member a"), "{error}");
+    }
+
+    #[test]
+    fn new_keys_use_p256_also_under_a_p384_ca() {
+        let (policy, now) = (Policy::default(), SystemTime::now());
+        let is_p256 = |pem: &str| KeyPair::from_pem(pem).unwrap().algorithm() == &rcgen::PKCS_ECDSA_P256_SHA256;
+        assert!(is_p256(
+            &CertificateAuthority::create("new", &policy, now).unwrap().current.key
+        ));
+
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        let identity = Identity {
+            certificate: params.self_signed(&key).unwrap().pem(),
+            key: to_sec1(&key.serialize_pem()).unwrap(),
+        };
+        let ca = CertificateAuthority::existing(identity, &policy, now).unwrap();
+        assert!(is_p256(&ca.issue("a", &[], Usage::Client, &policy, now).unwrap().key));
     }
 
     #[test]

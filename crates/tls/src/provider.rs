@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms, ring};
 use rustls::pki_types::{PrivateKeyDer, SignatureVerificationAlgorithm};
 use rustls::sign::SigningKey;
@@ -56,6 +57,8 @@ pub fn provider() -> CryptoProvider {
     CryptoProvider {
         signature_verification_algorithms: algorithms(),
         key_provider: &Keys,
+        // Go's order. A client sends a share for the first group, and the library's first, P-384, is much slower.
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
         ..ring_provider()
     }
 }
