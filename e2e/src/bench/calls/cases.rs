@@ -17,6 +17,7 @@ use std::time::Duration;
 pub const GROUPS: &[Group] = &[
     Group { name: "keys",            size: 20_000, setup: Setup::Single,  cases: keys },
     Group { name: "history",         size: 10_000, setup: Setup::Single,  cases: history },
+    Group { name: "pods",            size: 2000,   setup: Setup::Single,  cases: pods },
     Group { name: "etcdctl",         size: 5000,   setup: Setup::Tools,   cases: etcdctl },
     Group { name: "etcdutl",         size: 20_000, setup: Setup::Tools,   cases: etcdutl },
     Group { name: "gateway",         size: 5000,   setup: Setup::Single,  cases: gateway },
@@ -88,6 +89,18 @@ fn keys(n: usize) -> Vec<Case> {
         step("50 puts a second afterwards", 100, 1, async |r, i| r.put(i, 5000).await.and(pause(18).await)),
         read("a second at rest afterwards", 1, 1, async |_, _| pause(1000).await),
         step("defragment", 1, 1, async |r, _| r.client(0).defragment().await),
+    ]
+}
+
+/// Values of 15 kB, each on its own pages.
+#[rustfmt::skip]
+fn pods(n: usize) -> Vec<Case> {
+    vec![
+        step("puts", n, 32, async move |r, i| r.put(i * 7919 % n, 15_000).await),
+        read("RangeStream", 1, 1, async |r, _| r.get_stream(all()).await),
+        read("HashKV", 4, 1, async |r, _| r.client(0).hash_kv(0).await),
+        read("watch from revision 1", 1, 1, async move |r, _| r.replay(0, PREFIX, past().with_prefix(), n).await),
+        step("restart", 1, 1, async |r, _| r.restart().await),
     ]
 }
 
