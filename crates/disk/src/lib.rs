@@ -16,7 +16,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-pub use cached::without_waiting;
+pub use cached::{briefly, without_waiting};
 pub use memory::{MemoryDisk, MemoryFile};
 pub use real::{RealDisk, RealFile, disable_sync, finished_reads};
 

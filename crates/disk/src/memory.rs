@@ -644,8 +644,11 @@ impl File for MemoryFile {
 
     fn scan_at(&self, buf: &mut [u8], offset: u64, upcoming: Upcoming<'_>) -> io::Result<usize> {
         let mut state = self.state()?;
-        if state.is_cold && !crate::cached::may_wait() {
-            return Err(crate::cached::miss());
+        if !crate::cached::may_wait() {
+            crate::cached::spend(buf.len())?;
+            if state.is_cold {
+                return Err(crate::cached::miss());
+            }
         }
         state.bytes_read += buf.len() as u64;
         let inode = state.inodes.get(&self.inode).ok_or(io::ErrorKind::NotFound)?;

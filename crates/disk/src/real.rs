@@ -186,6 +186,7 @@ impl File for RealFile {
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         if !cached::may_wait() {
+            cached::spend(buf.len())?;
             // Other errors occur again when the read is repeated.
             return system::read_cached(&self.file, buf, offset).ok_or_else(cached::miss);
         }

@@ -66,7 +66,7 @@ impl Member {
 
         // The cost is an estimate. A response that turns out to be large starts again with a reservation.
         if cost.bytes() <= SMALL_READ_BYTES {
-            let inline = (cost.keys <= INLINE_KEYS_MAX).then(|| disk::without_waiting(&select));
+            let inline = (cost.keys <= INLINE_KEYS_MAX).then(|| disk::briefly(&select));
             let (listing, more) = match inline.flatten() {
                 Some(result) => result?,
                 None => {

@@ -157,10 +157,10 @@ impl Member {
         self.check_read(read, result.map(|(reply, ())| reply))
     }
 
-    /// Returns `None` if the read needs the disk, or has large values.
+    /// Returns `None` if the read needs the disk, or meets large values.
     fn read_short(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<Option<Reply>, Error> {
         let read = self.authorize_range(caller, request)?;
-        let result = disk::without_waiting(|| {
+        let result = disk::briefly(|| {
             self.kv
                 .view()
                 .range_within(request, self.memory.immediate_bytes())

@@ -138,7 +138,7 @@ impl Execution {
             let cost = view.range_cost(&request);
             let read = || view.range_within(&request, self.read_bytes_left).transpose();
             if cost.work() < self.read_budget.left()
-                && let Some(response) = disk::without_waiting(read).flatten().transpose()?
+                && let Some(response) = disk::briefly(read).flatten().transpose()?
             {
                 self.read_budget.spend(cost.work());
                 budget.spend(cost.work());
