@@ -10,6 +10,7 @@
 
 mod cipher;
 mod client_check;
+mod key_exchange;
 mod pem;
 mod rejection;
 mod reload;
@@ -23,9 +24,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::tls::{AllowedNames, AnyCertificate, SingleCertAndKey, Verifier};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
+use self::key_exchange::ServerConfigs;
 pub use self::rejection::Rejection;
 use self::reload::Reloading;
 pub use self::revocation::Admitted;
@@ -63,7 +66,7 @@ pub enum Endpoint {
 /// TLS versions and cipher suites.
 #[derive(Debug, Clone)]
 struct Protocol {
-    provider: Arc<rustls::crypto::CryptoProvider>,
+    provider: Arc<CryptoProvider>,
     versions: Vec<&'static rustls::SupportedProtocolVersion>,
 }
 
@@ -80,7 +83,7 @@ pub struct Tls {
     files: TlsFiles,
     endpoint: Endpoint,
     protocol: Protocol,
-    server: Reloading<ServerConfig>,
+    server: Reloading<ServerConfigs>,
     client: Reloading<ClientConfig>,
     revocations: Option<Arc<RevocationList>>,
 }
@@ -138,7 +141,7 @@ impl Tls {
         };
         // Load the files now, so that unusable ones fail the start instead of the first handshake.
         if tls.can_serve() {
-            tls.server_config()?;
+            tls.server_configs()?;
         }
         tls.client_config()?;
         Ok(Some(Arc::new(tls)))
@@ -153,10 +156,11 @@ impl Tls {
         !self.files.is_empty()
     }
 
-    pub fn server_config(&self) -> Result<Arc<ServerConfig>, Error> {
+    pub(crate) fn server_configs(&self) -> Result<Arc<ServerConfigs>, Error> {
         let files = &self.files;
         let read = [&files.cert_file, &files.key_file, &files.trusted_ca_file];
-        self.server.get(&read, || self.build_server_config())
+        let build = || ServerConfigs::new(&self.protocol.provider, |provider| self.build_server_config(provider));
+        self.server.get(&read, build)
     }
 
     pub fn client_config(&self) -> Result<Arc<ClientConfig>, Error> {
@@ -171,9 +175,9 @@ impl Tls {
         self.client.get(&read, || self.build_client_config())
     }
 
-    fn build_server_config(&self) -> Result<ServerConfig, Error> {
+    fn build_server_config(&self, provider: CryptoProvider) -> Result<ServerConfig, Error> {
         let files = &self.files;
-        let builder = ServerConfig::builder_with_provider(self.protocol.provider.clone())
+        let builder = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&self.protocol.versions)
             .map_err(incompatible_protocol)?;
         // As in etcd, a configured CA alone makes client certificates mandatory.

@@ -130,9 +130,13 @@ async fn tls_handshake(
     remote: Option<SocketAddr>,
     tls: &Tls,
 ) -> Result<Option<(MaybeTlsStream, Connection, Option<Admitted>)>, HandshakeError> {
-    let config = tls.server_config()?;
-    let handshake = tokio_rustls::TlsAcceptor::from(config)
-        .accept_with(stream, |session| session.set_buffer_limit(Some(TLS_WRITE_BYTES)));
+    let configs = tls.server_configs()?;
+    let handshake = async {
+        let start = tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+        let config = configs.select(&start.client_hello());
+        let limit_buffer = |session: &mut rustls::ServerConnection| session.set_buffer_limit(Some(TLS_WRITE_BYTES));
+        start.into_stream_with(config, limit_buffer).await
+    };
     let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => stream,
         // TCP health checks connect and disconnect without a handshake; they are not logged.

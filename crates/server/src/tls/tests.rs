@@ -96,13 +96,20 @@ struct Client {
 
 impl Client {
     async fn connect(port: u16, ca: &Authority, certificate: &(String, String)) -> std::io::Result<Client> {
+        Client::connect_with(::tls::provider(), port, ca, certificate).await
+    }
+
+    async fn connect_with(
+        provider: CryptoProvider,
+        port: u16,
+        ca: &Authority,
+        certificate: &(String, String),
+    ) -> std::io::Result<Client> {
         let mut roots = RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap())
             .unwrap();
-        #[expect(deprecated, reason = "ring is our only cryptography provider")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let mut config = ClientConfig::builder_with_provider(provider)
+        let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)
@@ -162,6 +169,34 @@ async fn serves_plaintext_on_the_same_port() {
         connect_and_request(server.port, &authority, &client).await.unwrap(),
         "client"
     );
+}
+
+#[tokio::test]
+async fn accepts_the_first_key_share_without_another_round_trip() {
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
+
+    let authority = Authority::new("a");
+    let server = start(&authority, |_| {}).await;
+    let certificate = authority.issue("client");
+    for kx_groups in [
+        vec![X25519, SECP256R1, SECP384R1],
+        vec![SECP256R1, SECP384R1, X25519],
+        vec![SECP384R1, X25519, SECP256R1],
+        vec![SECP384R1],
+    ] {
+        let first = kx_groups[0].name();
+        let provider = CryptoProvider {
+            kx_groups,
+            ..::tls::provider()
+        };
+        let client = Client::connect_with(provider, server.port, &authority, &certificate);
+        let mut client = client.await.unwrap();
+
+        assert_eq!(client.request().await.unwrap(), "client");
+        let session = client.stream.get_ref().1;
+        assert_eq!(session.negotiated_key_exchange_group().unwrap().name(), first);
+        assert_eq!(session.handshake_kind(), Some(rustls::HandshakeKind::Full));
+    }
 }
 
 async fn connect_and_request(port: u16, ca: &Authority, certificate: &(String, String)) -> std::io::Result<String> {
