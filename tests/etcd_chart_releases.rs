@@ -155,10 +155,7 @@ fn reinstall_does_not_start_empty_beside_retained_data(server: &ApiServer) {
 
     test_support::run(server.command("helm").args(["uninstall", "d", "--no-hooks"]));
     install(server, "d", &["--set=persistence.ignoreRetainedVolumes=true"]).unwrap();
-    assert_eq!(
-        get(server, &["etcdcluster/d-etcd"])["spec"]["bootstrap"],
-        json!({"new": {}})
-    );
+    assert_eq!(get(server, &["etcdcluster/d-etcd"])["spec"]["bootstrap"], json!(null));
     install(server, "d", &["--reset-values"]).expect("an existing cluster can be upgraded");
 }
 

@@ -58,7 +58,8 @@ persistence:
   size: 8Gi
   # Empty: global.defaultStorageClass, global.storageClass, or the default class.
   storageClass: ""
-  # Start empty although an earlier installation left volumes with data. Bitnami's chart does not have this value.
+  # Install although an earlier installation left volumes with data. The status of the cluster then offers the choices for
+  # cluster.bootstrap. Bitnami's chart does not have this value.
   ignoreRetainedVolumes: false
 
 # Requests and limits of each member.

@@ -47,7 +47,7 @@ use leadership::Leadership;
 use lease::{Election, Gate, LeaseConfig};
 use metrics::{Metrics, Objects};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tower::limit::ConcurrencyLimitLayer;
@@ -162,6 +162,7 @@ impl Context {
             operator_namespace: options.operator_namespace.clone().or_else(pod),
             client_namespaces: options.client_namespaces.clone(),
             proxy_variables: environment.proxies().inherited(),
+            site: OnceLock::new(),
         };
 
         let clusters = Cache::default();
@@ -390,8 +391,15 @@ impl Controllers {
             .context
             .watchdog
             .watch("resyncing all objects".to_owned(), SWEEP_STUCK);
+        let mut has_warned = false;
         loop {
             handle.ping();
+            // Repairs must not wait for the site. Without it, an optional restore treats every site as another one.
+            if let Err(error) = self.ensure_site().await
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                tracing::warn!("backups record no site until the operator can get the namespace kube-system: {error}");
+            }
             self.clusters.sweep(
                 self.context
                     .clusters
@@ -403,6 +411,14 @@ impl Controllers {
                 .sweep(self.context.backups.all().iter().map(|object| Key::of(object.as_ref())));
             clock::sleep(SWEEP_INTERVAL).await;
         }
+    }
+
+    async fn ensure_site(&self) -> anyhow::Result<()> {
+        let (settings, client) = (&self.context.runtime.settings, &self.context.clients.urgent);
+        if settings.site.get().is_none() {
+            clock::timeout(SWEEP_INTERVAL, settings.read_site(client)).await??;
+        }
+        Ok(())
     }
 
     /// Lets the workers finish their steps, and then releases the lease.

@@ -407,7 +407,6 @@ impl Memory {
                             | Reason::Replace { .. }
                             | Reason::DeletingUnsaved { .. }
                             | Reason::FinalBackupUnfenced { .. }
-                            | Reason::BootstrapUnchecked { .. }
                     ),
                     ..Event::normal(EventReason::Step(step.kind()), format!("{step}: {why}"))
                 }

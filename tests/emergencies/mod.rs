@@ -1,5 +1,6 @@
 //! The commands of the runbooks, on clusters of the local runtime.
 
+mod coming_back;
 mod full_database;
 mod lost_quorum;
 mod only_backups;

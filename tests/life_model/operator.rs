@@ -386,7 +386,8 @@ impl World {
             start_revision,
             ..provenance(plan, "")
         };
-        Ok((restored, Some(provenance), start_revision))
+        let age = Timestamp(self.now).since(plan.route.snapshot.taken);
+        Ok((restored, Some(provenance), start_revision + floor.for_age(age)))
     }
 
     /// Requests a rollback, as the plugin does.

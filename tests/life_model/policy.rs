@@ -180,6 +180,7 @@ pub fn manifest(backup: &str, key: &str, (cluster_id, revision): (u64, i64), now
         cluster_id: ClusterId(cluster_id),
         namespace: None,
         cluster_uid: None,
+        site: None,
         backup_uid: None,
         parent: None,
         member_id: "1".to_owned(),

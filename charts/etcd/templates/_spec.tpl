@@ -86,8 +86,6 @@ bootstrap:
 {{- else if and (dig "schedule" "" ($values.backup | default dict)) (not (hasKey ($values.cluster | default dict) "bootstrap")) }}
 bootstrap:
   restore: {backupRef: {name: {{ include "quorate.etcd.name" . | quote }}}, optional: true}
-{{- else if and $values.persistence.ignoreRetainedVolumes (not (hasKey ($values.cluster | default dict) "bootstrap")) }}
-bootstrap: {new: {}}
 {{- end }}
 {{- end }}
 

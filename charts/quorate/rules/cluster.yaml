@@ -13,7 +13,8 @@
 - apiGroups: [coordination.k8s.io]
   resources: [leases]
   verbs: [get]
-# Whether a namespace is being deleted: nothing can be made in it then, a pod that removes a backup included.
+# Whether a namespace is being deleted: nothing can be made in it then, a pod that removes a backup included. The UID of
+# kube-system identifies this Kubernetes cluster in backups.
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [get]

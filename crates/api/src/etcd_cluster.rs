@@ -665,9 +665,9 @@ pub struct ClientSelector {
         .message("set exactly one of bootstrap.new, bootstrap.restore and bootstrap.adopt"),
 )]
 pub struct Bootstrap {
-    /// Start with an empty key space, even if an earlier cluster has left data.
+    /// Start with an empty key space. Without `discard`, that ignores all earlier data, also after every later loss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub new: Option<Empty>,
+    pub new: Option<EmptyStart>,
     /// Restore a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
@@ -675,6 +675,19 @@ pub struct Bootstrap {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopt: Option<Adopt>,
 }
+
+/// What an empty start gives up.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
+pub struct EmptyStart {
+    /// The id of the earlier data that is given up, from the condition `Stalled`. The cluster still waits if it finds other data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("self.matches('^[0-9a-f]{16}$')").message(DISCARD_MESSAGE))]
+    #[schemars(length(max = 64))]
+    pub discard: Option<String>,
+}
+
+pub(crate) const DISCARD_MESSAGE: &str =
+    "discard must be 16 hexadecimal digits: remove bootstrap, and use the line that the condition Stalled then shows";
 
 /// The backup to restore. Exactly one of `backupRef` and `source`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
@@ -710,7 +723,7 @@ pub struct Restore {
     pub target: Option<super::continuous::RestoreTarget>,
     /// How far revisions are raised above the backup's revisions, so that clients never see a revision twice with
     /// different content. By default they continue 100000000000 above the highest revision that the store has of the cluster,
-    /// which also clears the recoveries that the store has missed.
+    /// plus a margin for the age of the backup. That clears the recoveries and rebuilds that the store has missed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub revision_bump: Option<i64>,
@@ -718,8 +731,8 @@ pub struct Restore {
     #[serde(default)]
     pub skip_hash_check: bool,
     /// Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same
-    /// manifests create the cluster and bring it back after a loss. Backups from other namespaces are not restored. The cluster does
-    /// not start empty with `clusterID`, `target`, or a `backupRef` that names a single backup.
+    /// manifests create the cluster and bring it back after a loss. Backups from other namespaces are not restored, and an archive
+    /// from another Kubernetes cluster only once it is silent. The cluster does not start empty with `clusterID`, `target`, or a `backupRef` that names a single backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
 }

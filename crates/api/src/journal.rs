@@ -599,6 +599,8 @@ impl From<&JournalRecord> for Journal {
             links: Vec::new(),
             recorded_in: Vec::new(),
             surveys: Vec::new(),
+            offered_restore: None,
+            watched_archive: None,
             rejected: t
                 .rejected
                 .iter()
@@ -934,6 +936,16 @@ mod tests {
             }],
             recorded_in: vec!["s".into()],
             surveys: Vec::new(),
+            offered_restore: Some(planner::journal::OfferedRestore {
+                revision: 7,
+                setbacks: 1,
+            }),
+            watched_archive: Some(planner::journal::WatchedArchive {
+                scope: "a".into(),
+                state: "b".into(),
+                since: Timestamp(5),
+                has_grown: true,
+            }),
             rejected: vec![Rejection {
                 subject: "c".into(),
                 why: "damaged".into(),

@@ -18,7 +18,7 @@ use proto::mvccpb::event::EventType;
 use std::collections::VecDeque;
 
 /// An idle cluster gets an empty segment this often, in milliseconds.
-pub const HEARTBEAT: u64 = 300_000;
+pub const HEARTBEAT: u64 = planner::continuous::SEGMENT_PAUSE_MAX.as_secs() * 1000;
 /// A change is late if its commit may be more than this many milliseconds before its arrival.
 pub const TOLERANCE: u64 = 5_000;
 /// A smaller step of the clock is ignored, in milliseconds.

@@ -24,7 +24,7 @@ mod routes;
 mod scope;
 mod thinning;
 
-pub use branches::Marker;
+pub use branches::{Marker, site_name};
 pub use inventory::{Draft, inventory};
 pub use predecessor::predecessor;
 pub use replays::Replays;

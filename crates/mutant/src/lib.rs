@@ -191,7 +191,9 @@ bugs! {
         KeepUnreachableFence
         TrustCompleteFence
         TakeBackOffForProcess
-        RetryImageChangeForEver;
+        RetryImageChangeForEver
+        StartBesideUnsearchedStore
+        DiscardAnyData;
 }
 
 impl Bug {

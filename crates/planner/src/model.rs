@@ -193,6 +193,7 @@ struct World {
     /// What the archive adds to a backup.
     archive: Option<crate::backups::continuous::Window>,
     is_store_down: bool,
+    is_store_foreign: bool,
     has_no_room: bool,
 }
 
@@ -243,6 +244,7 @@ impl World {
             no_backups: false,
             archive: None,
             is_store_down: false,
+            is_store_foreign: false,
             has_no_room: false,
         }
     }

@@ -140,6 +140,8 @@ pub struct Checks {
     pub timed: Duration,
     /// The acknowledged writes that the stores lacked at the line `saved`.
     pub unsaved_writes: usize,
+    /// The id that the line `discard` has put into the spec.
+    pub discarded: String,
     /// A deletion may lose writes without a warning.
     pub tolerates_loss: bool,
     /// How many more volumes the script allows.

@@ -4,6 +4,8 @@
 //! # a comment        seed 7        fault crash after 12
 //! create NAME {spec}           an EtcdCluster                edit NAME {spec}     merge patch of its spec
 //! delete NAME                                                acknowledge NAME     approves the published recovery
+//! discard NAME                 takes the advice for an empty start; `create` then replaces DISCARDED with its id
+//! other-site                   the stored data is from another Kubernetes cluster
 //! backup NAME CLUSTER          an EtcdBackup                 upgrade IMAGE VERSION  of all members
 //! create-object PLURAL {...}   any other object              delete-object PLURAL NAME        delete-backups   all EtcdBackups
 //! settle [SECONDS]             until all is up to date       until NAME TEXT ...  until the status contains the text
@@ -406,7 +408,13 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             if state.store.get(&Key::new("namespaces", "", NAMESPACE)).is_none() {
                 create_namespace(state)?;
             }
-            let spec = json()?;
+            let mut spec = json()?;
+            if let Some(id) = spec
+                .pointer_mut("/bootstrap/new/discard")
+                .filter(|id| *id == "DISCARDED")
+            {
+                *id = json!(state.checks.discarded);
+            }
             let is_external = spec["external"].is_object() || spec["bootstrap"]["adopt"].is_object();
             let cluster = json!({"metadata": {"name": name}, "spec": spec});
             create(state, "etcdclusters", NAMESPACE, cluster)?;
@@ -426,6 +434,20 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
             let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;
             delete(state, &cluster_key(name))?;
             kubernetes::delete_dependents(state, uid(&cluster));
+        }
+        ["discard", name] => {
+            let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;
+            let advice = text(&cluster, "/status/plan/blockedBy").split_once("{discard: ");
+            let (id, _) = advice
+                .and_then(|(_, rest)| rest.split_once('}'))
+                .ok_or("no empty start is offered")?;
+            id.clone_into(&mut state.checks.discarded);
+            edit_spec(state, name, json!({"bootstrap": {"new": {"discard": id}}}))?;
+        }
+        ["other-site"] => {
+            for backup in state.etcd.backups.values_mut() {
+                backup.site = Some("other".to_owned());
+            }
         }
         ["acknowledge", name] => {
             let cluster = state.store.get(&cluster_key(name)).ok_or("cluster not found")?;

@@ -69,7 +69,7 @@ fn initial_store() -> Store {
             let _ = store.create(kind, "", object, "simulator");
         }
     };
-    for name in ["default", "quorate-system", "quorate-two"] {
+    for name in ["default", "kube-system", "quorate-system", "quorate-two"] {
         create("namespaces", json!({"metadata": {"name": name}}));
     }
     add_nodes(&mut store, 1..=NODES);

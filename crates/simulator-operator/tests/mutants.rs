@@ -55,6 +55,8 @@ const MUTANTS: &[(Bug, &str, &str)] = &[
     (Bug::TrustCompleteFence, "delete-beside-returning-node", ""),
     (Bug::TakeBackOffForProcess, "survivor-in-back-off", ""),
     (Bug::RetryImageChangeForEver, "survivor-with-fixed-image", ""),
+    (Bug::StartBesideUnsearchedStore, "store-unreadable-at-start", ""),
+    (Bug::DiscardAnyData, "loss-after-empty-start", ""),
 ];
 
 fn env_number<T: std::str::FromStr>(name: &str) -> Option<T> {

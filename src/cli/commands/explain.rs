@@ -16,6 +16,7 @@ use crate::cli::backend::{Backend, ClusterEvent, KnownCluster};
 use crate::cli::describe::conditions::{notices_beside_plan, problem, problems_beside_plan, stalled_restore};
 use crate::cli::describe::{age, outage};
 use crate::planner::Timestamp;
+use crate::planner::reason::approval_reason;
 use crate::system::environment::{Environment, SystemEnvironment};
 use serde::Serialize;
 use space::Space;
@@ -148,6 +149,19 @@ pub(super) fn next(status: &EtcdClusterStatus, approve: Option<&str>, output: Fo
             .iter()
             .map(|recovery| format!("  plan: {}\n", recovery.plan));
         return format!("  stalled: {}\n{}", stall.message, plan.collect::<String>());
+    }
+
+    // Approving is often not the right choice for a new cluster, so the others come first.
+    if let (Some(recovery), Some(approve), None) = (&status.recovery, approve, &status.cluster_id)
+        && let Some(Activity::Blocked(message)) = status.plan.as_ref().map(|plan| plan.activity())
+        && status.members.is_empty()
+    {
+        return format!(
+            "  bootstrap.restore needs approval, because {}\n  plan: {}\n  may lose: {}\n  to approve: {approve}\n",
+            approval_reason(message),
+            recovery.action(),
+            recovery.loss_bound
+        );
     }
 
     if let Some(recovery) = &status.recovery {

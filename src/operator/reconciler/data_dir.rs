@@ -29,14 +29,15 @@ use crate::backup::recovery::restore::Fetched;
 use crate::etcd_client::login::Password;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
-use crate::planner::resolver::Defect;
-use crate::planner::resolver::REBUILD_MARGIN;
+use crate::planner::resolver::{Defect, REBUILD_MARGIN, age_margin};
 use crate::planner::{ClusterId, MemberId};
+use crate::system::environment::{Environment, SystemEnvironment};
 use crate::system::files;
 use crate::system::process::{Program, Programs};
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 pub use copies::Copies;
 pub use recovery::{PrivatePorts, Recovered, is_being_replaced};
@@ -209,7 +210,9 @@ impl DataDir {
         } else {
             floor.bump_from(revision, fetched.highest_revision)
         };
-        self.create_data(snapshot, &after, member, bump, skip_hash_check)
+        let age = fetched.taken.map(|taken| SystemEnvironment.timestamp().since(taken));
+        let total = bump.saturating_add(floor.for_age(age.unwrap_or_default()));
+        self.create_data(snapshot, &after, member, total, skip_hash_check)
             .await?;
         if let Some(password) = &member.root_password {
             let hash = bcrypt::hash(password.expose(), BCRYPT_COST)?;
@@ -324,6 +327,14 @@ impl RevisionFloor {
         };
         let highest = self.above.max(stored).unwrap_or(0);
         highest.saturating_sub(revision).max(0).saturating_add(margin)
+    }
+
+    /// What to add beyond that for the age of the snapshot. A cluster with a record knows its highest revision.
+    pub fn for_age(self, age: Duration) -> i64 {
+        match (self.above, self.bump) {
+            (None, None) => age_margin(age),
+            _ => 0,
+        }
     }
 }
 

@@ -157,6 +157,7 @@ impl LocalRuntime {
         let source = SourceCluster {
             cluster: observer.desired.name.clone(),
             namespace: Some(observer.desired.namespace.clone()),
+            site: observer.layout.site(),
             cluster_id: inputs.cluster_id,
             cluster_uid: inputs.cluster_uid.clone(),
             parent: inputs.parent(),

@@ -64,7 +64,7 @@ pub fn check_backup(backup: &EtcdBackup) -> Vec<FieldError> {
         );
         let interval = check.duration("spec.continuous.interval", &continuous.interval);
         check.require(
-            (1000..=300_000).contains(&interval.as_millis()),
+            (1000..=planner::continuous::SEGMENT_PAUSE_MAX.as_millis()).contains(&interval.as_millis()),
             "spec.continuous.interval",
             INTERVAL_MESSAGE,
         );

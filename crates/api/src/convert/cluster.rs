@@ -395,7 +395,12 @@ fn bootstrap(check: &mut Checker, bootstrap: Option<&spec::Bootstrap>) -> plan::
     let path = "spec.bootstrap";
     match bootstrap.map(|b| (&b.new, &b.restore, &b.adopt)) {
         None => plan::Bootstrap::Unspecified,
-        Some((Some(_), None, None)) => plan::Bootstrap::New,
+        Some((Some(spec::EmptyStart { discard: None }), None, None)) => plan::Bootstrap::New,
+        Some((Some(spec::EmptyStart { discard: Some(id) }), None, None)) => {
+            let is_hash = id.len() == 16 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+            check.require(is_hash, "spec.bootstrap.new.discard", spec::DISCARD_MESSAGE);
+            plan::Bootstrap::Discard(id.clone())
+        }
         Some((None, None, Some(_))) => plan::Bootstrap::Adopt,
         Some((None, Some(restore), None)) => {
             let from = match (&restore.backup_ref, &restore.source) {

@@ -4,7 +4,10 @@
 //! again.
 
 use super::RecoveryRecord;
-use planner::journal::{BootstrapRestore, DoubtfulTail, Journal, RecoveryDecision, RecoverySource, StoreCheck};
+use planner::journal::{
+    BootstrapRestore, DoubtfulTail, Journal, OfferedRestore, RecoveryDecision, RecoverySource, StoreCheck,
+    WatchedArchive,
+};
 use planner::resolver::Link;
 use planner::step::RestoreData;
 use planner::survey::Survey;
@@ -22,6 +25,10 @@ pub struct ResolverRecord {
     surveys: Vec<Survey>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     bootstrap: Option<BootstrapRestore>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    offered_restore: Option<OfferedRestore>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
+    watched_archive: Option<WatchedArchive>,
     /// The data of a recovery that replaces all members.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_default")]
     replacement: Option<RestoreData>,
@@ -99,6 +106,8 @@ impl ResolverRecord {
             links: journal.links.clone(),
             recorded_in: journal.recorded_in.clone(),
             surveys: journal.surveys.clone(),
+            offered_restore: journal.offered_restore,
+            watched_archive: journal.watched_archive.clone(),
             bootstrap: journal.bootstrap.as_ref().and_then(|decision| decision.restore.clone()),
             replacement,
             set_aside: journal.set_aside.as_ref().and_then(SetAsideRecord::of),
@@ -113,6 +122,8 @@ impl ResolverRecord {
         journal.links.clone_from(&self.links);
         journal.recorded_in.clone_from(&self.recorded_in);
         journal.surveys.clone_from(&self.surveys);
+        journal.offered_restore = self.offered_restore;
+        journal.watched_archive.clone_from(&self.watched_archive);
         journal.set_aside = self.set_aside.as_ref().map(SetAsideRecord::decision);
         if let Some(decision) = &mut journal.bootstrap {
             decision.restore.clone_from(&self.bootstrap);

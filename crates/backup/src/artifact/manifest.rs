@@ -54,6 +54,9 @@ pub struct Manifest {
     /// Namespace of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// Where the cluster ran, see [`planner::survey::Stores::site`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
     #[serde(rename = "clusterID")]
     pub cluster_id: ClusterId,
     /// UID of the EtcdCluster. It stays the same when a recovery changes the cluster id.

@@ -2,16 +2,18 @@
 //!
 //! Three kinds of objects describe a branch: the manifests of its snapshots, the segments of its timelines, and
 //! markers. A marker is an empty object whose name says that the branch existed at a time, and what it was restored
-//! from.
+//! from. The name of another empty object records the site of a branch's archive.
 
 use super::{Contents, base, home};
 use crate::Manifest;
 use planner::backup::Parent;
 use planner::resolver::{Branch, Summary};
+use planner::resources::short_hash;
 use planner::{ClusterId, Timestamp};
 use std::collections::BTreeMap;
 
 const MARKER_SUFFIX: &str = ".branch";
+pub(super) const SITE_SUFFIX: &str = ".site";
 
 /// An empty object in the directory of a cluster.
 /// Its name says that a branch existed at a time, and what it was restored from.
@@ -54,6 +56,17 @@ impl Marker {
             },
         })
     }
+}
+
+/// The name of the empty object by which a recorder says where a branch runs. The name of a segment cannot hold that.
+pub fn site_name(cluster_id: ClusterId, site: &str) -> String {
+    format!("{cluster_id}_{site}{SITE_SUFFIX}")
+}
+
+fn parse_site(key: &str) -> Option<(ClusterId, &str)> {
+    let name = key.strip_suffix(SITE_SUFFIX)?.rsplit('/').next()?;
+    let (cluster_id, site) = name.split_once('_')?;
+    Some((ClusterId::parse(cluster_id)?, site))
 }
 
 /// Notes that a branch has an object from these times.
@@ -109,6 +122,7 @@ impl Contents {
             branch.namespace = manifest.namespace.clone().or(branch.namespace.take());
             branch.last_revision = branch.last_revision.max(base.revision);
             branch.has_snapshots = true;
+            branch.sites.extend(manifest.site.clone());
             branch.uid = manifest.cluster_uid.clone().or(branch.uid.take());
             branch.parent = manifest
                 .parent
@@ -137,6 +151,16 @@ impl Contents {
             let branch = extend(&mut found, timeline.id.cluster_id, &timeline.key(tip), (from, tip.to));
             branch.last_revision = branch.last_revision.max(tip.last);
             branch.parent = branch.parent.take().or_else(|| self.parent(&timeline));
+            // A merge renames segments, but keeps their end.
+            let others = branch.archive_end.take().unwrap_or_default();
+            let (revision, clock, time) = tip.end();
+            branch.archive_end = Some(short_hash(&format!("{others} {revision} {clock} {time}")));
+        }
+
+        for (cluster_id, site) in self.keys.iter().filter_map(|key| parse_site(key)) {
+            if let Some(branch) = found.get_mut(&cluster_id) {
+                branch.sites.insert(site.to_owned());
+            }
         }
 
         found.into_values().collect()
@@ -146,6 +170,13 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn site_names_keep_their_format() {
+        assert_eq!(site_name(ClusterId(0xa1), "5e"), "a1_5e.site");
+        assert_eq!(parse_site("db/a1_5e.site"), Some((ClusterId(0xa1), "5e")));
+        assert_eq!(parse_site("db/web.site"), None);
+    }
 
     #[test]
     fn marker_names_keep_their_format() {

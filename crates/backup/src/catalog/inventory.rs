@@ -5,6 +5,7 @@
 //!
 //! Invariant: every branch is described in the same way. Which of them is restored is for the resolver to decide.
 
+use super::branches::SITE_SUFFIX;
 use super::routes::{BranchObjects, Lookups, Unread};
 use super::{Contents, PROBE_SUFFIX, Place};
 use crate::Manifest;
@@ -58,15 +59,15 @@ pub fn inventory(contents: &Contents, place: &Place, question: &Question, lookup
     }
     draft.inventory.has_objects = match place.named_key(question) {
         Some(key) => contents.keys.contains(key) || contents.manifests.contains_key(key),
-        // Directory entries and the objects with which policies test the store are not backup data.
-        None => contents
-            .keys
-            .iter()
-            .any(|key| !key.ends_with(PROBE_SUFFIX) && !key.ends_with('/')),
+        // Directory entries, sites, and the objects with which policies test the store are not backup data.
+        None => {
+            let is_data = |key: &String| !["/", SITE_SUFFIX, PROBE_SUFFIX].iter().any(|end| key.ends_with(end));
+            contents.keys.iter().any(is_data)
+        }
     };
     if contents.manifests.is_empty() && !contents.hidden.is_empty() {
-        let remark = "the bucket keeps deleted objects of this cluster: to start empty, set \
-            bootstrap: {new: {}} or use another prefix";
+        let remark = "the bucket keeps deleted objects of this cluster: to start empty, remove \
+            bootstrap.restore or use another prefix";
         draft.inventory.remarks.push(remark.to_owned());
     }
 

@@ -12,9 +12,9 @@
 use super::backlog::{Backlog, Waiting};
 use super::clock::Clock;
 use super::report::{Known, State};
-use super::{maintenance, now, read_segment, spool_segment, upload};
+use super::{maintenance, now, read_segment, spool_segment, upload, upload_empty};
 use crate::Error;
-use crate::catalog::RecordedCluster;
+use crate::catalog::{RecordedCluster, site_name};
 use crate::objects::listing::Listing;
 use crate::snapshot::source::SourceCluster;
 use crate::storage::location::StoreLocation;
@@ -59,6 +59,8 @@ pub struct Job {
     pub policy: EtcdBackup,
     /// Name of the cluster in keys.
     pub cluster: String,
+    /// See [`planner::survey::Stores::site`].
+    pub site: Option<String>,
     pub source: Box<dyn Fn() -> anyhow::Result<SourceCluster> + Send + Sync>,
     pub open: Box<dyn Fn() -> Result<StoreLocation, store::Error> + Send + Sync>,
     /// A directory of its own. Only the backlog in it survives a restart.
@@ -194,10 +196,29 @@ impl Recording {
         activity.shrink();
         let (stored, file) = spool_segment(location, spool, segment.clone(), file)?;
         let key = format!("{directory}{timeline}/{}", stored.name());
+        self.record_site(location, timeline.cluster_id).await?;
         upload(location, &key, &file).await?;
         let mut state = self.state();
         state.backlog.remove(waiting);
         state.note_upload(*timeline, &stored, key, activity);
+        Ok(())
+    }
+
+    /// Stores the site of a branch, unless the last listing has it. It precedes the segments, because a restore at
+    /// another site does not wait for an archive without one.
+    async fn record_site(&self, location: &StoreLocation, cluster_id: ClusterId) -> Result<(), Error> {
+        let Some(site) = &self.job.site else { return Ok(()) };
+        let key = format!(
+            "{}{}/{}",
+            location.below(),
+            self.job.cluster,
+            site_name(cluster_id, site)
+        );
+        let has_key = |listing: &Listing| listing.contents.keys.contains(&key);
+        if !self.state().listing.as_ref().is_some_and(has_key) {
+            upload_empty(location, &key, &self.job.spool).await?;
+            self.state().add_key(key);
+        }
         Ok(())
     }
 

@@ -83,6 +83,9 @@ pub struct BackupArgs {
     /// UID of the EtcdCluster, for the manifest
     #[arg(long)]
     pub cluster_uid: Option<String>,
+    /// Identifies the Kubernetes cluster, for the manifest and the archive
+    #[arg(long)]
+    pub site: Option<String>,
     /// What the cluster was last restored from, for the manifest
     #[arg(long)]
     pub parent: Option<String>,
@@ -239,6 +242,7 @@ async fn record(options: &BackupArgs, policy: EtcdBackup) -> anyhow::Result<()> 
     let recording = Arc::new(Recording::new(recorder::Job {
         policy,
         cluster: options.cluster.clone(),
+        site: options.site.clone(),
         source: Box::new(move || {
             let endpoints = recorder_endpoints(&members, &fenced.lock());
             Ok(SourceCluster {
@@ -325,6 +329,7 @@ fn source(options: &BackupArgs, namespace: Option<String>) -> anyhow::Result<Sou
     Ok(SourceCluster {
         cluster: options.cluster.clone(),
         namespace,
+        site: options.site.clone(),
         cluster_id: options.cluster_id.as_deref().map(parse).transpose()?,
         cluster_uid: options.cluster_uid.clone(),
         parent: options.parent.clone(),

@@ -264,6 +264,7 @@ pub async fn take(
         name: object.metadata.name.clone().unwrap_or_default(),
         cluster: source.cluster.clone(),
         namespace: source.namespace.clone(),
+        site: source.site.clone(),
         cluster_id,
         cluster_uid: source.cluster_uid.clone(),
         parent: source.parent.clone(),

@@ -10,7 +10,6 @@ use crate::Error;
 use crate::continuous::replay::Replay;
 use crate::objects::fetch;
 use crate::storage::location::StoreLocation;
-use planner::ClusterId;
 use planner::backup::Provenance;
 use planner::cause::abridge;
 use planner::continuous::Target;
@@ -19,6 +18,7 @@ use planner::resolver::{
     self, BackupRef, Caveat, Choice, Defect, Inventory, KnownStore, Question, Reading, Request, RestorePlan, Scope,
     Source, Subject,
 };
+use planner::{ClusterId, Timestamp};
 use std::path::{Path, PathBuf};
 
 /// A description must fit into a termination message and an annotation.
@@ -32,6 +32,8 @@ pub struct Fetched {
     pub provenance: Provenance,
     /// The highest revision that the stores have of the lineage.
     pub highest_revision: Option<i64>,
+    /// When the snapshot was taken. For a file without a manifest, when it was last modified.
+    pub taken: Option<Timestamp>,
     /// The restore is optional, and there was nothing to restore.
     pub is_empty: bool,
     /// The revision of the last record, if the file has been verified completely.
@@ -124,8 +126,16 @@ pub async fn execute(
         }
     };
 
+    let taken = match route.snapshot.fingerprint {
+        Some(_) => Some(route.snapshot.taken),
+        None => {
+            let modified = location.store.modified(&route.snapshot.key).await?;
+            modified.map(|time| Timestamp(crate::catalog::milliseconds(time)))
+        }
+    };
     Ok(Ok(Fetched {
         provenance: provenance(plan, &source),
+        taken,
         highest_revision: Some(plan.highest_revision),
         is_empty: false,
         verified_revision,

@@ -21,6 +21,8 @@ const GRACE: Duration = Duration::from_secs(10);
 pub struct SourceCluster {
     pub cluster: String,
     pub namespace: Option<String>,
+    /// See [`planner::survey::Stores::site`].
+    pub site: Option<String>,
     /// Members of other clusters are not used. `None`: the first member that responds decides.
     pub cluster_id: Option<ClusterId>,
     pub cluster_uid: Option<String>,

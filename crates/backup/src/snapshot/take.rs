@@ -44,6 +44,8 @@ pub struct BackupJob {
     pub uid: String,
     pub cluster: String,
     pub namespace: Option<String>,
+    /// See [`planner::survey::Stores::site`].
+    pub site: Option<String>,
     pub cluster_id: ClusterId,
     pub cluster_uid: Option<String>,
     /// See [`Manifest::parent`].
@@ -280,6 +282,7 @@ impl BackupJob {
             backup: self.name.clone(),
             cluster: self.cluster.clone(),
             namespace: self.namespace.clone(),
+            site: self.site.clone(),
             cluster_id: self.cluster_id,
             cluster_uid: self.cluster_uid.clone(),
             backup_uid: Some(self.uid.clone()),

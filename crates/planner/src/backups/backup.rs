@@ -171,7 +171,7 @@ pub struct Provenance {
     pub cluster_id: Option<String>,
     /// The revision that was restored.
     pub revision: i64,
-    /// The revision at which the cluster continued.
+    /// The cluster continued at or above this revision. A new cluster adds a margin for the age of its backup.
     pub start_revision: i64,
     /// Set if a store had newer data than was restored, or could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -9,6 +9,9 @@ use crate::{ClusterId, Timestamp, backoff};
 use core::fmt;
 use core::time::Duration;
 
+/// A recorder that works stores a segment at least this often, even if its cluster is idle.
+pub const SEGMENT_PAUSE_MAX: Duration = Duration::from_secs(300);
+
 /// One snapshot is kept in each of this many parts of the window, so that its start can advance.
 const SLOTS: u64 = 4;
 /// The pause before an unscheduled snapshot. It doubles with each snapshot of the last [`PAUSE_MAX`].

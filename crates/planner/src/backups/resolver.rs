@@ -5,7 +5,8 @@
 //! store       the stores of a cluster            inventory   what a store is asked, and what it reports
 //! graph       which branches belong to a cluster  latest      the newest state of a line
 //! outcome     plans and refusals                  history     the parts that cover a cluster's past
-//! ownership   the data of a namespace, and which unencrypted data is trusted
+//! margin      how far revisions are raised
+//! ownership   the data of a namespace and a site, and which unencrypted data is trusted
 //! ```
 //!
 //! Terms:
@@ -31,6 +32,7 @@ pub mod graph;
 pub mod history;
 mod inventory;
 mod latest;
+mod margin;
 mod outcome;
 mod ownership;
 mod store;
@@ -41,8 +43,9 @@ pub use inventory::{
     BackupRef, Branch, DamagedManifest, Defect, Doubt, Identity, Inventory, Link, Note, Part, Question, Request, Route,
     Scope, Snapshot, Subject, Summary,
 };
+pub use margin::{REBUILD_MARGIN, REVISION_MARGIN, age_margin};
 pub use outcome::{Caveat, Choice, Refusal, RefusalCause, Resolution, RestorePlan, Unread};
-pub use ownership::earlier_data;
+pub use ownership::{EarlierData, ForeignArchive, earlier_data, foreign_archive};
 pub use store::{KnownStore, StoredBackup};
 
 use super::continuous::{self, Target, Window};
@@ -53,14 +56,6 @@ use graph::{Graph, Node, Share};
 
 /// The start of a plan's warning if the user has named an earlier state than the store has.
 pub(crate) const NEWER_DATA: &str = "the store has newer data:";
-
-/// How far a recovered or restored key space starts above the highest revision that was seen of it. Clients may have
-/// seen later revisions from members that are lost, or after the backup was taken. Revisions have 63 bits, so the
-/// margin costs nothing, and etcd's own advice is the same.
-pub const REVISION_MARGIN: i64 = 1_000_000_000;
-/// The margin of a new cluster, which knows earlier revisions only from stores. A store that was down has missed the
-/// recoveries of that time, and each of them has added [`REVISION_MARGIN`].
-pub const REBUILD_MARGIN: i64 = 100 * REVISION_MARGIN;
 
 /// A list of choices must fit into a status.
 const CHOICES_MAX: usize = 8;
@@ -649,7 +644,7 @@ impl<'a> Resolver<'a> {
         let has_later_writes = |node: &&Node<'a>| {
             let is_earlier =
                 earlier.iter().any(|share| share.id == node.id) && Some(node.rank()) <= restored.map(Node::rank);
-            !is_earlier && node.parent.is_some() && node.last_revision > node.start()
+            !is_earlier && node.parent.is_some() && node.has_writes_by(node.last_revision)
         };
         // A recorder may have stored segments before the operator could store their link. Only restored clusters have
         // such revisions.
@@ -701,7 +696,7 @@ impl<'a> Resolver<'a> {
         let (node, revision) = self.graph.line(head).into_iter().find_map(|ancestor| {
             let node = self.graph.node(ancestor.id)?;
             let revision = node.last_revision.min(ancestor.cut.limit());
-            (revision > node.start() || node.id == offer.node.id).then_some((node, revision))
+            (node.has_writes_by(revision) || node.id == offer.node.id).then_some((node, revision))
         })?;
         let is_newer = node.id != offer.node.id || revision > offer.route.revision;
         is_newer.then(|| {

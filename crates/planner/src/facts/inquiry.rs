@@ -183,13 +183,18 @@ impl Inquiry {
         recoveries.any(|at| at > failed && view.now.since(at) < patience)
     }
 
-    /// Runs the resolver on the survey results, or returns the stores whose results must be awaited first.
-    pub fn resolve(&self, view: &ClusterView<'_>, journal: &Journal, survivor: Option<Survivor>) -> Answer {
+    /// Every known store, with its answer to this question.
+    pub fn sources<'r>(&self, view: &ClusterView<'r>, journal: &'r Journal) -> Vec<Source<'r>> {
         let source = |store| Source {
             store,
             reading: self.reading(view, journal, store),
         };
-        let sources: Vec<Source<'_>> = view.state.stores.known.iter().map(source).collect();
+        view.state.stores.known.iter().map(source).collect()
+    }
+
+    /// Runs the resolver on the survey results, or returns the stores whose results must be awaited first.
+    pub fn resolve(&self, view: &ClusterView<'_>, journal: &Journal, survivor: Option<Survivor>) -> Answer {
+        let sources = self.sources(view, journal);
         // Without a survivor, the highest revision ever seen shows the resolver whether the stores lack writes.
         let observed = Survivor::Observed {
             revision: journal.revision_high_water,

@@ -14,7 +14,9 @@
 //!   it: a late initial member joins instead. If the id is lost with the journal, `new` is still harmless: it only
 //!   starts volumes that were never written to, and those belong to a minority if there ever was a quorum.
 
+mod approval;
 pub(crate) mod earlier;
+mod other_site;
 pub(crate) mod restore;
 
 use core::time::Duration;
@@ -32,6 +34,7 @@ use earlier::Search;
 /// Bootstraps the cluster; `None` once that is done.
 pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
     if view.quorate || view.state.journal.cluster_id.is_some() || journal.recovery.is_some() {
+        (journal.offered_restore, journal.watched_archive) = (None, None);
         return None;
     }
 
@@ -50,17 +53,14 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
 
     let search = earlier::search(view, journal);
     // A cluster that waits for a choice has no volumes, so that any choice can be made.
-    let must_choose = matches!(search, Search::Found(_)) && view.members().next().is_some();
+    let must_choose = matches!(search, Search::NeedsChoice(_)) && view.members().next().is_some();
     if is_unstarted(view) && (must_choose || !fits(view, &decision)) {
         return Some(withdraw(view, journal));
     }
-    // The warning goes with the step that ends the search.
-    let is_last_step = has_prepared_data(view) || view.members().count() == decision.members.len();
     let reason = match search {
-        Search::Found(reason) => return Some(Next::blocked(*reason)),
+        Search::NeedsChoice(reason) => return Some(Next::blocked(*reason)),
         Search::Reading(stores) => return Some(inquiry::wait(stores)),
-        Search::Unread(why) if is_last_step => Reason::BootstrapUnchecked { why },
-        Search::Unread(_) | Search::Nothing => reason(view),
+        Search::MayStart => reason(view),
     };
 
     // Membership has changed since the bootstrap: the cluster exists, only the recorded id was lost with the journal.
@@ -175,7 +175,7 @@ fn withdraw(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
 
 fn reason(view: &ClusterView<'_>) -> Reason {
     match &view.spec.bootstrap {
-        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Adopt => Reason::Bootstrap,
+        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Discard(_) | Bootstrap::Adopt => Reason::Bootstrap,
         Bootstrap::Restore(source) => Reason::Restore {
             backup: source.from.to_string(),
         },
@@ -191,7 +191,7 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
 
     // Nothing is started beside the objects of an earlier cluster that were orphaned, or restored by a backup tool.
     let left = &view.state.predecessor;
-    let starts_empty = matches!(view.spec.bootstrap, Bootstrap::Unspecified | Bootstrap::New);
+    let starts_empty = !matches!(view.spec.bootstrap, Bootstrap::Restore(_) | Bootstrap::Adopt);
     let ignores_restored_volumes = starts_empty && left.restored && !left.volumes.names.is_empty();
     if ignores_restored_volumes || !left.running.is_empty() {
         return Next::blocked(Reason::PredecessorRestored {
@@ -201,7 +201,7 @@ fn record(view: &ClusterView<'_>, journal: &mut Journal) -> Next {
         });
     }
 
-    if let Search::Found(reason) = earlier::search(view, journal) {
+    if let Search::NeedsChoice(reason) = earlier::search(view, journal) {
         return Next::blocked(*reason);
     }
 
@@ -248,7 +248,7 @@ fn create(
             revision_bump: None,
             skip_hash_check: false,
         },
-        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Adopt => CreateMode::Initial {
+        Bootstrap::Unspecified | Bootstrap::New | Bootstrap::Discard(_) | Bootstrap::Adopt => CreateMode::Initial {
             cluster: decision.members.clone(),
             token,
         },

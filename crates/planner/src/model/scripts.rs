@@ -38,7 +38,9 @@
 //! - `volume-size GIB` sets the size of all volumes; `backup NAME REVISION` adds a verified backup; `acknowledge`
 //!   approves the recovery plan
 //! - `archive REVISION` continues the newest backup up to a revision; `store-down on` makes the store unreadable
-//! - `backup NAME REVISION foreign` adds one of an earlier cluster; `spoil NAME` lets the restore of a backup fail;
+//! - `other-site on`: the store was written at another site; `discard` takes the advice for an empty start; `recreate`
+//!   gives a cluster without members a new uid and journal; `expire` deletes all backups
+//! - `backup NAME REVISION foreign [ID]` adds one of an earlier cluster; `spoil NAME` lets the restore of a backup fail;
 //!   `salvageable REVISION [partly]` sets what is found in damaged data
 //! - `tick SECONDS` runs the cluster without the operator; `sleep SECONDS` only advances the clock
 //! - `reconcile N` reconciles N times without output
@@ -322,7 +324,10 @@ impl Script {
                 verifies: true,
                 verified: true,
                 stored: backup::Fingerprint {
-                    cluster_id: rest.get(2).map(|_| ClusterId(1)).or(self.world.journal.cluster_id),
+                    cluster_id: rest
+                        .get(2)
+                        .map(|_| ClusterId(number(3).unwrap_or(1)))
+                        .or(self.world.journal.cluster_id),
                     revision: i64::try_from(number(1)?).unwrap_or(0),
                     checksum: rest[0].into(),
                 },
@@ -359,6 +364,18 @@ impl Script {
                 self.each(&rest[1..], |w, i| w.members[i].uncommitted = count)?;
             }
             "store-down" => self.world.is_store_down = on,
+            "other-site" => self.world.is_store_foreign = on,
+            "expire" => self.world.backups.clear(),
+            "recreate" => {
+                self.world.spec.uid.push('2');
+                self.world.journal = crate::Journal::default();
+            }
+            "discard" => {
+                let Some(Reason::EarlierData { discard, .. }) = self.last.as_ref().and_then(Next::reason) else {
+                    return Err("no empty start is offered".into());
+                };
+                self.world.spec.bootstrap = Bootstrap::Discard(discard.clone());
+            }
             "no-backups" => self.world.no_backups = on,
             "no-room" => self.world.has_no_room = on,
             "acknowledge" if !rest.is_empty() => self.world.spec.recovery.acknowledged = vec![rest[0].into()],
@@ -402,6 +419,16 @@ impl Script {
         match words {
             ["replicas", n] => spec.replicas = n.parse().map_err(|_| "replicas".to_string())?,
             ["bootstrap", "new"] => spec.bootstrap = Bootstrap::New,
+            ["bootstrap", "optional", policy] => {
+                spec.bootstrap = Bootstrap::Restore(crate::spec::RestoreSource {
+                    from: crate::spec::BackupSource::Backup((*policy).to_owned()),
+                    target: None,
+                    cluster_id: None,
+                    is_optional: true,
+                    revision_bump: None,
+                    skip_hash_check: false,
+                });
+            }
             ["repair", "manual"] => spec.repair.automatic = false,
             ["repair.after", n] => spec.repair.after = seconds(n)?,
             ["recovery", mode] => spec.recovery.automatic = *mode == "automatic",

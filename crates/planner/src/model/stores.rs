@@ -42,6 +42,7 @@ impl World {
         Stores {
             known: Vec::from_iter(exists.then(|| self.store())),
             policies: self.spec.backups.iter().map(|policy| policy.name.clone()).collect(),
+            site: Some("here".into()),
             ..Stores::default()
         }
     }
@@ -61,6 +62,14 @@ impl World {
             backup.defect = defect.map(|defect| defect.cause.clone());
         }
         let mut inventory = store.claims(&job.question.request);
+        for branch in &mut inventory.branches {
+            let archive = self
+                .archive
+                .as_ref()
+                .filter(|window| window.cluster_id == Some(branch.id));
+            branch.archive_end = archive.map(|window| format!("{} {}", window.last, window.to.0));
+            branch.sites = [if self.is_store_foreign { "there" } else { "here" }.to_owned()].into();
+        }
         inventory.remarks = job.question.defects.iter().map(|defect| defect.cause.clone()).collect();
         if let Subject::Known(identity) = &job.question.subject {
             inventory.branches.extend(identity.links.iter().map(|link| Branch {

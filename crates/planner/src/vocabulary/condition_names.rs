@@ -111,6 +111,7 @@ pub enum ConditionReason {
     FinalBackup,
     Bootstrap,
     EarlierData,
+    StoreNotSearched,
     Restore,
     PredecessorRestored,
     Starting,

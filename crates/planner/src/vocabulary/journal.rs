@@ -53,6 +53,8 @@ pub struct Journal {
     /// The ids of the stores that are known to have the last of them.
     pub recorded_in: Vec<String>,
     pub surveys: Vec<Survey>,
+    pub offered_restore: Option<OfferedRestore>,
+    pub watched_archive: Option<WatchedArchive>,
     /// Revision and time of the last compaction by the operator.
     pub compacted: Option<(i64, Timestamp)>,
     /// The revision up to which history is compacted next, and when it was the latest one. Only for clusters that the
@@ -179,6 +181,27 @@ pub struct BootstrapRestore {
     /// Hash of the settings that it rests on.
     #[serde(rename = "basis")]
     pub input_hash: String,
+}
+
+/// The latest state that was last offered for the approval of a `bootstrap.restore`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+pub struct OfferedRestore {
+    pub revision: i64,
+    /// How often that revision has fallen.
+    pub setbacks: u32,
+}
+
+/// What a new cluster has seen of an archive from another site.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct WatchedArchive {
+    /// Hash of the lineage and the stores that are watched.
+    pub scope: String,
+    /// Hash of what they held at `since`.
+    pub state: String,
+    pub since: Timestamp,
+    /// That has changed, so its cluster was alive while this one existed.
+    pub has_grown: bool,
 }
 
 /// A member as last confirmed by a quorum.

@@ -34,6 +34,16 @@ impl fmt::Display for UseVolumes<'_> {
     }
 }
 
+/// How to give up the earlier data that has this id. A plain `new: {}` is never advised: it would stay in Git, and
+/// discard the data of the next loss too.
+pub(crate) struct StartEmpty<'a>(pub &'a str);
+
+impl fmt::Display for StartEmpty<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "To start empty, set bootstrap: {{new: {{discard: {}}}}}", self.0)
+    }
+}
+
 /// For a new variant, also check `identity` here, and `rank` and `between_members` in `stages`: they have defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reason {
@@ -82,18 +92,18 @@ pub enum Reason {
         policy: String,
     },
     Bootstrap,
-    /// The cluster starts empty, although a store could not be searched for earlier data.
-    BootstrapUnchecked {
-        why: String,
-    },
     BootstrapWithdrawn,
     /// A new cluster has a client with the format `Kamaji`, and no authentication.
     TenantsUnprotected,
-    /// An earlier cluster with the same name has left data, and the spec does not say whether to use it.
+    /// An earlier cluster with the same name has left data, or may have, and the spec does not say whether to use it.
     EarlierData {
-        volumes: LeftVolumes,
+        volumes: Box<LeftVolumes>,
         /// The name for `restore.backupRef`, and a description of the backups.
         backups: Option<(String, String)>,
+        /// The stores whose content is unknown, each with the cause.
+        unsearched: Vec<String>,
+        /// The value for `bootstrap.new.discard`.
+        discard: String,
     },
     Restore {
         backup: String,
@@ -670,9 +680,10 @@ impl Reason {
             Reason::FinalBackup { .. } | Reason::FinalBackupUnfenced { .. } | Reason::FinalBackupSuspended { .. } => {
                 ConditionReason::FinalBackup
             }
-            Reason::Bootstrap | Reason::BootstrapUnchecked { .. } | Reason::BootstrapWithdrawn => {
-                ConditionReason::Bootstrap
-            }
+            Reason::Bootstrap | Reason::BootstrapWithdrawn => ConditionReason::Bootstrap,
+            Reason::EarlierData {
+                volumes, backups: None, ..
+            } if volumes.names.is_empty() => ConditionReason::StoreNotSearched,
             Reason::EarlierData { .. } => ConditionReason::EarlierData,
             Reason::Restore { .. } => ConditionReason::Restore,
             Reason::PredecessorRestored { .. } => ConditionReason::PredecessorRestored,
@@ -830,23 +841,34 @@ impl fmt::Display for Reason {
                  are being deleted, no EtcdBackup can be created, so use Retain",
             ),
             Reason::Bootstrap => f.write_str("bootstrapping a new cluster"),
-            Reason::BootstrapUnchecked { why } => {
-                write!(
-                    f,
-                    "starting empty, although an earlier cluster may have left backups: {why}"
-                )
-            }
             Reason::BootstrapWithdrawn => {
-                f.write_str("no member has started, and the spec has changed or earlier data was found")
+                f.write_str("no member has started, and the spec has changed or earlier data may exist")
             }
             Reason::TenantsUnprotected => f.write_str(
                 "a client has the format Kamaji, whose tenants could read and write each other's keys: set \
                  spec.auth.enabled to true",
             ),
-            Reason::EarlierData { volumes, backups } => {
-                f.write_str(
-                    "an earlier cluster with this name has left data, so no member starts until the spec chooses. ",
-                )?;
+            Reason::EarlierData {
+                volumes,
+                backups,
+                unsearched,
+                discard,
+            } => {
+                let has_find = backups.is_some() || !volumes.names.is_empty();
+                f.write_str(if has_find {
+                    "an earlier cluster with this name has left data, so no member starts until the spec chooses. "
+                } else {
+                    "an earlier cluster with this name may have left backups, so no member starts yet. "
+                })?;
+                if !unsearched.is_empty() {
+                    write!(f, "The search has not ended in {}. ", unsearched.join(" and "))?;
+                }
+                if !has_find {
+                    f.write_str(
+                        "Let the policy list and read its store: the cluster starts by itself once the search ends \
+                         without a find. ",
+                    )?;
+                }
                 if !volumes.names.is_empty() {
                     write!(f, "{}. ", UseVolumes(volumes))?;
                 }
@@ -858,7 +880,7 @@ impl fmt::Display for Reason {
                          optional: true}}}}. "
                     )?;
                 }
-                f.write_str("To start empty, set bootstrap: {new: {}}")
+                write!(f, "{}", StartEmpty(discard))
             }
             Reason::Restore { backup } => write!(f, "restoring the cluster from {backup}"),
             Reason::PredecessorRestored {
@@ -1026,7 +1048,7 @@ impl fmt::Display for Reason {
                 match occasion {
                     Occasion::QuorumLoss => "quorum is lost",
                     Occasion::Rollback => "an in-place restore is requested",
-                    Occasion::Bootstrap => "bootstrap.restore may not restore the newest data",
+                    Occasion::Bootstrap => "bootstrap.restore needs approval",
                 }
             ),
             Reason::ReadingStores { stores } => {

@@ -360,6 +360,8 @@ pub enum Bootstrap {
     /// Like `New`, unless an earlier cluster with this name has left data.
     Unspecified,
     New,
+    /// Like `Unspecified`, but it also starts empty beside the earlier data that has this id.
+    Discard(String),
     Restore(RestoreSource),
     /// The members join a running cluster, see [`Mode::Migrating`].
     Adopt,

@@ -26,6 +26,8 @@ pub struct Stores {
     /// By [`SurveyJob::id`].
     pub progress: Vec<(String, Progress)>,
     pub intervals: Intervals,
+    /// Identifies the Kubernetes cluster, or the host and the path of a local directory. `None` if that is unknown.
+    pub site: Option<String>,
 }
 
 /// How often a runtime can afford to read a store.

@@ -52,6 +52,8 @@ pub(crate) struct Managed {
     pub client_port: ClientPort,
     /// How the spec leaves the client port open, if it does.
     pub opened_by_spec: Option<String>,
+    /// The spec has `bootstrap.new` without `discard`.
+    pub always_starts_empty: bool,
     /// `spec.storage.size`, in bytes.
     pub volume_bytes: Option<u64>,
     /// The condition `Spread`, unless it is true.

@@ -130,7 +130,12 @@ fn print_problems(facts: &Facts) {
 
 async fn managed(backend: &dyn Backend, known: &KnownCluster) -> Managed {
     let is_spread_problem = |condition: &&Condition| condition.kind == ConditionType::Spread && !condition.is_true();
+    let empty_start = known
+        .object
+        .as_ref()
+        .and_then(|object| object.spec.bootstrap.as_ref()?.new.as_ref());
     Managed {
+        always_starts_empty: empty_start.is_some_and(|start| start.discard.is_none()),
         client_port: backend.client_port(known).await,
         volume_bytes: known
             .object

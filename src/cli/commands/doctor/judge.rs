@@ -60,6 +60,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut findings = health::problems(facts);
     findings.extend(debug_build::warning(facts));
     findings.extend(checks.iter().map(|check| check(facts)));
+    findings.extend(security::empty_start(facts));
     findings
 }
 

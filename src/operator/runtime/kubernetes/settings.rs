@@ -6,8 +6,10 @@ use crate::operator::runtime::kubernetes::objects::containers;
 use crate::operator::runtime::kubernetes::objects::pods::creation_time;
 use crate::planner::ClusterSpec;
 use crate::planner::resources::{short_hash, template};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use kube::{Api, Client, ResourceExt};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
@@ -25,6 +27,8 @@ pub struct Settings {
     pub client_namespaces: Vec<String>,
     /// The proxy variables that job pods inherit.
     pub proxy_variables: BTreeMap<String, String>,
+    /// Identifies the Kubernetes cluster, once [`Settings::read_site`] has succeeded.
+    pub site: OnceLock<String>,
 }
 
 impl Default for Settings {
@@ -37,11 +41,23 @@ impl Default for Settings {
             operator_namespace: None,
             client_namespaces: Vec::new(),
             proxy_variables: BTreeMap::new(),
+            site: OnceLock::new(),
         }
     }
 }
 
 impl Settings {
+    /// Derives the site from the UID of `kube-system`. That namespace cannot be deleted, so it lasts as long as its
+    /// Kubernetes cluster.
+    pub async fn read_site(&self, client: &Client) -> kube::Result<()> {
+        let namespace = Api::<Namespace>::all(client.clone())
+            .get_metadata("kube-system")
+            .await?;
+        self.site
+            .get_or_init(|| short_hash(&namespace.uid().unwrap_or_default()));
+        Ok(())
+    }
+
     /// Changes with the operator's version and image, and with the flags that it renders for a default cluster.
     pub fn release(&self) -> String {
         let flags = template(&ClusterSpec::new("", "", 3));

@@ -282,6 +282,7 @@ impl LocalBackups {
                 .cluster_ref
                 .as_ref()
                 .map_or_else(|| policy.name_any(), |of| of.name.clone()),
+            site: self.home(policy).site(),
             source: Box::new(move || {
                 source(&manifests.borrow(), &sources, &object).map_err(|why| anyhow::anyhow!("{}", why.describe().1))
             }),
@@ -315,6 +316,7 @@ fn source(manifests: &Manifests, sources: &Sources, object: &EtcdBackup) -> Resu
         return Ok(SourceCluster {
             cluster: policy.unwrap_or_else(|| object.name_any()),
             namespace: None,
+            site: None,
             cluster_id: None,
             cluster_uid: None,
             parent: None,

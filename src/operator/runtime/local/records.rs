@@ -46,6 +46,17 @@ impl Layout {
         &self.root
     }
 
+    /// Identifies this host and the directory that contains the cluster. `None` if either cannot be read.
+    pub fn site(&self) -> Option<String> {
+        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+        let directory = self.root.parent()?.canonicalize().ok()?;
+        Some(crate::planner::resources::short_hash(&format!(
+            "{} {}",
+            host.trim(),
+            directory.display()
+        )))
+    }
+
     /// A file or directory directly below the root.
     pub fn file(&self, name: &str) -> PathBuf {
         self.root.join(name)

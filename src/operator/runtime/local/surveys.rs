@@ -49,6 +49,7 @@ impl LocalObserver {
         Ok(Stores {
             progress: ended.collect(),
             intervals: INTERVALS,
+            site: self.layout.site(),
             ..self.cluster_stores()?.stores
         })
     }

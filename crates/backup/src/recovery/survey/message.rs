@@ -65,6 +65,7 @@ pub fn encode(mut inventory: Inventory, question: &Question, bytes_max: usize) -
         .filter(|branch| role(branch) < Role::Needed)
     {
         (branch.routes, branch.nearest, branch.newest) = (Vec::new(), Vec::new(), None);
+        (branch.archive_end, branch.sites) = Default::default();
     }
     inventory
         .branches
@@ -158,9 +159,13 @@ fn roles(inventory: &Inventory, question: &Question) -> BTreeMap<ClusterId, Role
 
         // A new cluster, which has no `identity`, needs approval to go back to a state before the writes of a restored
         // branch. The resolver must therefore see the last such branch.
-        let has_writes = |node: &&&Node<'_>| node.parent.is_some() && node.last_revision > node.start();
+        let has_writes = |node: &&&Node<'_>| node.parent.is_some() && node.has_writes_by(node.last_revision);
         if let (None, Some(written)) = (identity, lineage.iter().rfind(has_writes)) {
             assign(written.id, Role::Needed);
+        }
+        // The last archive shows whether the cluster is alive at another site.
+        if let (None, Some(archived)) = (identity, graph.last_archived(head)) {
+            assign(archived.id, Role::Needed);
         }
         // The last branch of the lineage has the highest revision.
         for node in [*head, graph.origin(head)].into_iter().chain(lineage.last().copied()) {

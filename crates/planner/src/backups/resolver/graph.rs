@@ -7,6 +7,7 @@
 //! Invariant: a name or a time can only prevent a choice, by showing that two clusters may have run at once.
 
 use super::inventory::{Branch, Identity};
+use super::margin;
 use crate::backups::backup::Parent;
 use crate::prelude::*;
 use crate::{ClusterId, LineageLabel, Timestamp};
@@ -38,9 +39,22 @@ impl Node<'_> {
         self.last_revision.max(self.start())
     }
 
-    /// The revision at which it continued after its restore.
+    /// It continued at or above this revision after its restore.
     pub fn start(&self) -> i64 {
         self.parent.map_or(0, |parent| parent.start)
+    }
+
+    /// Whether it has had writes of its own when it had this revision.
+    pub fn has_writes_by(&self, revision: i64) -> bool {
+        match self.parent {
+            Some(parent) => margin::has_writes(parent.start, revision),
+            None => revision > 0,
+        }
+    }
+
+    /// What each store holds of it.
+    pub fn branches(&self) -> impl Iterator<Item = &Branch> {
+        self.entries.iter().map(|(_, branch)| *branch)
     }
 
     pub fn end_time(&self) -> Timestamp {
@@ -277,6 +291,12 @@ impl<'a> Graph<'a> {
         self.branches(node.incarnation)
     }
 
+    /// The newest branch of the same incarnation that has an archive.
+    pub fn last_archived(&self, node: &Node<'a>) -> Option<&Node<'a>> {
+        let has_archive = |node: &&Node<'a>| node.branches().any(|branch| branch.archive_end.is_some());
+        self.incarnation(node).rfind(has_archive)
+    }
+
     /// The branches of the same lineage, by their revisions.
     pub fn lineage(&self, node: &Node<'a>) -> Vec<&Node<'a>> {
         let incarnations = self.relatives(node.incarnation).iter();
@@ -457,7 +477,9 @@ impl<'a> Graph<'a> {
         let (first, last) = (self.first(later), self.last(earlier));
         let Some(parent) = first.parent else { return false };
         let has_seen_all = if first.uid.is_some() && last.uid.is_some() {
-            last.rank() <= parent.known_revision()
+            // The link alone shows all of a branch that has had no writes.
+            let has_writes = last.has_writes_by(last.last_revision);
+            (if has_writes { last.rank() } else { last.start() }) <= parent.known_revision()
         } else {
             // This may be the rollback of one cluster, which accepts writes until its members are stopped.
             last.rank() < parent.start

@@ -7,6 +7,7 @@ use crate::backups::backup::{Fingerprint, Parent};
 use crate::backups::continuous::{Target, Window};
 use crate::prelude::*;
 use crate::{ClusterId, Timestamp};
+use alloc::collections::BTreeSet;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
@@ -238,6 +239,12 @@ pub struct Branch {
     /// The highest revision in segments and verified snapshots, whether they are usable or not.
     pub verified_revision: i64,
     pub has_snapshots: bool,
+    /// Identifies the last segments of its timelines, if it has an archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive_end: Option<String>,
+    /// Where it has run, as far as its backups and archives record that. See [`crate::survey::Stores::site`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub sites: BTreeSet<String>,
     /// It has usable snapshots, but only as the versions of deleted objects.
     #[serde(skip_serializing_if = "core::ops::Not::not")]
     pub is_deleted: bool,

@@ -113,8 +113,14 @@ impl<'a> Resolver<'a> {
                 continue;
             };
             let is_restored = depth + 1 == line.len();
-            // Writes above `floor` are lost. The branches that are newer than the restored one lose all of theirs.
-            let floor = if is_restored { reached } else { node.start() };
+            // The branches that are newer than the restored one lose all of their writes.
+            let loses_writes_by = |revision: i64| {
+                if is_restored {
+                    revision > reached
+                } else {
+                    node.has_writes_by(revision)
+                }
+            };
 
             // If a store no longer has what the status remembers, it may be the wrong volume or bucket.
             let read = self
@@ -130,7 +136,7 @@ impl<'a> Resolver<'a> {
                 node.last_revision
             };
             let revision = claimed.fold(stored, i64::max).min(ancestor.cut.limit());
-            if revision > floor {
+            if loses_writes_by(revision) {
                 let causes = self.remarks();
                 caveats.push(Caveat::Unreachable {
                     revision,
@@ -142,7 +148,9 @@ impl<'a> Resolver<'a> {
 
             // No store shows a loss, but the child may have started from a revision that is no longer stored.
             match ancestor.cut {
-                Cut::At(revision) if revision > floor => caveats.push(Caveat::ParentMissing { revision, reached }),
+                Cut::At(revision) if loses_writes_by(revision) => {
+                    caveats.push(Caveat::ParentMissing { revision, reached })
+                }
                 Cut::Unknown => caveats.push(Caveat::UnknownCut { cluster_id: node.id }),
                 Cut::None if is_restored => untrusted = untrusted.max(node.last_revision),
                 Cut::None | Cut::At(_) => {}

@@ -320,7 +320,7 @@ impl fmt::Display for RefusalCause {
                 f,
                 "the store has backups of a cluster with this name in another namespace. To restore one of these, set \
                  restore.clusterID: {}. If it has continued this cluster's data, also set restore.target to get the state \
-                 before that. To start empty, set bootstrap: {{new: {{}}}}, and give the policy its own prefix",
+                 before that. For a separate cluster, give the policy its own prefix",
                 choices.join("; ")
             ),
             RefusalCause::NoSuchBackup { name } => write!(f, "no usable backup {name} of this cluster was found"),

@@ -1,20 +1,63 @@
-//! Tells a cluster's own data from what others have written to its stores: namesakes in other namespaces, and anyone
-//! who lacks its encryption key.
+//! Tells a cluster's own data from what others have written to its stores: namesakes in other namespaces, clusters at
+//! other sites, and anyone who lacks its encryption key.
 
 use super::graph::Node;
 use super::{RefusalCause, Resolver, Route, Source, Subject};
 use crate::ClusterId;
 use crate::prelude::*;
 
-/// Describes the newest data in a store that an earlier cluster in this namespace may have written, usable or not.
-pub fn earlier_data(source: Source<'_>, namespace: &str) -> Option<String> {
+/// What an earlier cluster in this namespace may have written to a store, usable or not.
+pub struct EarlierData {
+    /// Describes the newest part.
+    pub description: String,
+    /// The last id of each cluster, and the keys of the newest backups whose manifests cannot be read.
+    pub names: Vec<String>,
+}
+
+pub fn earlier_data(source: Source<'_>, namespace: &str) -> Option<EarlierData> {
     let (subject, sources) = (Subject::default(), [source]);
     let resolver = Resolver::new(&subject, &sources);
     let graph = &resolver.graph;
 
     let tips = graph.tips(|node| node.has_snapshots() && !graph.is_elsewhere(node, namespace));
-    let damaged = || Some(source.inventory()?.damaged.first()?.defect.key.clone());
-    resolver.describe(tips).into_iter().next().or_else(damaged)
+    let damaged = source.inventory()?.damaged.iter();
+    let damaged = damaged.map(|manifest| manifest.defect.key.clone());
+    let ids = tips.iter().map(|tip| tip.id.to_string());
+    Some(EarlierData {
+        names: ids.chain(damaged.clone()).collect(),
+        description: resolver.describe(tips).into_iter().chain(damaged).next()?,
+    })
+}
+
+/// The archive of a cluster that runs at another site, or has run there.
+pub struct ForeignArchive {
+    /// Changes with everything that this cluster stores, even with an empty segment.
+    pub state: String,
+    /// The new cluster would write to one of its stores.
+    pub shares_store: bool,
+}
+
+/// Returns the archive of the last cluster that has continued the branch `restored`, if it has recorded another site
+/// than `own_site`. An unknown `own_site` matches none.
+pub fn foreign_archive(sources: &[Source<'_>], restored: ClusterId, own_site: Option<&str>) -> Option<ForeignArchive> {
+    let subject = Subject::default();
+    let graph = Resolver::new(&subject, sources).graph;
+    let is_foreign = |node: &&Node<'_>| {
+        let mut sites = node.branches().flat_map(|branch| &branch.sites);
+        sites.any(|site| Some(site.as_str()) != own_site)
+    };
+
+    let heads = graph.successors(graph.node(restored)?, |_| true).into_iter();
+    let mut archived = heads.filter_map(|head| graph.last_archived(head));
+    let node = archived.find(is_foreign)?;
+    let ends = node.branches().map(|branch| (&branch.archive_end, branch.to));
+    Some(ForeignArchive {
+        state: format!("{} {:?}", node.id, Vec::from_iter(ends)),
+        shares_store: node
+            .entries
+            .iter()
+            .any(|(index, _)| sources[*index].store.keeps_links()),
+    })
 }
 
 impl<'a> Resolver<'a> {

@@ -2,20 +2,19 @@
 //!
 //! Invariants:
 //! - A cluster starts empty only if every store was read, and none holds anything of it.
-//! - A manifest that was applied before does not go back behind the cluster that came from it, unless that plan is
-//!   approved.
-//! - An optional restore does not pass over retained volumes that may have newer data, unless that plan is approved.
+//! - Data to which there is an [objection](super::approval) is restored only if that plan is approved.
 //! - The result is recorded, so that a store that keeps growing does not restart the restore.
 
-use super::earlier;
+use super::earlier::Find;
+use super::{approval, other_site};
 use crate::backups::continuous::Target;
-use crate::backups::resolver::{BackupRef, Caveat, Choice, RefusalCause, Request, Resolution, RestorePlan, Subject};
+use crate::backups::resolver::{BackupRef, Choice, RefusalCause, Request, RestorePlan, Subject};
 use crate::cause::abridge;
 use crate::facts::inquiry::{self, Answer, Inquiry};
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapRestore, Journal};
-use crate::vocabulary::reason::{Occasion, Reason, UseVolumes, rounded};
+use crate::vocabulary::reason::{Reason, StartEmpty};
 use crate::vocabulary::spec::{BackupSource, Bootstrap, RestoreSource};
 use crate::vocabulary::step::{CreateMode, RestoreData};
 use crate::vocabulary::survey::{Outcome, Purpose};
@@ -54,7 +53,8 @@ fn question(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -
             Subject::chosen(source.cluster_id)
         },
         request,
-        since: view.spec.generation.to_string(),
+        // Only a survey that starts after the wait shows that an archive has stayed silent.
+        since: format!("{} {}", view.spec.generation, other_site::has_waited(view, journal)),
     }
 }
 
@@ -134,7 +134,7 @@ pub(super) fn data(
 }
 
 /// Returns the data that the first member starts with, or why the bootstrap must wait.
-fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) -> Result<RestoreData, Unresolved> {
+fn resolve(view: &ClusterView<'_>, journal: &mut Journal, source: &RestoreSource) -> Result<RestoreData, Unresolved> {
     let unresolved = |why: String| {
         let source = source.from.to_string();
         Unresolved::Blocked(Box::new(Reason::RestoreUnresolved { source, why }))
@@ -177,9 +177,14 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         Answer::Waiting(pending) => return Err(Unresolved::ReadingStores(pending)),
         Answer::Refused(refusal) if refusal.cause == RefusalCause::Empty && may_be_empty => {
             if !view.state.predecessor.volumes.names.is_empty() {
-                return Err(Unresolved::Blocked(Box::new(earlier::found(view, None))));
+                let reason = Find::of(view, journal, Vec::new()).into_reason(view);
+                return Err(Unresolved::Blocked(Box::new(reason)));
             }
             return Ok(RestoreData::Empty);
+        }
+        Answer::Refused(refusal) if matches!(refusal.cause, RefusalCause::OtherNamespace { .. }) => {
+            let discard = Find::of(view, journal, Vec::new()).id(view);
+            return Err(unresolved(format!("{refusal}. {}", StartEmpty(&discard))));
         }
         Answer::Refused(refusal) if missing_hint.is_empty() => return Err(unresolved(refusal.to_string())),
         Answer::Refused(refusal) => {
@@ -193,14 +198,14 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
     let Choice::Backup(plan) = &resolution.choice else {
         return Err(unresolved(RefusalCause::NoUsableBackup.to_string()));
     };
-    let is_rebuild = source.is_rebuild() && inquiry.request == Request::LATEST;
-    let objections = [
-        descendant(&resolution),
-        newer_volumes(view, plan).filter(|_| is_rebuild),
-        unencrypted(&resolution),
-        unread_store(view, journal, &resolution),
-    ];
-    if let Some(reason) = approval(view, &resolution, plan, objections.into_iter().flatten().collect()) {
+    let candidate = approval::Candidate {
+        source,
+        inquiry: &inquiry,
+        resolution: &resolution,
+        plan,
+    };
+    let of_site = other_site::objection(view, journal, &candidate);
+    if let Some(reason) = approval::required(view, journal, &candidate, of_site) {
         return Err(Unresolved::Blocked(Box::new(reason)));
     }
 
@@ -213,106 +218,6 @@ fn resolve(view: &ClusterView<'_>, journal: &Journal, source: &RestoreSource) ->
         plan.warning = Some(plan.warning.map_or(later.clone(), |other| format!("{later}; {other}")));
     }
     Ok(RestoreData::Backup(plan))
-}
-
-/// Why a restore needs approval.
-struct Objection {
-    loss: String,
-    why: String,
-}
-
-/// Applying an old EtcdCluster manifest again could discard the writes of a *descendant*: a cluster that was restored
-/// from the same data before.
-fn descendant(resolution: &Resolution) -> Option<Objection> {
-    resolution.caveats.iter().find_map(|caveat| match caveat {
-        Caveat::Descendant {
-            cluster_id, revision, ..
-        } => Some(Objection {
-            loss: format!("all writes of cluster id {cluster_id}, up to revision {revision}"),
-            why: "this manifest may be left from an earlier restore. To get the newest data instead, set \
-                  bootstrap.restore to backupRef with the cluster's own policy, without target and clusterID"
-                .to_owned(),
-        }),
-        _ => None,
-    })
-}
-
-fn newer_volumes(view: &ClusterView<'_>, plan: &RestorePlan) -> Option<Objection> {
-    let volumes = &view.state.predecessor.volumes;
-    let newest = volumes.contents.first()?;
-
-    let has_all = if newest.cluster_id == plan.cluster_id {
-        // A cluster is fenced before its deletion only if it has an archive. Otherwise the revision at which it was
-        // stopped is all that can be known, and a snapshot with that revision shows that it was idle.
-        let is_archived = view.spec.backups.iter().any(|policy| policy.continuous.is_some());
-        let last_write = newest.last_write.filter(|last| last.is_final || !is_archived);
-        last_write.is_some_and(|last| last.revision <= plan.route.revision)
-    } else {
-        // Another cluster has taken this backup after the volume's cluster had ended.
-        newest
-            .stopped
-            .is_some_and(|stopped| stopped < plan.route.snapshot.taken)
-    };
-    (!has_all).then(|| Objection {
-        loss: format!(
-            "the writes after revision {} on the retained volumes",
-            plan.route.revision
-        ),
-        why: format!(
-            "an earlier cluster has left volumes that may have newer data. {}",
-            UseVolumes(volumes)
-        ),
-    })
-}
-
-fn unencrypted(resolution: &Resolution) -> Option<Objection> {
-    resolution.caveats.contains(&Caveat::Unencrypted).then(|| Objection {
-        loss: "all data, if the backup is forged".to_owned(),
-        why: "the data is not encrypted, and no EtcdBackup vouches for it".to_owned(),
-    })
-}
-
-/// An unread store may hold a descendant. Once `repair.after` has passed, the restore starts without it.
-fn unread_store(view: &ClusterView<'_>, journal: &Journal, resolution: &Resolution) -> Option<Objection> {
-    let unread = resolution.unread.first()?;
-    let waited = view.now.since(journal.bootstrap.as_ref()?.at);
-    let left = view.spec.repair.after.checked_sub(waited)?;
-    Some(Objection {
-        loss: format!("the writes that only {} has", unread.store),
-        why: format!(
-            "that store is waited for until repair.after has passed ({} left)",
-            rounded(left)
-        ),
-    })
-}
-
-/// Returns the plan that the user must approve, or `None` if the restore may start. One approval overrides all
-/// objections, so the plan names each of them.
-fn approval(
-    view: &ClusterView<'_>,
-    resolution: &Resolution,
-    plan: &RestorePlan,
-    objections: Vec<Objection>,
-) -> Option<Reason> {
-    let hash = short_hash(&format!(
-        "bootstrap {} {}{}",
-        view.spec.uid,
-        plan.state(),
-        inquiry::concerns(resolution)
-    ));
-    if objections.is_empty() || view.spec.recovery.acknowledged.contains(&hash) {
-        return None;
-    }
-
-    let (losses, reasons): (Vec<_>, Vec<_>) = objections.into_iter().map(|found| (found.loss, found.why)).unzip();
-    Some(Reason::RecoveryRequired {
-        hash,
-        plan: inquiry::describe(view, plan) + &inquiry::remarks(resolution),
-        loss_bound: losses.join(", and "),
-        approval_reason: reasons.join(", and because "),
-        occasion: Occasion::Bootstrap,
-        backup: Some(plan.route.snapshot.backup.clone()),
-    })
 }
 
 pub(super) fn mode(source: &RestoreSource, data: RestoreData, token: &str) -> CreateMode {

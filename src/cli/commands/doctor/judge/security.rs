@@ -326,6 +326,23 @@ pub(super) fn retention(facts: &Facts) -> Finding {
     finding(section, check, Verdict::Warn, problems.join("; "), fix)
 }
 
+/// Warns if the same manifests would ignore the cluster's backups after a loss.
+pub(super) fn empty_start(facts: &Facts) -> Option<Finding> {
+    let policy = facts.backups.policies.first()?;
+    facts.managed.as_ref()?.always_starts_empty.then(|| {
+        finding(
+            Section::Security,
+            "a lost cluster does not start empty",
+            Verdict::Warn,
+            format!("bootstrap.new ignores the backups of {}", policy.name),
+            &format!(
+                "remove spec.bootstrap, or set bootstrap: {{restore: {{backupRef: {{name: {}}}, optional: true}}}}",
+                policy.name
+            ),
+        )
+    })
+}
+
 /// Judges the age of the last verified backup. `active` is a policy that runs and verifies its backups.
 fn last_verified_backup(facts: &Facts, active: Option<&Policy>) -> (Verdict, String) {
     let newest = facts

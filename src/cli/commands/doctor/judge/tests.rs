@@ -208,6 +208,7 @@ fn volume_without_room_for_the_log_is_reported() {
     let findings = |volume_bytes| {
         not_passed(&Facts {
             managed: Some(Managed {
+                always_starts_empty: false,
                 client_port: ClientPort::Selected,
                 volume_bytes: Some(volume_bytes),
                 opened_by_spec: None,
@@ -221,11 +222,30 @@ fn volume_without_room_for_the_log_is_reported() {
 }
 
 #[test]
+fn plain_empty_start_is_named_beside_a_backup_policy() {
+    let mut facts = Facts {
+        managed: Some(Managed {
+            always_starts_empty: true,
+            client_port: ClientPort::Selected,
+            volume_bytes: None,
+            opened_by_spec: None,
+            spread_problem: None,
+        }),
+        ..healthy()
+    };
+    let is_named = |facts: &Facts| judge(facts).iter().any(|found| found.seen.contains("bootstrap.new"));
+    assert!(is_named(&facts));
+    facts.backups.policies.clear();
+    assert!(!is_named(&facts));
+}
+
+#[test]
 fn managed_cluster_is_checked_by_its_manifest_and_its_policy() {
     let findings = |client_port, opened_by_spec: Option<&str>, spread_problem| {
         not_passed(&Facts {
             shares_kubernetes_ca: None,
             managed: Some(Managed {
+                always_starts_empty: false,
                 client_port,
                 volume_bytes: None,
                 opened_by_spec: opened_by_spec.map(str::to_owned),

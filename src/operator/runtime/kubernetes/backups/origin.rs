@@ -46,6 +46,7 @@ impl KubernetesBackups<'_> {
             fenced_endpoint: None,
             cluster_id: None,
             cluster_uid: None,
+            site: self.context.settings.site.get().cloned(),
             undecided: Vec::new(),
             settings: None,
             parent: None,
@@ -115,6 +116,7 @@ impl KubernetesBackups<'_> {
             cluster: name,
             cluster_id: inputs.cluster_id,
             cluster_uid: inputs.cluster_uid.clone(),
+            site: self.context.settings.site.get().cloned(),
             parent: inputs.parent(),
             // These members disagree with others, and must therefore confirm a snapshot. A recorder does not use the
             // list, and would be restarted by a change to it.

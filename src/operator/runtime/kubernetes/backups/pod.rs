@@ -41,6 +41,7 @@ pub struct Origin {
     /// Expected cluster id.
     pub cluster_id: Option<ClusterId>,
     pub cluster_uid: Option<String>,
+    pub site: Option<String>,
     /// See [`crate::backup::Manifest::parent`].
     pub parent: Option<String>,
     /// See [`SourceCluster::undecided`](crate::backup::jobs::run::SourceCluster::undecided).
@@ -198,6 +199,7 @@ fn arguments(object: &EtcdBackup, purpose: Purpose, origin: &Origin) -> Vec<Stri
         Purpose::Probe => arguments.push("--probe".into()),
         Purpose::Take | Purpose::Record => {
             arguments.extend(origin.cluster_uid.iter().map(|uid| format!("--cluster-uid={uid}")));
+            arguments.extend(origin.site.iter().map(|site| format!("--site={site}")));
             arguments.push(format!("--endpoints={}", origin.endpoints.join(",")));
             arguments.extend(origin.login.as_ref().and_then(LoginSource::argument));
             match purpose {
@@ -244,6 +246,7 @@ mod tests {
         let origin = Origin {
             fenced_endpoint: None,
             cluster_uid: None,
+            site: None,
             parent: None,
             undecided: Vec::new(),
             settings: None,

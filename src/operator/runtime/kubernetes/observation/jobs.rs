@@ -61,6 +61,7 @@ impl KubernetesObserver {
         let progress = pods.filter_map(|pod| Some((pod.labels().get(SURVEY)?.clone(), self.survey_progress(pod)?)));
         Stores {
             progress: progress.chain(rejected).collect(),
+            site: self.render.settings.site.get().cloned(),
             ..self.cluster_stores().stores
         }
     }
