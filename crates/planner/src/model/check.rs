@@ -90,7 +90,9 @@ impl<'a> Facts<'a> {
 
     fn journal(&self, plan: &Plan, wrong: &mut Vec<String>) {
         let (before, after) = (&self.state.journal, &plan.journal);
-        if before.bootstrap.is_some() && before.bootstrap != after.bootstrap {
+        // The data of a restore is added to the decision later.
+        let decided = |journal: &crate::Journal| journal.bootstrap.clone().map(|b| (b.members, b.token, b.at));
+        if before.bootstrap.is_some() && decided(before) != decided(after) {
             wrong.push("the bootstrap decision changed".into());
         }
         let latched_changed = before.cluster_id.is_some() && before.cluster_id != after.cluster_id;

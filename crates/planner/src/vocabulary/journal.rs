@@ -195,7 +195,7 @@ pub struct OfferedRestore {
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WatchedArchive {
-    /// Hash of the lineage and the stores that are watched.
+    /// Hash of the lineage and the stores that are watched. An outage of a store clears it.
     pub scope: String,
     /// Hash of what they held at `since`.
     pub state: String,

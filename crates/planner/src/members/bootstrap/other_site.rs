@@ -9,7 +9,8 @@ use core::time::Duration;
 
 use super::approval::{Candidate, Objection};
 use crate::backups::continuous::SEGMENT_PAUSE_MAX;
-use crate::backups::resolver::{self, ForeignArchive};
+use crate::backups::resolver::{self, ForeignArchive, Reading};
+use crate::facts::inquiry::Inquiry;
 use crate::ids::short_hash;
 use crate::prelude::*;
 use crate::vocabulary::journal::WatchedArchive;
@@ -23,6 +24,17 @@ const SILENCE: Duration = SEGMENT_PAUSE_MAX.saturating_add(Duration::from_secs(6
 pub(super) fn has_waited(view: &ClusterView<'_>, journal: &Journal) -> bool {
     let watched = journal.watched_archive.as_ref();
     watched.is_some_and(|watched| view.now.since(watched.since) >= SILENCE)
+}
+
+/// Lets the wait start again if a store cannot be read. It may be down for the other recorder too.
+pub(super) fn note_outage(view: &ClusterView<'_>, journal: &mut Journal, inquiry: &Inquiry) {
+    let sources = inquiry.sources(view, journal);
+    let is_down = sources
+        .iter()
+        .any(|source| matches!(source.reading, Reading::Failed(_)));
+    if is_down && let Some(watched) = &mut journal.watched_archive {
+        watched.scope.clear();
+    }
 }
 
 /// Notes what the archive holds now, and objects unless it has stayed silent.

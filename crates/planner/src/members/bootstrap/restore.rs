@@ -173,6 +173,7 @@ fn resolve(view: &ClusterView<'_>, journal: &mut Journal, source: &RestoreSource
                     ..
                 }
         );
+    other_site::note_outage(view, journal, &inquiry);
     let resolution = match inquiry.resolve(view, journal, None) {
         Answer::Waiting(pending) => return Err(Unresolved::ReadingStores(pending)),
         Answer::Refused(refusal) if refusal.cause == RefusalCause::Empty && may_be_empty => {
