@@ -266,14 +266,17 @@ async fn pod_identity_opens_bucket() {
     let response = format!(
         r#"{{"AccessKeyId":"{id}","SecretAccessKey":"{secret}","Token":"s","Expiration":"2100-01-01T00:00:00Z"}}"#
     );
-    let (url, request) = serve_once("200 OK", response);
-    let agent = [
-        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str()),
-        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token),
-    ];
-    assert!(with_identity(&right, &agent).list("").await.unwrap().is_empty());
-    let request = request.recv().unwrap();
-    assert!(request.contains("authorization: header.body.signature"), "{request}");
+    for (file, expected) in [(token, "header.body.signature"), ("", "of-the-shell")] {
+        let (url, request) = serve_once("200 OK", response.clone());
+        let agent = [
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", url.as_str()),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", file),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "of-the-shell"),
+        ];
+        assert!(with_identity(&right, &agent).list("").await.unwrap().is_empty());
+        let request = request.recv().unwrap();
+        assert!(request.contains(&format!("authorization: {expected}")), "{request}");
+    }
 
     let refusal =
         "<ErrorResponse><Error><Code>AccessDenied</Code><Message>not this role</Message></Error></ErrorResponse>";

@@ -1,5 +1,6 @@
 //! The cloud identity of a pod's service account, found like the AWS SDKs do: a token file that is exchanged for
-//! credentials at a security token service (IRSA, MinIO), or an agent that provides credentials (EKS Pod Identity).
+//! credentials at a security token service (IRSA, MinIO), or an agent that provides credentials (EKS Pod Identity,
+//! ECS, CloudShell).
 //!
 //! Invariants:
 //! - The receiver of the token comes from the pod's environment, which the cloud sets, never from an `EtcdBackup`.
@@ -7,7 +8,7 @@
 //! - Neither tokens nor credentials appear in errors or `Debug` output.
 //!
 //! The request to an agent does not use aws-config, which accepts plain HTTP only for loopback and the addresses of ECS
-//! and EKS. A pod's environment may name any agent.
+//! and EKS, and rejects a token file that ends with a line break. A pod's environment may name any agent.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,8 @@ use quorate_adapters::system::pod_network;
 use quorate_adapters::system::proxy::Proxies;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The agent of ECS, to which `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI` refers.
+const ECS_AGENT: &str = "http://169.254.170.2";
 
 /// Errors that are temporary, although the security token service reports them with status 400.
 /// The AWS SDKs retry the same.
@@ -54,8 +57,14 @@ enum Endpoint {
     Sts(WebIdentity),
     Agent {
         uri: String,
-        token: Option<PathBuf>,
+        token: Option<AgentToken>,
     },
+}
+
+#[derive(Clone)]
+enum AgentToken {
+    File(PathBuf),
+    Text(String),
 }
 
 #[derive(Clone)]
@@ -95,9 +104,13 @@ impl CloudIdentity {
             }))
         };
         let agent = || {
+            // As in the SDKs, the relative URI precedes the full one, and the file precedes the token.
+            let relative = variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
+            let relative = relative.map(|path| format!("{ECS_AGENT}/{}", path.trim_start_matches('/')));
+            let file = variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|path| AgentToken::File(path.into()));
             Some(Endpoint::Agent {
-                uri: variable("AWS_CONTAINER_CREDENTIALS_FULL_URI")?,
-                token: variable("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(PathBuf::from),
+                uri: relative.or_else(|| variable("AWS_CONTAINER_CREDENTIALS_FULL_URI"))?,
+                token: file.or_else(|| variable("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(AgentToken::Text)),
             })
         };
         Some(CloudIdentity {
@@ -110,7 +123,7 @@ impl CloudIdentity {
         let call = async {
             match &self.endpoint {
                 Endpoint::Sts(identity) => self.assume_role(identity).await,
-                Endpoint::Agent { uri, token } => self.query_agent(uri, token.as_deref()).await,
+                Endpoint::Agent { uri, token } => self.query_agent(uri, token.as_ref()).await,
             }
         };
         let timeout = TIMEOUT + pod_network::remaining();
@@ -148,11 +161,15 @@ impl CloudIdentity {
         ))
     }
 
-    async fn query_agent(&self, uri: &str, token: Option<&Path>) -> provider::Result {
+    async fn query_agent(&self, uri: &str, token: Option<&AgentToken>) -> provider::Result {
         let mut request =
             HttpRequest::get(uri).map_err(|error| refused(format!("{uri:?} is not a valid address: {error}")))?;
         if let Some(token) = token {
-            let set = request.headers_mut().try_insert("authorization", read_token(token)?);
+            let token = match token {
+                AgentToken::File(path) => read_token(path)?,
+                AgentToken::Text(text) => text.clone(),
+            };
+            let set = request.headers_mut().try_insert("authorization", token);
             set.map_err(|_| refused("the token for the agent is not a single line of text".into()))?;
         }
         // The agent runs on the pod's node.
@@ -212,5 +229,25 @@ impl ProvideCredentials for CloudIdentity {
         Self: 'a,
     {
         future::ProvideCredentials::new(self.credentials())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only the address is examined. No request is sent.
+    #[test]
+    fn relative_uri_names_a_path_of_the_ecs_agent() {
+        for path in ["/v2/credentials/a", "v2/credentials/a"] {
+            let environment = |name: &str| match name {
+                "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI" => Some(path.to_owned()),
+                "AWS_CONTAINER_CREDENTIALS_FULL_URI" => Some("http://127.0.0.1/other".to_owned()),
+                "AWS_CONTAINER_AUTHORIZATION_TOKEN" => Some("secret".to_owned()),
+                _ => None,
+            };
+            let identity = CloudIdentity::from_environment(environment, "us-east-1", None).unwrap();
+            assert_eq!(format!("{identity:?}"), "http://169.254.170.2/v2/credentials/a");
+        }
     }
 }
