@@ -37,7 +37,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("planner", &["mutant"]),
     ("api", &["planner", "user-text"]),
     ("archive", &["bolt", "disk", "planner", "proto"]),
-    ("history", &["archive"]),
+    ("history", &["archive", "user-text"]),
     ("load-tables", &["proto"]),
     (
         "adapters",

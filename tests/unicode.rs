@@ -1,4 +1,4 @@
-//! No text that a user can write makes a command panic.
+//! No text that a user can write makes a command panic, or controls a terminal.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -80,4 +80,46 @@ fn commands_do_not_panic_on_generated_text() {
         run(&["doctor"]);
         run(&["report", "--output-file", file.with_extension("tgz").to_str().unwrap()]);
     }
+}
+
+#[test]
+fn control_characters_are_escaped() {
+    let mut cluster = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
+    let manifest = json!({
+        "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster", "metadata": {"name": "db"},
+        "spec": {"replicas": 1, "auditLog": {}},
+    });
+    cluster.write_manifest(&manifest.to_string());
+    cluster.start_operator();
+    cluster.wait_for_log("the cluster is ready");
+    let (controls, key) = (['\u{1b}', '\u{9b}', '\u{202e}'], "/ä\u{1b}\u{9b}\u{202e}");
+    for change in [&["put", key, key][..], &["del", key]] {
+        test_support::wait_for("the change", || cluster.etcdctl(change).0);
+    }
+
+    for command in [
+        &["history", "db", key][..],
+        &["get", "db", key, "--at", "2"],
+        &["diff", "db", "--prefix", "/", "--from", "2"],
+        &["undelete", "db", "--prefix", "/", "--dry-run"],
+    ] {
+        for format in ["wide", "json", "yaml"] {
+            let (succeeded, output) = cluster.quorate(&[command, &["-o", format, "--dir"]].concat());
+            let is_escaped = output.contains("202e") && !output.contains(controls);
+            assert!(succeeded && is_escaped, "{} -o {format}: {output:?}", command[0]);
+        }
+    }
+
+    let line = test_support::wait_for("the audit log has the deletion", || {
+        let member = std::fs::read_dir(cluster.cluster().join("members"))
+            .ok()?
+            .next()?
+            .ok()?;
+        let files = std::fs::read_dir(member.path()).ok()?.flatten();
+        let logs = String::from_iter(files.filter_map(|file| std::fs::read_to_string(file.path()).ok()));
+        let is_deletion = |line: &&str| line.contains(r#""operation":"Delete""#) && line.ends_with('}');
+        logs.lines().find(is_deletion).map(str::to_owned)
+    });
+    assert!(!line.contains(controls), "{line:?}");
+    assert_eq!(serde_json::from_str::<Value>(&line).unwrap()["key"], key);
 }

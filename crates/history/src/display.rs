@@ -77,7 +77,7 @@ pub fn key(key: &[u8]) -> String {
 fn escape(text: &str, allowed: &[char]) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() && !allowed.contains(&character) {
+        if user_text::is_control(character) && !allowed.contains(&character) {
             escaped.extend(character.escape_default())
         } else {
             escaped.push(character)

@@ -1,8 +1,11 @@
-//! Reads the text that users write: manifests, the configuration of a member, durations and `NO_PROXY`. Pure.
+//! Reads the text that users write: manifests, the configuration of a member, durations and `NO_PROXY`. Also
+//! finds the characters in such text that are unsafe to print. Pure.
 
+mod control;
 mod duration;
 pub mod no_proxy;
 
+pub use control::{escape_json, is_control};
 pub use duration::{DurationError, Nanos, parse_nanoseconds};
 
 /// Decodes UTF-8, or the UTF-16 that a byte-order mark announces.

@@ -65,10 +65,19 @@ pub fn table<const N: usize>(heading: [&str; N], rows: &[[Cell; N]], colors: boo
 
 /// Prints `value` as JSON or YAML, or the result of `text` as a table.
 pub fn print<T: Serialize>(value: &T, format: Format, text: impl FnOnce(bool) -> String) -> anyhow::Result<()> {
+    let json = || serde_json::to_string_pretty(value).map(|json| user_text::escape_json(&json).into_owned());
     match format {
         Format::Table | Format::Wide => stdout::print(text(colors())),
-        Format::Json => print_line(serde_json::to_string_pretty(value)?),
-        Format::Yaml => stdout::print(serde_yaml::to_string(value)?),
+        Format::Json => print_line(json()?),
+        Format::Yaml => {
+            let yaml = serde_yaml::to_string(value)?;
+            // The YAML library does not escape bidirectional controls. JSON is valid YAML.
+            if yaml.contains(|character| character > ' ' && user_text::is_control(character)) {
+                print_line(json()?);
+            } else {
+                stdout::print(yaml);
+            }
+        }
     }
     Ok(())
 }

@@ -147,7 +147,13 @@ impl<'a> Line<'a> {
             line: self,
         };
         // Strings and numbers cannot fail to be written to memory.
+        let start = output.len();
         serde_json::to_writer(&mut *output, &complete).ok();
+        // Clients choose their keys and names, and the log is read in terminals.
+        if output[start..].iter().any(|byte| *byte > b'~') {
+            let line = output.split_off(start);
+            output.extend_from_slice(user_text::escape_json(&String::from_utf8_lossy(&line)).as_bytes());
+        }
         output.push(b'\n');
     }
 }
