@@ -108,6 +108,52 @@ fn tenant_waits_at_a_rate_limit_and_continues_past_a_rejected_key() {
 }
 
 #[test]
+fn fails_if_a_key_with_a_live_lease_stays_deleted() {
+    let mut cluster = LocalCluster::new(QUORATE);
+    cluster.write_manifest(
+        "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {name: db}\nspec: {replicas: 1}\n",
+    );
+    cluster.start_operator();
+    cluster.wait_for_log("the cluster is ready");
+    let etcdctl = |line: &str| {
+        let arguments = Vec::from_iter(line.split(' ').chain(["-w", "json", "--command-timeout=60s"]));
+        let (succeeded, output) = cluster.etcdctl(&arguments);
+        assert!(succeeded, "{line}: {output}");
+        serde_json::from_str::<Value>(&output).unwrap()
+    };
+    let lease = etcdctl("lease grant 3600")["ID"].as_i64().unwrap();
+    let lock = format!("/lock/{lease:x}");
+    for key in ["/app/a", "/app/c", &lock] {
+        etcdctl(&format!("put {key} 1 --lease {lease:x}"));
+    }
+    let before = etcdctl("put /app/b 1")["header"]["revision"].clone();
+    let [first, _, last, _] =
+        ["/app/a", "/app/b", "/app/c", &lock].map(|key| etcdctl(&format!("del {key}"))["header"]["revision"].clone());
+
+    let undelete = |choice: &str| {
+        let line = format!("undelete db --prefix / --yes --settle 0s {choice} --dir");
+        cluster.quorate(&Vec::from_iter(line.split_whitespace()))
+    };
+    for choice in [String::new(), format!("--at {before}")] {
+        let (succeeded, output) = undelete(&choice);
+        assert!(!succeeded && output.contains("2 keys are not restored"), "{output}");
+        for revision in [&first, &last] {
+            assert!(
+                output.contains(&format!("--deletion {revision} restores it")),
+                "{output}"
+            );
+        }
+    }
+    for revision in [first, last] {
+        undelete(&format!("--deletion {revision}"));
+    }
+    // The released lock is no failure.
+    let (succeeded, output) = undelete(&format!("--at {before}"));
+    assert!(succeeded, "{output}");
+    assert_eq!(etcdctl("get / --prefix")["count"], 3);
+}
+
+#[test]
 #[ignore = "needs etcd"]
 fn plan_separates_deletions_and_result_reports_keys_that_did_not_stay() {
     let directory = tempfile::tempdir().unwrap();

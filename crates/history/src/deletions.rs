@@ -6,7 +6,7 @@
 //! - A key belongs to the run of its last deletion, with the value that it had then.
 //! - Only the newest run is selected by itself, whether it is undone or not. So an undelete can be repeated.
 //! - A key with a lease belongs to a run only if it was deleted together with a neighbor, as by a prefix. Otherwise its
-//!   holder has released it.
+//!   holder may have released it, so it is skipped. It is still listed in the run of single deletions around it.
 
 mod search;
 
@@ -104,6 +104,14 @@ pub struct Deletions {
     pub selected: Option<usize>,
     /// The leases of deleted keys.
     pub leases: BTreeSet<i64>,
-    /// The keys whose holders have released them, with the revision of each deletion.
-    pub released: BTreeMap<Bytes, i64>,
+    /// The missing keys that were deleted singly, although their leases are alive.
+    pub released: BTreeMap<Bytes, Released>,
+}
+
+/// The deletion of a key that its holder may have released.
+#[derive(Clone, Copy, Debug)]
+pub struct Released {
+    pub revision: i64,
+    /// The value that the key had.
+    pub offset: Offset,
 }

@@ -86,3 +86,9 @@ pub fn abandoned<'a>(
         }
     }
 }
+
+/// Whether a key belongs to a lock or an election of etcd's own API, which names it after its lease. Its holder deletes
+/// it to release it.
+pub fn is_lock(old: &Change) -> bool {
+    old.lease != 0 && old.key.ends_with(format!("/{:x}", old.lease).as_bytes())
+}

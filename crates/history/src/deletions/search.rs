@@ -3,7 +3,7 @@
 //! A known cause decides first: an object joins the run of its deleted owner, or of its terminating namespace. Other
 //! deletions belong together if they have the same shape and no pause between them.
 
-use super::{Criteria, DeletedKey, Deletions, Fate, Run, Shape, Start};
+use super::{Criteria, DeletedKey, Deletions, Fate, Released, Run, Shape, Start};
 use crate::excerpt::Offset;
 use crate::kubernetes::{self, Metadata};
 use crate::undelete::{self, Skip};
@@ -80,6 +80,9 @@ struct Search<'a> {
     current: Vec<(Vec<u8>, Deleted)>,
     /// The run that the next deletion may continue, and its last deletion.
     open: Option<(Start, Moment)>,
+    /// Keys that were skipped as released while no run was open, and the last of these deletions. A loop may have
+    /// started with them.
+    leading: (BTreeSet<Vec<u8>>, Moment),
     /// A key was written since the last deletion.
     was_written: bool,
     /// Set while the first state of a part is compared with the last state of the previous one.
@@ -104,6 +107,7 @@ pub fn find(excerpt: &Excerpt, filter: &Filter, criteria: &Criteria) -> Result<D
         namespaces: Vec::new(),
         current: Vec::new(),
         open: None,
+        leading: Default::default(),
         was_written: false,
         gap: None,
         selected: None,
@@ -367,12 +371,35 @@ impl Search<'_> {
         Some(start)
     }
 
+    /// Adds the released keys to a run of single deletions that follows them without a pause.
+    fn assign_leading(&mut self, run: Option<Start>) {
+        if !self.leading.1.is_close_to(self.now) {
+            self.leading.0.clear();
+        }
+        let Some(start) = run else { return };
+        let keys = std::mem::take(&mut self.leading.0);
+        for key in keys.iter().filter(|_| start.shape == Shape::Keys) {
+            if let Some(deleted) = self
+                .deleted
+                .get_mut(key)
+                .filter(|found| found.skip == Some(Skip::Released))
+            {
+                deleted.start.get_or_insert(start);
+            }
+        }
+    }
+
     /// Records the deletions of the current revision. Those without a known cause are assigned to a run by their time.
     fn end_revision(&mut self) {
         self.skip_released();
         let by_time = self.run_by_time();
+        self.assign_leading(by_time);
         for (key, mut deleted) in std::mem::take(&mut self.current) {
             deleted.start = deleted.start.or(by_time);
+            if (deleted.start, deleted.skip) == (None, Some(Skip::Released)) {
+                self.leading.0.insert(key.clone());
+                self.leading.1 = self.now;
+            }
             // `start` identifies the run. A key that an undelete skips can neither select a run nor prolong it.
             if let (Some(start), None) = (deleted.start, deleted.skip) {
                 if self.criteria.revision == Some(self.now.revision) {
@@ -458,7 +485,9 @@ impl Search<'_> {
             runs,
             selected,
             released: released
-                .map(|(key, deleted)| (Bytes::copy_from_slice(key), deleted.revision))
+                .map(|(key, &Deleted { revision, offset, .. })| {
+                    (Bytes::copy_from_slice(key), Released { revision, offset })
+                })
                 .collect(),
             leases: self.leases,
         }

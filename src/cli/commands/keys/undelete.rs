@@ -95,7 +95,7 @@ pub(in crate::cli::commands) async fn run(
     }
     ensure!(
         options.dry_run || plan.failures.is_empty(),
-        "{} keys are not restored: remove the cause, and {again}",
+        "{} keys are not restored: follow their remedies, or remove the cause and {again}",
         plan.failures.len()
     );
     Ok(())

@@ -18,7 +18,7 @@ use crate::planner::resolver::history::Discarded;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use history::Excerpt;
-use history::deletions::{self, Criteria, DeletedKey, Deletions, Fate, Run, Shape};
+use history::deletions::{self, Criteria, DeletedKey, Deletions, Fate, Released, Run, Shape};
 use history::excerpt::Offset;
 use history::undelete::Skip;
 use std::collections::{BTreeMap, HashSet};
@@ -30,6 +30,8 @@ const CONCURRENT_LEASE_QUERIES: usize = 32;
 pub(super) struct Choice {
     pub excerpt: Excerpt,
     pub keys: Vec<Candidate>,
+    /// See [`Deletions::released`].
+    pub released: BTreeMap<Bytes, Released>,
 }
 
 pub(super) struct Candidate {
@@ -83,9 +85,9 @@ fn list_other_runs(excerpt: &Excerpt, runs: &[Run], selected: usize, plan: &mut 
 }
 
 /// A prefix that had only one key, with a lease, cannot be told from a released lock, so the user gets its revision.
-fn describe_released(released: &BTreeMap<Bytes, i64>) -> String {
-    let newest = released.iter().max_by_key(|(_, revision)| **revision);
-    newest.map_or(String::new(), |(key, revision)| {
+fn describe_released(released: &BTreeMap<Bytes, Released>) -> String {
+    let newest = released.iter().max_by_key(|(_, deletion)| deletion.revision);
+    newest.map_or(String::new(), |(key, Released { revision, .. })| {
         let key = history::display::key(key);
         format!(". {key} has a lease, and was deleted singly like a released lock: --deletion {revision} restores it")
     })
@@ -164,12 +166,11 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
     };
     list_other_runs(&excerpt, &runs, selected, plan)?;
 
-    let Some(run) = runs.get(selected) else {
-        plan.source = searched;
-        let keys = Vec::new();
-        return Ok(Choice { excerpt, keys });
-    };
-    describe_chosen(&excerpt, run, plan);
+    let run = runs.get(selected);
+    match run {
+        Some(run) => describe_chosen(&excerpt, run, plan),
+        None => plan.source = searched,
+    }
 
     let candidate = |key: &DeletedKey| Candidate {
         key: key.key.clone(),
@@ -177,8 +178,26 @@ pub(super) async fn run(sources: &mut Sources, options: &Options, plan: &mut Pla
         skip: key.skip,
         is_detached: key.fate == Fate::Detached,
     };
-    let keys = run.keys.iter().map(candidate).collect();
-    Ok(Choice { excerpt, keys })
+    let mut keys: Vec<Candidate> = run.iter().flat_map(|run| &run.keys).map(candidate).collect();
+
+    // Keys with leases start no run. If they were deleted after the newest one, the user may mean them instead.
+    if let (None, Some(newest)) = (options.deletion, runs.last()) {
+        let listed: HashSet<Bytes> = keys.iter().map(|candidate| candidate.key.clone()).collect();
+        let later = released
+            .iter()
+            .filter(|(key, deletion)| deletion.revision > newest.start.revision && !listed.contains(*key));
+        keys.extend(later.map(|(key, deletion)| Candidate {
+            key: key.clone(),
+            offset: deletion.offset,
+            skip: Some(Skip::Released),
+            is_detached: false,
+        }));
+    }
+    Ok(Choice {
+        excerpt,
+        keys,
+        released,
+    })
 }
 
 /// Chooses all keys that existed at `target`, with the values that they had then, and describes them in `plan`.
@@ -237,6 +256,7 @@ pub(super) async fn moment(sources: &mut Sources, target: Target, plan: &mut Pla
     };
     Ok(Choice {
         keys: state.keys.into_iter().map(candidate).collect(),
+        released,
         excerpt: state.excerpt,
     })
 }

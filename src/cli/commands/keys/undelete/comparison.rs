@@ -66,6 +66,9 @@ pub(super) async fn compare(
             };
 
             *plan.skipped.entry(skip.describe()).or_default() += 1;
+            if present.is_none() {
+                plan.failures.extend(leased_key_failure(choice, &old, skip));
+            }
             // The old object neither exists nor is restored, so its dependents lose this owner.
             if !is_same_object {
                 gone_uids.extend(metadata.map(|metadata| metadata.uid));
@@ -77,13 +80,10 @@ pub(super) async fn compare(
                     "the namespace is still being deleted, and its controller would delete the restored objects: \
                      wait until it is gone, or use --overwrite"
                 );
-                let (key, reason) = (
-                    display::key(&old.key),
-                    "it is still being deleted: run this again when it is gone",
-                );
-                plan.warnings.push(format!("{key}: {reason}"));
-                let reason = reason.to_owned();
-                plan.failures.push(KeyFailure { key, reason });
+                plan.failures.push(KeyFailure {
+                    key: display::key(&old.key),
+                    reason: "it is still being deleted: run this again when it is gone".to_owned(),
+                });
             }
         }
         progress.show(format_args!(
@@ -103,6 +103,21 @@ pub(super) async fn compare(
 
     add_to_plan(plan, choice, &writes)?;
     Ok(writes)
+}
+
+/// A missing key with a live lease is skipped, because its holder may have released it. Unless the key is known to be a
+/// lock, it may as well have been deleted by accident, so the command must not report success.
+fn leased_key_failure(choice: &Choice, old: &Change, skip: Skip) -> Option<KeyFailure> {
+    let remedy = match (skip, choice.released.get(&old.key[..])) {
+        _ if undelete::is_lock(old) => return None,
+        (Skip::Released, Some(deletion)) => format!("--deletion {}", deletion.revision),
+        (Skip::MayBeReleased, _) => "--at".to_owned(),
+        _ => return None,
+    };
+    Some(KeyFailure {
+        key: display::key(&old.key),
+        reason: format!("it has a lease, and its holder may have released it: {remedy} restores it"),
+    })
 }
 
 /// Lists and counts the objects that will be written.

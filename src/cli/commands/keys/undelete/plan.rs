@@ -179,15 +179,20 @@ impl Plan {
             &self.candidates,
             limit,
         ));
+        lines.extend(self.failure_lines(limit));
         lines.extend(self.warnings.iter().map(|warning| format!("warning: {warning}")));
         lines.join("\n") + "\n"
     }
 
     pub fn result_text(&self, limit: usize) -> String {
         let mut lines = vec![format!("restored {} keys", self.restored)];
-        let failures = self.failures.iter().take(limit);
-        lines.extend(failures.map(|failure| format!("not restored: {}: {}", failure.key, failure.reason)));
-        lines.extend(more("", self.failures.len(), limit));
+        lines.extend(self.failure_lines(limit));
         lines.join("\n") + "\n"
+    }
+
+    fn failure_lines(&self, limit: usize) -> impl Iterator<Item = String> {
+        let failures = self.failures.iter().take(limit);
+        let lines = failures.map(|failure| format!("not restored: {}: {}", failure.key, failure.reason));
+        lines.chain(more("", self.failures.len(), limit))
     }
 }
