@@ -242,7 +242,10 @@ impl Runtime for LocalRuntime {
         self.sources.lock().remove(&self.observer.desired.name);
         self.stop_all().await;
         if delete_data {
-            files::remove(self.observer.layout.root())?;
+            // A backup's task may store a file during the first attempt. The next pass could not finish the deletion,
+            // because its request is in this directory.
+            let root = self.observer.layout.root();
+            files::remove(root).or_else(|_| files::remove(root))?;
         }
         // As on Kubernetes, a deleted cluster has no status.
         Ok(files::remove(&self.observer.layout.file("status.yaml"))?)
