@@ -3153,6 +3153,9 @@ spec:
                   lineage:
                     description: Identifies the data through all its restores. Unset if no backup says where it came from.
                     type: string
+                  origin:
+                    description: The directory in a store that the cluster was first restored from. Later restores do not change it.
+                    type: string
                   revision:
                     default: 0
                     description: 'The revision that was restored. Default: 0.'

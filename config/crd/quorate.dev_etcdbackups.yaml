@@ -1420,7 +1420,7 @@ spec:
                 minimum: 1.0
                 type: integer
               suspend:
-                description: 'Suspends the policy: no backups are started.'
+                description: 'Suspends the policy: no backups are started or deleted.'
                 type: boolean
               timeZone:
                 description: Time zone of the schedule, e.g. `Europe/Berlin`. Defaults to UTC.

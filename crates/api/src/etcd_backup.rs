@@ -131,7 +131,7 @@ pub struct EtcdBackupSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub time_zone: Option<String>,
-    /// Suspends the policy: no backups are started.
+    /// Suspends the policy: no backups are started or deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspend: Option<bool>,
     /// Backups that are later than this are skipped. If unset, the newest missed backup is always caught up.

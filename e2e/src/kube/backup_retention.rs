@@ -1,6 +1,6 @@
 //! What stays in the store: retention, deletion, interrupted and failed backups, and backups of other clusters.
 
-use super::backup::{scheduled_backups, suspend};
+use super::backup::scheduled_backups;
 use super::cluster::Cluster;
 use super::s3::{BUCKET, S3Server, backup, create_secrets, wait_failed, wait_verified};
 use crate::harness::tmpfs::Tmpfs;
@@ -50,7 +50,19 @@ pub async fn retention(cluster: &Cluster) -> anyhow::Result<String> {
         }
     })
     .await?;
-    suspend(k8s, namespace, "scheduled").await?;
+    // A suspended policy would not delete the third backup, so it gets a schedule that is not due instead.
+    let patch = r#"{"spec":{"schedule":"0 3 29 2 *"}}"#;
+    k8s.kubectl(&[
+        "-n",
+        namespace,
+        "patch",
+        "etcdbackup",
+        "scheduled",
+        "--type=merge",
+        "-p",
+        patch,
+    ])
+    .await?;
     until(TIMEOUT, "the store has exactly the last two backups", || async {
         let runs = scheduled_backups(k8s, namespace, "scheduled").await?;
         let keys_of = |run: &Value| ["key", "manifest"].map(|key| run["status"]["artifact"]["store"][key].clone());

@@ -1,7 +1,8 @@
 //! `kubectl quorate backup`: creates an `EtcdBackup` and waits for it.
 //!
-//! Invariant: the new object has the settings of a policy but does not belong to it,
-//! so the policy's retention ignores it.
+//! Invariants:
+//! - The new object has the settings of a policy but does not belong to it, so the policy's retention ignores it.
+//! - A suspended policy that has never run writes nothing into the directory from which its cluster was created.
 
 use super::follow::ChangeOptions;
 use super::table::{self, bytes};
@@ -11,6 +12,7 @@ use crate::api::etcd_backup::EtcdBackupStatus;
 use crate::api::status::Condition;
 use crate::api::status::ConditionType;
 use crate::api::{EtcdBackup, convert};
+use crate::backup::recovery::stores::protected_origin;
 use crate::cli::backend::{Backend, KnownCluster};
 use crate::cli::describe::to_the_second;
 use crate::planner::Timestamp;
@@ -47,6 +49,18 @@ pub(super) async fn run(selection: &Selection, options: &Options, output: Format
     let known = backend.one(options.cluster.as_deref()).await?;
     let existing = backend.backups(&known).await?;
     let template = template(&existing, &known.name, options.like.as_deref())?;
+    if let Some(restored) = &known.status.restored {
+        let uid = backend.creation(&known)?.and_then(|creation| creation.uid);
+        if let Some(origin) = protected_origin(template, &existing, restored, uid.as_deref()) {
+            bail!(
+                "{} was created from {origin}, and EtcdBackup {} is suspended and has never run. If this is a drill, a \
+                 backup there could replace the original cluster's data after a loss. Give the policy's destination \
+                 another prefix or path. Resume the policy only once the original cluster is gone",
+                known.name,
+                template.name_any()
+            );
+        }
+    }
 
     let now = jiff::Timestamp::now();
     let name = match &options.name {

@@ -248,7 +248,9 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
     let (job, now) = (runtime.job(object).await?, runtime.now());
 
     let mut status = object.status.clone().unwrap_or_default();
-    match lifecycle::decide(object, job.as_ref(), &runtime.key_version(object).await?, now) {
+    let key_version = runtime.key_version(object).await?;
+    let kept = lifecycle::keep(object, job.as_ref(), runtime.policy(object).as_deref());
+    match kept.unwrap_or_else(|| lifecycle::decide(object, job.as_ref(), &key_version, now)) {
         Next::Done => return Ok(None),
         Next::Wait(pause) => return Ok(Some(pause)),
         Next::Protect => runtime.protect(object).await?,
@@ -268,6 +270,12 @@ pub async fn reconcile(runtime: &impl BackupRuntime, object: &EtcdBackup) -> Res
         }
         Next::Record(attempt, outcome) => record(runtime, object, &attempt, &outcome).await?,
         Next::ReportBlocked(purpose, why) => report_blocked(runtime, object, purpose, &why).await?,
+        Next::ReportKept => {
+            // No pod is waited for any more.
+            (status.conditions).retain(|known| known.reason != ConditionReason::PodBlocked);
+            status.message = Some(lifecycle::KEPT.to_owned());
+            publish(runtime, object, status, None).await?;
+        }
         Next::DeleteJob(job) => {
             runtime.delete_job(object, &job).await?;
             // The job was already being deleted. Requeuing at once would spin until it is gone.

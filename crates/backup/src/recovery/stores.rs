@@ -7,6 +7,7 @@
 //! Invariant: a store is opened with the newest settings that name it. The spec of a backup is immutable, but its
 //! Secret, ServiceAccount or node pool may be gone.
 
+use crate::catalog;
 use api::etcd_backup::CHECK;
 use api::etcd_cluster::{EtcdClusterSpec, Restore};
 use api::parts::Store;
@@ -14,11 +15,12 @@ use api::status::ConditionType;
 use api::{EtcdBackup, convert};
 use kube::ResourceExt;
 use planner::Timestamp;
-use planner::backup::Phase;
+use planner::backup::{Phase, Provenance};
 use planner::resolver::{KnownStore, RestorePlan, Scope, Snapshot, StoredBackup};
 use planner::resources::short_hash;
 use planner::survey::Stores;
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 /// How a job opens a store.
 #[derive(Clone, Debug)]
@@ -26,6 +28,61 @@ pub struct Access {
     pub store: Store,
     /// The object whose pod settings apply. The source of a bootstrap has none.
     pub object: Option<EtcdBackup>,
+}
+
+impl Access {
+    /// The directory that a plan restores from, see [`Provenance::origin`].
+    pub fn origin(&self, plan: &RestorePlan) -> String {
+        address(&self.store, catalog::home(&plan.route.snapshot.key))
+    }
+}
+
+/// Names a directory, which is given as in the keys of `store`. The endpoint is left out, because one server can have
+/// several addresses.
+fn address(store: &Store, directory: &str) -> String {
+    let (scheme, root) = match (&store.s3, &store.gcs, &store.azure, &store.pvc) {
+        (Some(s3), ..) => ("s3://", PathBuf::from(&s3.bucket)),
+        (_, Some(gcs), ..) => ("gs://", PathBuf::from(&gcs.bucket)),
+        (_, _, Some(azure), _) => ("az://", Path::new(&azure.account).join(&azure.container)),
+        (.., Some(pvc)) => (
+            "pvc://",
+            Path::new(&pvc.claim_name).join(pvc.sub_path.as_deref().unwrap_or_default()),
+        ),
+        (None, None, None, None) => (
+            "",
+            PathBuf::from_iter(store.directory.iter().map(|directory| &directory.path)),
+        ),
+    };
+    let path = root.join(directory.trim_start_matches('/'));
+    format!("{scheme}{}", PathBuf::from_iter(path.components()).display())
+}
+
+/// The directory into which a backup with the settings of `policy` must not be written, because the cluster was created
+/// from it, and has not written there yet. The cluster may be a drill, and a rebuild of the original would get its data.
+///
+/// `uid` is that of the cluster, and `objects` are its `EtcdBackup`s.
+pub fn protected_origin<'a>(
+    policy: &EtcdBackup,
+    objects: &[EtcdBackup],
+    restored: &'a Provenance,
+    uid: Option<&str>,
+) -> Option<&'a str> {
+    // A lineage has the UID of its first cluster. That cluster has only gone back to its own backups.
+    let is_own_data = uid.is_some() && restored.lineage.as_deref() == uid;
+    let origin = restored.origin.as_deref().filter(|_| !is_own_data)?;
+    let writes_there = |object: &EtcdBackup| {
+        let store = destination(object);
+        let prefix = store.object_names().and_then(|names| names.prefix.as_deref());
+        address(
+            &store,
+            &format!("{}/{}", prefix.unwrap_or_default(), directory_name(object)),
+        ) == origin
+    };
+    let is_unused = objects
+        .iter()
+        .filter(|object| writes_there(object))
+        .all(is_unused_policy);
+    (writes_there(policy) && is_unused).then_some(origin)
 }
 
 #[derive(Clone, Debug, Default)]
@@ -355,4 +412,79 @@ fn stored_backup(object: &EtcdBackup) -> Option<StoredBackup> {
             raft_index: None,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SUSPENDED: &str = "schedule: '@daily', suspend: true,";
+
+    fn object(fields: &str, destination: &str) -> EtcdBackup {
+        let spec = format!("{{clusterRef: {{name: db}}, {fields} destination: {{{destination}}}}}");
+        EtcdBackup::new("main", serde_yaml::from_str(&spec).unwrap())
+    }
+
+    fn restored_from(source: &str, key: &str) -> Provenance {
+        let mut plan = RestorePlan::default();
+        plan.route.snapshot.key = key.to_owned();
+        let store = serde_yaml::from_str(source).unwrap();
+        Provenance {
+            lineage: Some("original".to_owned()),
+            origin: Some(Access { store, object: None }.origin(&plan)),
+            ..Provenance::default()
+        }
+    }
+
+    #[test]
+    fn origin_is_recognized_however_the_source_has_named_it() {
+        let bucket = "s3: {bucket: b, prefix: p/}";
+        for (source, key, destination, expected) in [
+            ("s3: {bucket: b, prefix: p}", "p/db/a.db", bucket, Some("s3://b/p/db")),
+            (
+                "s3: {bucket: b, key: p/db/a.db}",
+                "p/db/a.db",
+                bucket,
+                Some("s3://b/p/db"),
+            ),
+            ("s3: {bucket: b, prefix: p}", "p/other/a.db", bucket, None),
+            ("s3: {bucket: b, prefix: q}", "q/db/a.db", bucket, None),
+            ("gcs: {bucket: b, prefix: p}", "p/db/a.db", bucket, None),
+            (
+                "gcs: {bucket: b, prefix: db}",
+                "db/a.db",
+                "gcs: {bucket: b}",
+                Some("gs://b/db"),
+            ),
+            (
+                "pvc: {claimName: c, subPath: db}",
+                "a.db",
+                "pvc: {claimName: c}",
+                Some("pvc://c/db"),
+            ),
+            ("pvc: {claimName: c}", "db/a.db", "pvc: {claimName: d}", None),
+            (
+                "directory: {path: /b/db/}",
+                "a.db",
+                "directory: {path: /b}",
+                Some("/b/db"),
+            ),
+        ] {
+            let (objects, restored) = ([object(SUSPENDED, destination)], restored_from(source, key));
+            let protected = protected_origin(&objects[0], &objects, &restored, Some("drill"));
+            assert_eq!(protected, expected, "{source}, {key}");
+        }
+    }
+
+    #[test]
+    fn origin_is_protected_until_the_cluster_uses_it() {
+        let (here, elsewhere) = ("s3: {bucket: b}", "s3: {bucket: b, prefix: drill}");
+        let restored = restored_from(here, "db/a.db");
+        let is_protected =
+            |objects: &[EtcdBackup], uid| protected_origin(&objects[0], objects, &restored, Some(uid)).is_some();
+        assert!(is_protected(&[object(SUSPENDED, here), object("", elsewhere)], "drill"));
+        assert!(!is_protected(&[object(SUSPENDED, here), object("", here)], "drill"));
+        assert!(!is_protected(&[object("schedule: '@daily',", here)], "drill"));
+        assert!(!is_protected(&[object(SUSPENDED, here)], "original"));
+    }
 }

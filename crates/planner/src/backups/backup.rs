@@ -9,6 +9,7 @@
 //! - A policy has at most one backup in progress.
 //! - Retention never deletes the last verified backup, the last one with keys, or a backup of an earlier cluster.
 //!   Revisions decide which one is the last.
+//! - A suspended policy prunes nothing.
 
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -176,6 +177,9 @@ pub struct Provenance {
     /// Set if a store had newer data than was restored, or could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// The directory in a store that the cluster was first restored from. Later restores do not change it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
 }
 
 impl Provenance {
@@ -196,6 +200,9 @@ impl Provenance {
     pub fn after(&self, earlier: Option<&Provenance>) -> Provenance {
         Provenance {
             lineage: self.lineage.clone().or_else(|| earlier?.lineage.clone()),
+            origin: earlier
+                .and_then(|earlier| earlier.origin.clone())
+                .or_else(|| self.origin.clone()),
             ..self.clone()
         }
     }
@@ -402,7 +409,11 @@ pub fn plan(policy: &Policy, runs: &[Run], cluster_created: Option<Timestamp>, n
     Due {
         state,
         create,
-        prune: prune(policy, &own, now),
+        prune: if policy.suspended {
+            Vec::new()
+        } else {
+            prune(policy, &own, now)
+        },
         inherited: inherited.len(),
     }
 }
@@ -772,6 +783,28 @@ mod tests {
         (sealed[0].phase, sealed[1].phase) = (Phase::Unusable, Phase::Unusable);
         for runs in [emptied, sealed] {
             assert_eq!(plan(&policy(&[]), &runs, None, at(4 * HOUR)).prune, [""; 0]);
+        }
+    }
+
+    #[test]
+    fn suspended_policy_prunes_nothing() {
+        let mut policy = policy(&[]);
+        let runs = [1, 2, 3].map(|hour| run(hour * HOUR, Phase::Completed, true));
+        assert_eq!(plan(&policy, &runs, None, at(4 * HOUR)).prune, [runs[0].name.clone()]);
+        policy.suspended = true;
+        assert!(plan(&policy, &runs, None, at(4 * HOUR)).prune.is_empty());
+    }
+
+    #[test]
+    fn origin_outlasts_later_restores() {
+        let from = |origin: Option<&str>| Provenance {
+            origin: origin.map(str::to_owned),
+            ..Provenance::default()
+        };
+        let created = from(Some("first"));
+        assert_eq!(created.after(None), created);
+        for later in [None, Some("second")] {
+            assert_eq!(from(later).after(Some(&created)), created);
         }
     }
 }

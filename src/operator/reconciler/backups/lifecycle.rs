@@ -9,8 +9,9 @@
 //!    match its manifest.
 //! 2. An attempt counts once: its job is deleted only after its result is in the status.
 //! 3. A backup that has completed or failed is never taken again.
+//! 4. Retention starts no removal while the backup's policy is suspended.
 
-use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING};
+use super::{Attempt, Job, JobState, Purpose, REQUEUE_WAITING, RESYNC};
 use crate::api::EtcdBackup;
 use crate::api::etcd_backup::{BackupPhase, CHECK, CHECKED_AT, DeletionPolicy, EtcdBackupStatus, PRUNE};
 use crate::api::events::EventReason;
@@ -40,6 +41,8 @@ pub(super) const RECHECK_INTERVAL: Duration = Duration::from_secs(900);
 const CHECKED_FOR: &str = "checkedFor";
 /// The entry of `status.artifact.store` with the end of an Object Lock.
 const LOCKED_UNTIL: &str = "lockedUntil";
+/// The message of [`Next::ReportKept`].
+pub(super) const KEPT: &str = "it has expired, and is kept until its policy is resumed";
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Next {
@@ -56,6 +59,8 @@ pub enum Next {
     /// Publish what keeps the job from running.
     ReportBlocked(Purpose, String),
     DeleteJob(Job),
+    /// Publish that the backup has expired, and is kept because its policy is suspended.
+    ReportKept,
     /// The artifact is deleted or retained: delete the object.
     Release,
 }
@@ -131,6 +136,24 @@ pub fn decide(object: &EtcdBackup, job: Option<&Job>, key_version: &str, now: Ti
             Some(left) if !left.is_zero() => Next::Wait(left),
             _ => Next::Start(attempt),
         },
+    }
+}
+
+/// The action that replaces [`decide`] for an expired backup of a suspended policy. A user may have suspended the policy
+/// to keep this backup, although its removal was already queued.
+pub(super) fn keep(object: &EtcdBackup, job: Option<&Job>, policy: Option<&EtcdBackup>) -> Option<Next> {
+    let is_suspended = policy.is_some_and(|policy| policy.spec.suspend == Some(true));
+    let is_expired = object.annotation(PRUNE).is_some() && object.artifact_key().is_some();
+    if !is_suspended || !is_expired || object.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    let message = object.status.as_ref().and_then(|status| status.message.as_deref());
+    match job {
+        // An interrupted removal would leave half a backup.
+        Some(job) if matches!(job.state, JobState::Running | JobState::Ended(_)) => None,
+        Some(job) => Some(Next::DeleteJob(job.clone())),
+        None if message == Some(KEPT) => Some(Next::Wait(RESYNC)),
+        None => Some(Next::ReportKept),
     }
 }
 
@@ -698,5 +721,29 @@ mod tests {
         assert!(!is_checked(&object, "true"));
         object.status = Some(record(&object, &attempt, &Outcome::default(), NOW).0);
         assert!(is_checked(&object, "true"));
+    }
+
+    #[test]
+    fn queued_removal_waits_while_the_policy_is_suspended() {
+        let (mut object, suspended) = (backup("", STORED), backup(", suspend: true", "{}"));
+        assert_eq!(keep(&object, None, Some(&suspended)), None);
+        annotate(&mut object, PRUNE);
+        for policy in [None, Some(&backup("", "{}"))] {
+            assert_eq!(keep(&object, None, policy), None);
+        }
+
+        let with = |state| keep(&object, Some(&job(Purpose::Remove, 1, state)), Some(&suspended));
+        for state in [JobState::Starting, JobState::Blocked("no node".to_owned())] {
+            assert!(matches!(with(state), Some(Next::DeleteJob(_))));
+        }
+        assert_eq!([JobState::Running, ended(Outcome::default())].map(with), [None, None]);
+
+        assert_eq!(keep(&object, None, Some(&suspended)), Some(Next::ReportKept));
+        object.status.as_mut().unwrap().message = Some(KEPT.to_owned());
+        assert_eq!(keep(&object, None, Some(&suspended)), Some(Next::Wait(RESYNC)));
+
+        // The user's own deletion does not wait.
+        object.metadata.deletion_timestamp = serde_json::from_value(rfc3339(NOW).into()).unwrap();
+        assert_eq!(keep(&object, None, Some(&suspended)), None);
     }
 }

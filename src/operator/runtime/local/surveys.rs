@@ -106,7 +106,9 @@ impl LocalObserver {
         let access = self.cluster_stores()?.access_for(plan).map_err(Error::runtime)?;
         let location = self.manifests.location(&access.store).map_err(Error::runtime)?;
         let fetched = restore::execute(&location, plan, into).await.map_err(Error::runtime)?;
-        fetched.map_err(Error::Unusable)
+        let mut fetched = fetched.map_err(Error::Unusable)?;
+        fetched.provenance.origin = Some(access.origin(plan));
+        Ok(fetched)
     }
 
     /// Lists the stored `EtcdBackup`s of this cluster, and those that are only in the manifest so far. A bootstrap may
