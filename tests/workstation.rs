@@ -109,6 +109,32 @@ async fn s3_urls_use_the_profiles_of_the_aws_cli() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn url_that_looks_like_a_snapshot_may_name_a_prefix() {
+    let home = Home::new();
+    for prefix in ["x.db", "a?b"] {
+        home.write(&format!("store/backups/{prefix}/db/first.db.manifest.json"), "damaged");
+    }
+    let server = ObjectStore::start(&home.directory.path().join("store")).await.unwrap();
+    let ca = home.write("ca.crt", &server.location("backups").ca_pem.unwrap());
+    for prefix in ["x.db", "x.db/", "a?b"] {
+        let mut command = home.command();
+        command.args([
+            "download",
+            "-O",
+            "got.db",
+            "--source",
+            &format!("s3://backups/{prefix}"),
+        ]);
+        command
+            .env("AWS_ENDPOINT_URL", server.endpoint())
+            .env("AWS_CA_BUNDLE", &ca);
+        command.envs([("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", SECRET_KEY)]);
+        // Only a search below the prefix finds this manifest.
+        assert_contains(output_text(&command.output().await.unwrap()), "db/first.db");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn azure_urls_use_the_variables_of_the_azure_cli() {
     let (home, server) = (Home::new(), CloudServer::start().await);
     assert_contains(home.list("az://acme/backups/p", &[]).await, "AZURE_STORAGE_KEY");

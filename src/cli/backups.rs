@@ -85,8 +85,9 @@ struct ListedSnapshot {
 }
 
 pub(super) async fn run(options: &Options) -> anyhow::Result<()> {
-    let written = source::parse(&options.location)?;
-    let location = source::open(&written, &options.secrets, Path::new(pod::VOLUME), &options.keys)?;
+    let mut written = source::parse(&options.location)?;
+    let mut location = source::open(&written, &options.secrets, Path::new(pod::VOLUME), &options.keys)?;
+    source::detect_prefix(&options.location, &mut written, &mut location).await;
     let Listing {
         contents, incomplete, ..
     } = Listing::read(&location.with_hidden(), None).await?;
@@ -306,7 +307,7 @@ fn text(listed: &Listed) -> String {
 
     lines.iter().fold(String::new(), |mut text, line| {
         // Names come from the store, and must not control the terminal.
-        let _ = writeln!(text, "{}", line.replace(char::is_control, "?"));
+        let _ = writeln!(text, "{}", line.replace(user_text::is_control, "?"));
         text
     })
 }

@@ -350,9 +350,12 @@ async fn take_step<R: MemberRuntime>(
     let result = match result {
         // Unusable data is normally rejected, so that the next plan chooses other data. Outside a recovery, the user
         // has named this file and there is no alternative. The step fails and is retried, as the file may be repaired.
-        Err(Error::Unusable(defect)) if journal.recovery.is_none() && restores_plain_file(step) => Err(Error::refused(
-            format!("correct this, or choose another backup: {}", defect.cause),
-        )),
+        Err(Error::Unusable(defect)) if journal.recovery.is_none() && restores_plain_file(step) => {
+            Err(Error::refused(format!(
+                "the cluster cannot be restored from this file. Correct this, or choose another backup: {}",
+                defect.cause
+            )))
+        }
         result => result,
     };
     match (&result, step) {

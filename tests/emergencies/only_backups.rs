@@ -170,6 +170,14 @@ fn drill_writes_to_the_store_only_once_its_policy_is_resumed() {
     drill.client(&["put", "/app/key", "drill"]);
     let (succeeded, output) = drill.run("restore db --in-place --yes --at 2");
     assert!(!succeeded && output.contains("add or resume one"), "{output}");
+    let refuses_backup = || {
+        let (succeeded, output) = drill.run("backup db");
+        assert!(!succeeded && output.contains("another prefix"), "{output}");
+    };
+    refuses_backup();
+    let (succeeded, output) = drill.run("restore db --in-place --yes --no-backup --at 2");
+    assert!(succeeded, "{output}");
+    refuses_backup();
     let mut deletion = drill
         .command("local delete db --dir")
         .arg(drill.root())
@@ -202,6 +210,61 @@ fn drill_writes_to_the_store_only_once_its_policy_is_resumed() {
 }
 
 #[test]
+fn suspended_policy_takes_backups_by_hand_after_a_rollback() {
+    let mut cluster = with_backup("tls: {insecure: true}", "", "");
+    back_up(&cluster, "first");
+    let (succeeded, output) = cluster.run("restore db --in-place --yes --no-backup --backup first");
+    assert!(succeeded, "{output}");
+
+    // Nothing shows any more that the cluster has written to this directory.
+    cluster.kill_operator();
+    std::fs::remove_file(cluster.cluster().join("backups/first.json")).unwrap();
+    let policy =
+        "clusterRef: {name: db}, schedule: '0 3 29 2 *', suspend: true, destination: {directory: {path: backups}}";
+    let spec = "replicas: 1, tls: {insecure: true}, bootstrap: {restore: {backupRef: {name: policy}, optional: true}}";
+    cluster.write_manifest(&(object("EtcdCluster", "db", spec) + &object("EtcdBackup", "policy", policy)));
+    cluster.start_operator();
+    cluster.wait_for_output("status db", "Suspended");
+    back_up(&cluster, "second");
+}
+
+#[test]
+fn download_does_not_omit_newer_unencrypted_backups() {
+    let key = secret("backup-key", &format!("key: {KEY}"));
+    let plain = "clusterRef: {name: db}, schedule: '0 3 29 2 *', destination: {directory: {path: backups}}";
+    let others = key + &object("EtcdBackup", "plain", plain);
+    let cluster = with_backup(
+        "tls: {insecure: true}",
+        "encryptionSecretRef: {name: backup-key},",
+        &others,
+    );
+    cluster.wait_for_output("status db", "plain");
+    for policy in ["policy", "plain"] {
+        let (succeeded, output) = cluster.run(&format!("backup db --like {policy} --name of-{policy}"));
+        assert!(succeeded, "{output}");
+        cluster.client(&["put", "/app/key", "new"]);
+    }
+
+    std::fs::write(cluster.path().join("key"), KEY).unwrap();
+    let run = |line: &str| {
+        let line = format!("{line} --source backups --encryption-key key");
+        let output = cluster.command(&line).output().unwrap();
+        (output.status.success(), output_text(&output))
+    };
+    for line in ["restore --manifest --dir none", "download -O a.db"] {
+        let (succeeded, output) = run(line);
+        assert!(!succeeded && output.contains("--allow-unencrypted"), "{output}");
+    }
+    assert!(!cluster.path().join("a.db").exists());
+    let (_, error) = run("download -O a.db");
+    let older = &error[error.find("--at ").unwrap()..];
+    for (choice, backup) in [("--allow-unencrypted", "of-plain"), (older.trim(), "of-policy")] {
+        let (succeeded, output) = run(&format!("download -O a.db {choice}"));
+        assert!(succeeded && output.contains(backup), "{choice}: {output}");
+    }
+}
+
+#[test]
 fn name_selects_the_original_beside_its_copy() {
     let original = with_backup("tls: {insecure: true}", "", "");
     back_up(&original, "first");
@@ -230,9 +293,10 @@ fn edited_settings_grant_nothing_without_notice_and_get_members() {
     let mut old = with_backup("tls: {insecure: true}", "", "");
     back_up(&old, "first");
     old.kill_operator();
-    let edited = "cluster: {replicas: 0, auth: {enabled: true}, \
+    let edited = "cluster: {replicas: 0, storage: {medium: Volume}, auth: {enabled: true}, \
                   tls: {client: {certManager: {issuerRef: {kind: ClusterIssuer, name: corp}}}}, \
                   clients: [{name: a, permissions: [{prefix: /}], password: {secretRef: {name: backup-key, key: key}}}, \
+                  {name: c, permissions: [{prefix: /}], password: {}, secret: {namespace: apps, name: login}}, \
                   {name: b, permissions: [{prefix: /}], password: {secretRef: {name: mail, key: token}}}]}";
     let settings: quorate::backup::artifact::settings::Settings = serde_yaml::from_str(edited).unwrap();
     let path = old.path().join("backups/db/first.db.zst.manifest.json");
@@ -242,11 +306,12 @@ fn edited_settings_grant_nothing_without_notice_and_get_members() {
 
     let (manifests, advice) = print_manifests(&old, "--source backups --into db");
     assert!(
-        manifests.contains("replicas: 3") && !manifests.contains("backup-key"),
+        manifests.contains("replicas: 3") && !manifests.contains("backup-key") && !manifests.contains("medium"),
         "{manifests}"
     );
     for text in [
         "was hibernating",
+        "password of c will be replaced. To keep it, first restore that client's Secret",
         "tls.client gets certificates from the ClusterIssuer corp",
         "password of a is not taken from the Secret backup-key",
         "token of the Secret mail is copied to the Secret b",

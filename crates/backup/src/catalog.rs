@@ -62,6 +62,8 @@ pub struct Contents {
     pub defects: BTreeMap<String, String>,
     /// Ids of the encryption keys at hand. The first one encrypts new data.
     pub key_ids: Vec<String>,
+    /// See [`crate::storage::location::StoreLocation::allows_unencrypted`].
+    pub allows_unencrypted: bool,
 }
 
 /// A backup whose manifest is damaged or inaccessible.

@@ -59,6 +59,11 @@ impl Settings {
         cluster.external.is_none().then(|| settings.restricted())
     }
 
+    /// Whether the name that a client's Secret had is missing.
+    pub fn omits_secret_of(&self, client: &str) -> bool {
+        self.omitted.contains(&secret_of(client))
+    }
+
     fn restricted(mut self) -> Settings {
         let omitted = &mut self.omitted;
         let policies = self.policies.into_iter();
@@ -118,18 +123,22 @@ fn omit<T: Default + PartialEq>(omitted: &mut BTreeSet<String>, field: &str, val
     T::default()
 }
 
+/// An entry of [`Settings::omitted`]. Stored settings have this text, so it must not change.
+fn secret_of(client: &str) -> String {
+    format!("the namespace and name of the Secret of client {client}")
+}
+
 /// Every field is named, so that a new one needs a decision.
 fn restrict_cluster(mut spec: EtcdClusterSpec, omitted: &mut BTreeSet<String>) -> EtcdClusterSpec {
     for client in &mut spec.clients {
         // The client stays, because its user would be deleted otherwise. The name was unique only in that namespace.
         if client.secret.namespace.take().is_some() {
             client.secret.name = None;
-            omitted.insert(format!(
-                "the namespace and name of the Secret of client {}",
-                client.name
-            ));
+            omitted.insert(secret_of(&client.name));
         }
     }
+    // The field has no effect.
+    spec.storage.medium = None;
     if let Some(resources) = &mut spec.resources {
         resources.claims = omit(omitted, "resources.claims", &resources.claims);
     }

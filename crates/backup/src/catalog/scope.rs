@@ -137,7 +137,7 @@ impl Contents {
             .values()
             .filter(|manifest| manifest.encryption.is_some() && manifest.verified.is_some());
         let directories: BTreeSet<String> = encrypted.map(|manifest| home(&manifest.artifact).to_owned()).collect();
-        if self.key_ids.is_empty() || directories.is_empty() {
+        if self.key_ids.is_empty() || self.allows_unencrypted || directories.is_empty() {
             return None;
         }
         let snapshots = self.manifests.extract_if(.., |key, manifest| {

@@ -47,8 +47,9 @@ pub struct DownloadArgs {
 pub async fn run(options: &DownloadArgs, etcdutl: &Etcdutl) -> anyhow::Result<()> {
     let mounted = Some(Path::new(SECRETS)).filter(|directory| directory.is_dir());
     let secrets = options.secrets.as_deref().or(mounted).unwrap_or(Path::new("."));
-    let store = source::parse(&options.source)?;
-    let location = source::open(&store, secrets, &options.volume, &options.keys)?;
+    let mut store = source::parse(&options.source)?;
+    let mut location = source::open(&store, secrets, &options.volume, &options.keys)?;
+    source::detect_prefix(&options.source, &mut store, &mut location).await;
 
     if let (Some(artifact), Some(named)) = (&options.key, &location.key)
         && artifact != named

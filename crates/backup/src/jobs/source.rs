@@ -74,6 +74,22 @@ pub fn parse(source: &str) -> anyhow::Result<Store> {
     address::parse(source, setting).map_err(|why| anyhow!("{source:?} is not a backup location: {why}"))
 }
 
+/// Corrects a URL that looks like a snapshot, if the store has no such object, but has objects below that name.
+pub async fn detect_prefix(source: &str, store: &mut Store, location: &mut StoreLocation) {
+    let is_url = !source.trim_start().starts_with('{');
+    let (true, Some(names), Some(key)) = (is_url, store.object_names_mut(), location.key.clone()) else {
+        return;
+    };
+    // If the listing fails, it stays a snapshot. A server with a file system may fail the request for a directory.
+    let bucket = location.with_hidden().store;
+    let is_prefix = bucket.list(&format!("{key}/")).await.is_ok_and(|keys| !keys.is_empty())
+        && !matches!(bucket.get(&key).await, Ok(Some(_)));
+    if is_prefix {
+        *names.prefix = names.key.take();
+        (location.key, location.prefix) = (None, key);
+    }
+}
+
 /// `secrets` has a directory for each Secret that the store names, and `volume` is where a `pvc` is mounted.
 pub fn open(store: &Store, secrets: &Path, volume: &Path, key_files: &KeyFiles) -> anyhow::Result<StoreLocation> {
     // A mistyped path or a missing mount must not look like an empty store.

@@ -56,6 +56,7 @@ impl Listing {
     pub fn new(location: StoreLocation, prefix: String) -> Listing {
         let contents = Contents {
             key_ids: location.keys.iter().map(|key| key.id().to_owned()).collect(),
+            allows_unencrypted: location.allows_unencrypted,
             ..Contents::default()
         };
         Listing {

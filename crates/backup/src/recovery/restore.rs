@@ -153,6 +153,7 @@ pub fn provenance(plan: &RestorePlan, source: &str) -> Provenance {
         revision: plan.route.revision,
         start_revision: 0,
         warning: plan.warning.clone(),
+        origin: None,
     }
 }
 
@@ -228,6 +229,36 @@ fn resolve(store: &KnownStore, inventory: &Inventory, question: &Question) -> Re
     }
 }
 
+/// Fails if the latest state is newer than `plan`, and was passed over only because it is not encrypted.
+async fn must_omit_no_writes(
+    location: &StoreLocation,
+    question: &Question,
+    inventory: &Inventory,
+    plan: &RestorePlan,
+) -> Result<(), Error> {
+    let reached = plan.route.revision;
+    let Some(revision) = inventory.unencrypted_revision.filter(|revision| *revision > reached) else {
+        return Ok(());
+    };
+    // That revision may belong to another cluster in the location.
+    let trusting = StoreLocation {
+        allows_unencrypted: true,
+        ..location.clone()
+    };
+    let (store, all) = (
+        named_store(&trusting),
+        survey::run(&trusting, question, Path::new("")).await?,
+    );
+    if resolve(&store, &all, question).is_ok_and(|latest| latest.state() == plan.state()) {
+        return Ok(());
+    }
+    Err(Error::Search(format!(
+        "{}: the newer data, up to revision {revision}, is not encrypted, so anyone who can write to the store may have \
+         written it. {ALLOW_UNENCRYPTED}. To get the last encrypted state instead, pass --at {reached}",
+        store.name
+    )))
+}
+
 /// Resolves a question in one location and executes the plan.
 /// After an unusable object, another route may lead to the same state.
 pub async fn download(location: &StoreLocation, mut question: Question, into: &Path) -> Result<Fetched, Error> {
@@ -235,6 +266,7 @@ pub async fn download(location: &StoreLocation, mut question: Question, into: &P
     loop {
         let inventory = survey::run(location, &question, Path::new("")).await?;
         let plan = resolve(&store, &inventory, &question)?;
+        must_omit_no_writes(location, &question, &inventory, &plan).await?;
         match execute(location, &plan, into).await? {
             Ok(fetched) => return Ok(fetched),
             // A file that was named has no alternative.

@@ -10,11 +10,13 @@ pub enum InvalidLocation {
          or the JSON of spec.destination"
     )]
     UnknownForm,
-    #[error("it starts or ends with a space: remove that")]
+    #[error("it starts or ends with a space: remove that. {LITERAL}")]
     Space,
-    #[error("a URL takes no parameters: set AWS_REGION or AWS_ENDPOINT_URL, or use the JSON of spec.destination")]
+    #[error(
+        "a URL takes no parameters: set AWS_REGION or AWS_ENDPOINT_URL, or use the JSON of spec.destination. {LITERAL}"
+    )]
     Query,
-    #[error("a URL takes no pattern: name the directory that the backups are in")]
+    #[error("a URL takes no pattern: name the directory that the backups are in. {LITERAL}")]
     Pattern,
     #[error(
         "{0:?} is not the name of a bucket or an account: set the endpoint in the environment, \
@@ -25,7 +27,9 @@ pub enum InvalidLocation {
     Json(#[from] serde_json::Error),
 }
 
-/// A URL with such an end names one snapshot, and not a prefix.
+const LITERAL: &str = "If that is part of the prefix, end the URL with /";
+
+/// A URL with one of these suffixes names a snapshot, unless the store has a directory with that name instead.
 const FILE_ENDS: [&str; 5] = [".db", ".zst", ".sealed", ".gz", ".zip"];
 
 /// Parses a URL, a path, or the JSON of a destination. A URL has no Secrets, so the credentials come from the
@@ -84,13 +88,15 @@ fn azure_endpoint(variable: &dyn Fn(&str) -> Option<String>, account: &str) -> O
     })
 }
 
-/// These mistakes would name a prefix without backups. The JSON form can name a prefix that has such characters.
+/// These mistakes would name a prefix without backups. A URL that ends with a slash names its prefix literally.
 fn check_url(url: &str, name: &str) -> Result<(), InvalidLocation> {
-    if url.trim() != url {
+    let is_literal = url.ends_with('/');
+    let has_parameters = url.split_once('?').is_some_and(|(_, query)| query.contains('='));
+    if !is_literal && url.trim() != url {
         Err(InvalidLocation::Space)
-    } else if url.contains(['?', '#']) {
+    } else if (!is_literal && has_parameters) || name.contains(['?', '#']) {
         Err(InvalidLocation::Query)
-    } else if url.contains('*') {
+    } else if (!is_literal && url.contains('*')) || name.contains('*') {
         Err(InvalidLocation::Pattern)
     } else if name.contains([':', '@', ' ']) {
         // Credentials may precede the @.
@@ -185,6 +191,14 @@ mod tests {
                 matches!(parse(text, |_| None), Err(InvalidLocation::UnknownForm)),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn every_prefix_can_be_named() {
+        for prefix in ["x.db/", "a?b", "a#b", "a?b=c/", "*/", "a /"] {
+            let s3 = parse(&format!("s3://b/{prefix}"), |_| None).unwrap().s3.unwrap();
+            assert_eq!((s3.prefix.as_deref(), s3.key), (Some(prefix), None));
         }
     }
 }

@@ -1055,10 +1055,7 @@ impl fmt::Display for Reason {
                 write!(f, "reading {}, to decide what is restored", stores.join(" and "))
             }
             Reason::RestoreUnresolved { source, why } => {
-                write!(
-                    f,
-                    "the cluster cannot be restored from {source}. Correct this, or choose another backup: {why}"
-                )
+                write!(f, "the cluster cannot be restored from {source}: {why}")
             }
             Reason::QuorumStuck {
                 cause,

@@ -173,7 +173,9 @@ async fn rejected_by_cluster(programs: &Programs, source: &LocalCluster, artifac
     );
     let mut local = LocalCluster::start(programs, &spec)?;
     let name = artifact.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let line = local.wait_for_log("choose another backup", TIMEOUT).await?;
+    let line = local
+        .wait_for_log("the cluster cannot be restored from", TIMEOUT)
+        .await?;
     let status = local.status().context("no status")?;
     ensure!(
         status.phase != "Running" && !status.is("Available") && local.member_names().is_empty(),

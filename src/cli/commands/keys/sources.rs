@@ -114,15 +114,17 @@ impl Sources {
             bail!("both the cluster {name:?} and --endpoints select the members: remove one of them");
         }
 
-        let open = |text: &str| {
-            source::open(
-                &source::parse(text)?,
+        let mut given = None;
+        if let Some(text) = &options.source {
+            let mut store = source::parse(text)?;
+            let location = given.insert(source::open(
+                &store,
                 &options.secrets,
                 Path::new(pod::VOLUME),
                 &options.keys,
-            )
-        };
-        let given = options.source.as_deref().map(open).transpose()?;
+            )?);
+            source::detect_prefix(text, &mut store, location).await;
+        }
         if given.is_none() {
             options.keys.warn_if_given();
         }

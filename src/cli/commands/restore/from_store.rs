@@ -64,14 +64,15 @@ struct Content {
 
 pub(super) async fn run(selection: &Selection, options: &Options, text: &str, output: Format) -> anyhow::Result<()> {
     options.into.as_deref().map(manifest::check_name).transpose()?;
-    let given = source::parse(text)?;
+    let mut given = source::parse(text)?;
     let (secrets, keys) = (&options.store.secrets, &options.store.keys);
-    let location = source::open(
+    let mut location = source::open(
         &with_own_credentials(&given, secrets),
         secrets,
         Path::new(pod::VOLUME),
         keys,
     )?;
+    source::detect_prefix(text, &mut given, &mut location).await;
     let content = read(&location, options).await?;
 
     let name = new_name(options, &content)?;
@@ -93,7 +94,7 @@ pub(super) async fn run(selection: &Selection, options: &Options, text: &str, ou
     // Names come from the store, and must not control the terminal.
     lines
         .iter()
-        .for_each(|line| eprintln!("{}", line.replace(char::is_control, "?")));
+        .for_each(|line| eprintln!("{}", line.replace(user_text::is_control, "?")));
 
     let documents = yaml::stream(std::iter::once(&objects.cluster).chain(&objects.policies));
     let output = if output == Format::Yaml { Format::Table } else { output };

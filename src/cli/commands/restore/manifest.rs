@@ -45,6 +45,8 @@ pub(super) fn add(
                 (None, None, RecoverySource::Survivor);
             spec.recovery.target = None;
             spec.paused = false;
+            // The field has no effect.
+            spec.storage.medium = None;
             if spec.auth.as_ref().is_some_and(|auth| auth.enabled) {
                 plan.warnings.push(format!(
                     "generated passwords change, because {into} gets Secrets of its own. To keep one, name a copy of its \

@@ -39,6 +39,7 @@ use crate::operator::runtime::kubernetes::api_client::watched::Watched;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs::{self, Progress};
 use crate::operator::runtime::kubernetes::objects::pods::creation_time;
+use crate::operator::runtime::kubernetes::objects::quota;
 use crate::operator::runtime::kubernetes::publish::events::Recorder;
 use crate::operator::runtime::kubernetes::settings::Settings;
 use crate::planner::Timestamp;
@@ -204,6 +205,7 @@ impl<'a> KubernetesBackups<'a> {
             let mut origin = self.origin(object)?;
             if attempt.purpose == Purpose::Take {
                 origin.settings = self.carried_settings(object);
+                origin.last_artifact_bytes = self.last_artifact_bytes(object);
             }
             pod::for_attempt(object, attempt, &origin)
         } else {
@@ -553,7 +555,8 @@ impl BackupRuntime for KubernetesBackups<'_> {
             },
             // An unreachable admission webhook causes status 500.
             Err(kube::Error::Api(status)) if status.code != 429 => {
-                Admission::Rejected(format!("pod {name} was rejected: {}", status.message))
+                let why = quota::with_remedy(&status.message, "the EtcdBackup");
+                Admission::Rejected(format!("pod {name} was rejected: {why}"))
             }
             Err(error) => return Err(error.into()),
         };

@@ -193,7 +193,7 @@ fn managed_users(spec: &EtcdClusterSpec, content: &Content) -> Vec<String> {
     let mut lines = vec!["the manifest has the cluster's authentication and clients, and deletes no user".to_owned()];
     let replaced = |user: &str, secret: &str, field: &str| {
         format!(
-            "  the generated password of {user} will be replaced. To keep it, first restore the Secret {secret} under \
+            "  the generated password of {user} will be replaced. To keep it, first restore {secret} under \
              another name, and name that in {field}"
         )
     };
@@ -222,17 +222,23 @@ fn managed_users(spec: &EtcdClusterSpec, content: &Content) -> Vec<String> {
     {
         lines.push(replaced(
             "root",
-            &format!("{}-root", manifest.cluster),
+            &format!("the Secret {}-root", manifest.cluster),
             "auth.rootPasswordSecretRef",
         ));
     }
+    let stored = content.settings.as_ref().and_then(|settings| settings.as_ref().ok());
     for client in &spec.clients {
         if client
             .password
             .as_ref()
             .is_some_and(|password| password.secret_ref.is_none())
         {
-            lines.push(replaced(&client.name, secret_of(client), "its password.secretRef"));
+            let secret = if stored.is_some_and(|settings| settings.omits_secret_of(&client.name)) {
+                "that client's Secret".to_owned()
+            } else {
+                format!("the Secret {}", secret_of(client))
+            };
+            lines.push(replaced(&client.name, &secret, "its password.secretRef"));
         }
     }
     lines

@@ -57,6 +57,7 @@ impl KubernetesBackups<'_> {
                 .map(|named| named.name.clone()),
             login: LoginSource::of_user(object.spec.user.as_ref(), object.spec.password_secret_ref.as_ref()),
             db_bytes: None,
+            last_artifact_bytes: None,
             pull_secrets: self.pull_secrets(object),
         })
     }
@@ -127,6 +128,7 @@ impl KubernetesBackups<'_> {
             },
             login: LoginSource::of_cluster(spec, &Names::new(&desired, "")),
             db_bytes: status.db_size,
+            last_artifact_bytes: None,
             pull_secrets: self.pull_secrets(object),
             ..Origin::default()
         };
@@ -179,6 +181,20 @@ impl KubernetesBackups<'_> {
             .backups
             .filter(Some(self.namespace), |other| other.spec.schedule.is_some());
         Settings::of(&cluster.spec, backup, policies.iter().map(|policy| &**policy))?.encode()
+    }
+
+    /// See [`Origin::last_artifact_bytes`].
+    pub(super) fn last_artifact_bytes(&self, backup: &EtcdBackup) -> Option<i64> {
+        let cluster = backup.spec.cluster_ref.as_ref()?;
+        let similar = self.context.backups.filter(Some(self.namespace), |other| {
+            other.is_of(&cluster.name)
+                && other.spec.compression == backup.spec.compression
+                && other.artifact().is_some()
+        });
+        let newest = similar
+            .iter()
+            .max_by_key(|other| other.metadata.creation_timestamp.clone())?;
+        Some(newest.artifact()?.size_bytes)
     }
 
     /// Pull secrets for the operator's image.

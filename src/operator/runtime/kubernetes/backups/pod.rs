@@ -5,7 +5,7 @@
 
 use super::login::LoginSource;
 use crate::api::EtcdBackup;
-use crate::api::etcd_backup::Verify;
+use crate::api::etcd_backup::{Compression, Verify};
 pub use crate::api::keys::{ATTEMPT, BACKUP_LABEL, BASIS, READER_LABEL};
 use crate::api::parts::NameRef;
 use crate::backup::continuous::backlog;
@@ -52,6 +52,8 @@ pub struct Origin {
     pub tls_secret: Option<String>,
     pub login: Option<LoginSource>,
     pub db_bytes: Option<i64>,
+    /// The stored size of the cluster's newest backup with the same compression.
+    pub last_artifact_bytes: Option<i64>,
     pub pull_secrets: Vec<NameRef>,
 }
 
@@ -100,7 +102,8 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
 
     if attempt.purpose == Purpose::Record {
         // Beside its spooled segments, a recorder keeps the snapshot from which it verifies the archive.
-        job.scratch_bytes = Some(jobs::scratch_bytes(origin.db_bytes.unwrap_or(0)).saturating_add(backlog::BYTES_MAX));
+        job.scratch_bytes =
+            Some(jobs::scratch_bytes([origin.db_bytes.unwrap_or(0); 2]).saturating_add(backlog::BYTES_MAX));
         // Other jobs that mount this claim find the recorder's node by this label.
         if let Some(pvc) = &object.spec.destination.pvc {
             let labels = job.metadata.labels.get_or_insert_default();
@@ -110,16 +113,30 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
         return job;
     }
 
-    // This verification starts a temporary member, which preallocates its log files.
-    if object.spec.verify == Verify::Restore {
-        job.scratch_bytes = job.scratch_bytes.map(|bytes| bytes.saturating_add(TRIAL_LOG_BYTES));
-    }
+    job.scratch_bytes = (origin.db_bytes).map(|db_bytes| backup_scratch_bytes(object, attempt, origin, db_bytes));
     // The fallback equals the default of `spec.timeout`.
     let timeout = object.spec.timeout.get().unwrap_or(Duration::from_secs(900));
     let bytes = origin.db_bytes.max(object.artifact().map(|stored| stored.size_bytes));
     let timeout = crate::system::clock::scaled_to_size(timeout, bytes.map_or(0, i64::unsigned_abs));
     job.lifetime = Some(timeout.saturating_add(DEADLINE_GRACE));
     job
+}
+
+/// The space for the snapshot of a database, and for the second file that the backup makes of it.
+fn backup_scratch_bytes(object: &EtcdBackup, attempt: &Attempt, origin: &Origin, db_bytes: i64) -> u64 {
+    let spec = &object.spec;
+    // This verification restores the snapshot, and starts a temporary member, which preallocates its log files.
+    if spec.verify == Verify::Restore {
+        return jobs::scratch_bytes([db_bytes; 2]).saturating_add(TRIAL_LOG_BYTES);
+    }
+    let packed_bytes = match (spec.compression, origin.last_artifact_bytes) {
+        // The snapshot itself is stored.
+        (Compression::None, _) if spec.destination.encryption_secret_ref.is_none() => 0,
+        // A pod may be evicted if the data compresses much worse than before, so a retry does not rely on that.
+        (Compression::Zstd, Some(last)) if attempt.number == 1 => last.saturating_mul(2).min(db_bytes),
+        _ => db_bytes,
+    };
+    jobs::scratch_bytes([db_bytes, packed_bytes])
 }
 
 /// The pod in which the plugin runs its queries. `source` is the argument with the store.
@@ -170,7 +187,7 @@ fn on_store(object: &EtcdBackup, name: String, origin: &Origin) -> JobPod {
         }),
         mounts: vec![mounts::spool()],
         resources: object.spec.resources.clone(),
-        scratch_bytes: origin.db_bytes.map(jobs::scratch_bytes),
+        scratch_bytes: origin.db_bytes.map(|bytes| jobs::scratch_bytes([bytes; 2])),
         pull_secrets: origin.pull_secrets.clone(),
         ..JobPod::default()
     }
@@ -256,6 +273,7 @@ mod tests {
             tls_secret: Some("db-client".into()),
             login: None,
             db_bytes: Some(500),
+            last_artifact_bytes: None,
             pull_secrets: vec![NameRef {
                 name: "registry".into(),
             }],
@@ -343,5 +361,29 @@ mod tests {
         let key = "cluster-autoscaler.kubernetes.io/safe-to-evict";
         let is_safe = |purpose| rendered(purpose, Verify::Hash, None)["metadata"]["annotations"][key] == "true";
         assert!(is_safe(Purpose::Record) && !is_safe(Purpose::Take));
+    }
+
+    #[test]
+    fn storage_request_covers_only_the_files_that_a_backup_writes() {
+        let mebibytes = |compression, last_artifact_bytes, number| {
+            let mut object = object("one");
+            object.spec.compression = compression;
+            let attempt = Attempt {
+                purpose: Purpose::Take,
+                number,
+                input_hash: String::new(),
+            };
+            let origin = Origin {
+                db_bytes: Some(6 << 30),
+                last_artifact_bytes,
+                ..Origin::default()
+            };
+            for_attempt(&object, &attempt, &origin).scratch_bytes.unwrap() >> 20
+        };
+        assert_eq!(mebibytes(Compression::None, None, 1), 6976);
+        assert_eq!(mebibytes(Compression::Zstd, Some(1 << 30), 1), 9280);
+        for (last, number) in [(None, 1), (Some(5 << 30), 1), (Some(1 << 30), 2)] {
+            assert_eq!(mebibytes(Compression::Zstd, last, number), 13_888);
+        }
     }
 }

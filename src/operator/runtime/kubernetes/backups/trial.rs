@@ -7,6 +7,7 @@ use crate::operator::reconciler::backups::{Admission, Attempt, Purpose};
 use crate::operator::reconciler::runtime::Error;
 use crate::operator::runtime::kubernetes::api_client::reader::Reader;
 use crate::operator::runtime::kubernetes::jobs;
+use crate::operator::runtime::kubernetes::objects::quota;
 use crate::operator::runtime::kubernetes::preflight::references;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodSpec};
 
@@ -23,12 +24,17 @@ impl KubernetesBackups<'_> {
             pull_secrets: self.pull_secrets(backup),
             ..Origin::default()
         });
+        let origin = Origin {
+            last_artifact_bytes: self.last_artifact_bytes(backup),
+            ..origin
+        };
         let pod = pod::for_attempt(backup, &attempt, &origin).render(self.context.settings);
         match jobs::create_dry_run(self.context.client, &pod).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             Err(kube::Error::Api(status)) if status.code != 429 => {
-                let why = format!("the pod of the next backup would be rejected: {}", status.message);
+                let why = quota::with_remedy(&status.message, "the EtcdBackup");
+                let why = format!("the pod of the next backup would be rejected: {why}");
                 return Ok(Admission::Rejected(why));
             }
             Err(error) => return Err(error.into()),

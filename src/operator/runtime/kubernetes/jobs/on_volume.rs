@@ -118,6 +118,7 @@ impl VolumeJobs<'_> {
             job.mounts.extend(render.root_password_mount());
         }
 
+        let mut origin = None;
         match data {
             RestoreData::Salvage { member: damaged, .. } => self.mount_damaged(&mut job, damaged).await?,
             RestoreData::Backup(plan) => {
@@ -126,6 +127,7 @@ impl VolumeJobs<'_> {
                     .cluster_stores()
                     .access_for(plan)
                     .map_err(Error::runtime)?;
+                origin = Some(access.origin(plan));
                 job.arguments.push(location_argument(&access));
                 cluster_jobs::read_for_restore(&mut job, &access);
             }
@@ -134,7 +136,7 @@ impl VolumeJobs<'_> {
 
         match serde_json::from_str(&self.run_job(&job, POLL_TIME).await?) {
             Ok(Restored::Unusable(defect)) => Err(Error::Unusable(defect)),
-            Ok(Restored::From(provenance)) => Ok(Some(provenance)),
+            Ok(Restored::From(provenance)) => Ok(Some(Provenance { origin, ..provenance })),
             Ok(Restored::Done(_)) => Ok(None),
             Err(error) => Err(Error::runtime(format!(
                 "pod {member}-restore did not return a result: {error}"
@@ -153,7 +155,7 @@ impl VolumeJobs<'_> {
             .status
             .as_ref()
             .and_then(|status| status.db_size)
-            .map(jobs::scratch_bytes);
+            .map(|bytes| jobs::scratch_bytes([bytes; 2]));
         self.mount_damaged(&mut job, member).await?;
         let result = self.run_job(&job, POLL_TIME).await?;
         serde_json::from_str(&result).map_err(|error| {

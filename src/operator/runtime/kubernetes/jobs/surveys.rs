@@ -9,6 +9,7 @@ use crate::operator::reconciler::runtime::Observer;
 use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::jobs;
+use crate::operator::runtime::kubernetes::objects::quota;
 use crate::operator::runtime::kubernetes::observation::observer::KubernetesObserver;
 use crate::planner::survey::SurveyJob;
 use k8s_openapi::api::core::v1::Pod;
@@ -67,10 +68,18 @@ pub(crate) async fn run(observer: &mut KubernetesObserver, writer: &Writer, jobs
             Ok(_) => {}
             // The cache does not have it yet.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
-            Err(error) => drop(rejected.insert(
-                job.id.clone(),
-                format!("the pod that reads it cannot be created: {}", Failure::Api(error)),
-            )),
+            Err(error) => {
+                let stores = observer.cluster_stores();
+                let object = stores.access(&job.store).ok().and_then(|access| access.object.as_ref());
+                let owner = object.map_or("the EtcdCluster".to_owned(), |object| {
+                    format!("EtcdBackup {}", object.name_any())
+                });
+                let why = quota::with_remedy(&Failure::Api(error).to_string(), &owner);
+                rejected.insert(
+                    job.id.clone(),
+                    format!("the pod that reads it cannot be created: {why}"),
+                );
+            }
         }
     }
     observer.surveys.rejected = rejected;

@@ -58,9 +58,11 @@ pub struct StoreAccess {
     pub identity: Option<PodTemplate>,
 }
 
-/// The space for two copies of a database that is still growing, and for the container's log.
-pub fn scratch_bytes(db_bytes: i64) -> u64 {
-    (db_bytes.unsigned_abs() / 4).saturating_mul(9).saturating_add(64 << 20)
+/// The space for two files with the data of a database that is still growing, and for the container's log.
+pub fn scratch_bytes([first, second]: [i64; 2]) -> u64 {
+    (first.saturating_add(second).unsigned_abs() / 8)
+        .saturating_mul(9)
+        .saturating_add(64 << 20)
 }
 
 impl JobPod {

@@ -13,6 +13,25 @@ pub(crate) fn is_exceeded(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403 && status.message.contains("exceeded quota"))
 }
 
+/// The API server's message about a rejected pod. The fields that a quota requires come first, because long
+/// messages are shortened. `owner` is the object whose `spec.resources` the pod has.
+pub(crate) fn with_remedy(message: &str, owner: &str) -> String {
+    let missing = message
+        .split_once("failed quota: ")
+        .and_then(|(_, rest)| rest.split_once("must specify "));
+    if let Some((_, list)) = missing {
+        // An entry is `RESOURCE for: CONTAINERS`. To a quota, `cpu` means `requests.cpu`.
+        let field = |entry: &str| match entry.split(' ').next().unwrap_or_default() {
+            name if name.contains('.') => format!("spec.resources.{name}"),
+            name => format!("spec.resources.requests.{name}"),
+        };
+        let fields = Vec::from_iter(list.split("; ").map(field)).join(" and ");
+        format!("set {fields} in {owner}, because a ResourceQuota requires that: {message}")
+    } else {
+        message.to_owned()
+    }
+}
+
 /// Amounts in thousandths, by the name that a quota has for their resource.
 type Amounts = BTreeMap<String, u128>;
 
@@ -176,5 +195,14 @@ mod tests {
             "{scopeSelector: {matchExpressions: [{scopeName: PriorityClass, operator: In, values: [critical]}]}}";
         assert!(fits(&quota(critical), "1Gi") && fits(&quota("{scopes: [BestEffort]}"), "1Gi"));
         assert!(!fits(&quota("{scopes: [NotTerminating]}"), "1Gi"));
+    }
+
+    #[test]
+    fn rejection_by_a_quota_names_the_fields() {
+        let remedy = |cause: &str| with_remedy(&format!("pods \"a\" is forbidden: {cause}"), "EtcdBackup b");
+        let missing = remedy("failed quota: room: must specify limits.cpu for: search,proxy; memory for: search");
+        let expected = "set spec.resources.limits.cpu and spec.resources.requests.memory in EtcdBackup b, ";
+        assert!(missing.starts_with(expected), "{missing}");
+        assert!(remedy("violates PodSecurity").starts_with("pods "));
     }
 }
