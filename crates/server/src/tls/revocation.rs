@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use x509_parser::num_bigint::BigUint;
@@ -25,6 +26,8 @@ pub(super) struct RevocationList {
     path: String,
     /// The last content that could be read.
     revoked: watch::Sender<Serials>,
+    /// The file from which `revoked` was parsed. Comparing it takes far less time than parsing it again.
+    parsed: Mutex<Option<Vec<u8>>>,
     poller: std::sync::Once,
 }
 
@@ -40,6 +43,7 @@ impl RevocationList {
         Arc::new(RevocationList {
             path: path.to_owned(),
             revoked: watch::Sender::default(),
+            parsed: Mutex::default(),
             poller: std::sync::Once::new(),
         })
     }
@@ -65,12 +69,16 @@ impl RevocationList {
     }
 
     fn reload(&self) -> Result<(), Box<dyn std::error::Error>> {
+        // The lock keeps a slower caller from putting back an older list.
+        let mut parsed = self.parsed.lock();
         let bytes = std::fs::read(&self.path)?;
-        let der = match x509_parser::pem::parse_x509_pem(&bytes) {
-            Ok((_, pem)) => pem.contents,
-            Err(_) => bytes,
-        };
-        let (_, list) = CertificateRevocationList::from_der(&der)?;
+        if parsed.as_ref() == Some(&bytes) {
+            return Ok(());
+        }
+
+        let pem = x509_parser::pem::parse_x509_pem(&bytes).ok();
+        let der = pem.as_ref().map_or(&bytes, |(_, pem)| &pem.contents);
+        let (_, list) = CertificateRevocationList::from_der(der)?;
         let serials: Serials = list
             .iter_revoked_certificates()
             .map(|one| one.serial().clone())
@@ -80,6 +88,7 @@ impl RevocationList {
         if *self.revoked.borrow() != serials {
             self.revoked.send_replace(serials);
         }
+        *parsed = Some(bytes);
         Ok(())
     }
 }
@@ -101,5 +110,53 @@ impl Admitted {
         if is_list_gone {
             std::future::pending().await
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        CertificateParams, CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams,
+        date_time_ymd,
+    };
+
+    use super::*;
+
+    fn list_of(serial: u64) -> Vec<u8> {
+        let issuer = Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap());
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2100, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![RevokedCertParams {
+                serial_number: serial.into(),
+                revocation_time: date_time_ymd(2020, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&issuer).unwrap().der().to_vec()
+    }
+
+    #[test]
+    fn parses_the_file_only_when_its_content_has_changed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let list = RevocationList::new(file.path().to_str().unwrap());
+        let load = |content: &[u8]| {
+            std::fs::write(file.path(), content).unwrap();
+            list.reload().ok().map(|()| list.revoked.borrow().clone())
+        };
+        let serials = |serial: u64| Some(Serials::from([serial.into()]));
+
+        let first = list_of(7);
+        assert_eq!(load(&first), serials(7));
+        // Parsing the file again would bring the serial number back.
+        list.revoked.send_replace(Serials::new());
+        assert_eq!(load(&first), Some(Serials::new()));
+        assert_eq!(load(&list_of(8)), serials(8));
+        assert_eq!([load(b"damaged"), load(b"damaged")], [None, None]);
+        assert_eq!(load(&first), serials(7));
     }
 }
