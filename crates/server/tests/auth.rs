@@ -21,6 +21,7 @@ use proto::v3electionpb::election_client::ElectionClient;
 use proto::v3lockpb::lock_client::LockClient;
 use proto::v3lockpb::{LockRequest, UnlockRequest};
 use server::config::Config;
+use test_support::eventually;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -629,6 +630,50 @@ async fn password_change_ends_signed_tokens_and_their_watches() {
 }
 
 /// Searches all files for the passwords of these tests.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiter_that_loses_its_access_leaves_the_queue() {
+    for loses_role in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let member = start_with_auth(dir.path(), |_| {}).await;
+        let lock = async |token: &str| {
+            let grant = with_token(token, LeaseGrantRequest { ttl: 3600, id: 0 });
+            let lease = LeaseClient::new(member.inner.channel.clone()).lease_grant(grant).await;
+            let request = LockRequest {
+                name: "u".into(),
+                lease: lease.unwrap().into_inner().id,
+            };
+            let mut locks = LockClient::new(member.inner.channel.clone());
+            locks.lock(with_token(token, request)).await
+        };
+        let wait_for_keys = async |count| {
+            eventually("the queue has the expected length", async || {
+                let keys = member.kv().range(with_token(&member.root, range("u/", "u0"))).await;
+                keys.unwrap().into_inner().count == count
+            })
+            .await;
+        };
+
+        lock(&member.root).await.unwrap();
+        let end_access = async {
+            wait_for_keys(2).await;
+            if loses_role {
+                let revoke = AuthUserRevokeRoleRequest {
+                    name: "user".into(),
+                    role: "own".into(),
+                };
+                let revoke = with_token(&member.root, revoke);
+                member.auth().user_revoke_role(revoke).await.unwrap();
+            } else {
+                change_password(&member, "user").await;
+            }
+        };
+        let (waited, ()) = tokio::join!(lock(&member.user), end_access);
+        waited.unwrap_err();
+        wait_for_keys(1).await;
+        member.inner.stop().await;
+    }
+}
+
 fn assert_no_password(dir: &Path) {
     let mut searched = 0;
     let mut directories = vec![dir.to_owned()];

@@ -131,6 +131,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
     let lease = client.lease(request.lease).await?;
     let prefix = key_prefix(&request.name);
     let key = lease_key(&prefix, lease);
+    let caller = client.caller().await;
     let txn = client
         .txn(TxnRequest {
             compare: vec![was_created_at(&key, 0)],
@@ -152,7 +153,7 @@ async fn campaign(client: &LocalClient, request: CampaignRequest) -> Result<Camp
     }
 
     // If the call is cancelled, the guard removes its key from the queue.
-    let guard = KeyGuard::new(client, &prefix, &key, leader.rev);
+    let guard = KeyGuard::new(&client.api, caller, &prefix, &key, leader.rev);
     if existing.is_some_and(|kv| kv.value != request.value) {
         proclaim(client, &leader, request.value).await?;
     }

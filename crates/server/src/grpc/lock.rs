@@ -45,6 +45,7 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
     let lease = client.lease(request.lease).await?;
     let prefix = key_prefix(&request.name);
     let key = lease_key(&prefix, lease);
+    let caller = client.caller().await;
     let owner = op(Op::RequestRange(oldest_key(&prefix)));
     let txn = client
         .txn(TxnRequest {
@@ -67,7 +68,7 @@ async fn acquire(client: &LocalClient, request: LockRequest) -> Result<LockRespo
     }
 
     // If the call is cancelled, the guard removes its key from the queue.
-    let guard = KeyGuard::new(client, &prefix, &key, revision);
+    let guard = KeyGuard::new(&client.api, caller, &prefix, &key, revision);
     let current = client.wait_for_turn(&prefix, &key, revision).await?;
     guard.disarm();
     let current = current.ok_or_else(|| Error::Internal("mutex: session is expired".into()))?;
