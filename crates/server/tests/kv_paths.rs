@@ -297,3 +297,32 @@ async fn both_paths_give_the_same_results() {
     }
     assert_eq!(count("revoked", "Ok(Range") + count("revoked", "Ok(Put"), 0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn thousands_of_small_reads_keep_their_order_around_a_large_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |_| {}).await;
+    let value_bytes = |n: usize| if n == 20 { 100_000 } else { 1000 + n };
+    for n in 0..40 {
+        member.kv().put(put(&format!("k{n}"), value_bytes(n))).await.unwrap();
+    }
+
+    // The last key does not exist.
+    let reads = txn((0..41).map(|n| Op::RequestRange(range(&format!("k{n}"), ""))));
+    let request = txn(vec![Op::RequestTxn(reads); 80]);
+    let mut kv = member.kv().max_decoding_message_size(64 << 20);
+    let responses = kv.txn(request).await.unwrap().into_inner().responses;
+    assert_eq!(responses.len(), 80);
+    for nested in responses {
+        let Some(response_op::Response::ResponseTxn(nested)) = nested.response else {
+            panic!("not a transaction")
+        };
+        let sizes = nested.responses.into_iter().map(|op| match op.response {
+            Some(response_op::Response::ResponseRange(range)) => range.kvs.first().map(|kv| kv.value.len()),
+            other => panic!("not a range: {other:?}"),
+        });
+        assert!(sizes.eq((0..40).map(value_bytes).map(Some).chain([None])));
+    }
+    drop(kv);
+    member.stop().await;
+}

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use replica::state_machine::Error as Refusal;
 use replica::state_machine::mvcc::Records;
 use replica::state_machine::mvcc::listing::Part;
 use tokio::time::{Instant, timeout_at};
@@ -49,6 +50,10 @@ pub(super) async fn send(member: &Member, flow: &Flow, parts: Vec<Part>, send: i
         let mut data = Bytes::from(match part {
             Part::Encoded(data) => data,
             Part::Records { records, .. } if records.keys() == 0 => continue,
+            Part::Records { ref records, .. } if records.encoded_len() < BATCH_BYTES_MIN => {
+                parts.push_front(part);
+                read_together(member, take_batch(&mut parts)).await?
+            }
             Part::Records { field, records } => {
                 let (data, records) = read(member, records, field, batch_bytes).await?;
                 parts.push_front(Part::Records { field, records });
@@ -87,7 +92,42 @@ fn batch_bytes(flow: &Flow, parts: &[Part]) -> usize {
 }
 
 async fn read(member: &Member, mut records: Records, field: u32, bytes: usize) -> Result<(Vec<u8>, Records), Error> {
-    let read = move || records.encode_next(field, bytes).map(|data| (data, records));
+    on_read_thread(member, move || Ok((records.encode_next(field, bytes)?, records))).await
+}
+
+/// Takes the first parts, as far as they fit into the smallest batch.
+fn take_batch(parts: &mut VecDeque<Part>) -> Vec<Part> {
+    let mut bytes = 0;
+    let fitting = parts.iter().take_while(|part| {
+        bytes += match part {
+            Part::Encoded(data) => data.len(),
+            Part::Records { records, .. } => records.encoded_len(),
+        };
+        bytes <= BATCH_BYTES_MIN
+    });
+    let count = fitting.count();
+    parts.drain(..count).collect()
+}
+
+/// A transaction may have thousands of small reads. Each takes far less time than two switches of threads and a frame.
+async fn read_together(member: &Member, parts: Vec<Part>) -> Result<Vec<u8>, Error> {
+    let read = move || {
+        let mut data = Vec::new();
+        for part in parts {
+            data.append(&mut match part {
+                Part::Encoded(encoded) => encoded,
+                Part::Records { field, mut records } => records.encode_next(field, usize::MAX)?,
+            });
+        }
+        Ok(data)
+    };
+    on_read_thread(member, read).await
+}
+
+async fn on_read_thread<T: Send + 'static>(
+    member: &Member,
+    read: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+) -> Result<T, Error> {
     let result = member.read_threads.stream(read).await?;
     Ok(result.inspect_err(|error| tracing::warn!(%error, "cannot complete a large response"))?)
 }
