@@ -48,9 +48,10 @@ impl AuthTable {
         let role = self.roles.remove(&request.role).ok_or(Error::RoleNotFound)?;
         writes(Bucket::AuthRoles, role.name, None);
         for name in self.holders.remove(&request.role).unwrap_or_default() {
-            let mut user = self.users[&name].clone();
-            user.roles.retain(|role| *role != request.role);
-            self.put_user(user, writes);
+            if let Some(user) = self.users.get_mut(&name) {
+                user.roles.retain(|role| *role != request.role);
+                self.store_user(&name, writes);
+            }
         }
         self.raise_revision(writes);
         Ok(())

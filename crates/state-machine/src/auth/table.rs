@@ -261,10 +261,10 @@ impl AuthTable {
         self.tokens.retain(|_, token| token.username != user);
     }
 
-    /// Stores a changed user. Call [`AuthTable::raise_revision`] afterwards.
-    pub(super) fn put_user(&mut self, user: User, writes: Writes<'_>) {
-        let name = String::from_utf8_lossy(&user.name).into_owned();
-        let record = match self.encoded_options.get(&name) {
+    /// Stores a user who is new or was changed in place. Call [`AuthTable::raise_revision`] afterwards.
+    pub(super) fn store_user(&mut self, name: &str, writes: Writes<'_>) {
+        let user = &self.users[name];
+        let record = match self.encoded_options.get(name) {
             None => user.encode_to_vec(),
             Some(options) => {
                 let mut record = User {
@@ -277,7 +277,7 @@ impl AuthTable {
             }
         };
         writes(Bucket::AuthUsers, user.name.clone(), Some(record.into()));
-        self.insert_user(name, user);
+        self.permissions.insert(name.to_owned(), OnceLock::new());
     }
 
     pub(super) fn keep_unknown_options(&mut self, user: &str, known: UserAddOptions, encoded: Option<&[u8]>) {
@@ -288,7 +288,7 @@ impl AuthTable {
         }
     }
 
-    fn insert_user(&mut self, name: String, user: User) {
+    pub(super) fn insert_user(&mut self, name: String, user: User) {
         self.remove_user(&name);
         for role in &user.roles {
             self.holders.entry(role.clone()).or_default().insert(name.clone());

@@ -48,15 +48,16 @@ impl AuthTable {
         // etcd stores unknown fields of the options, so they are part of the database's hash and must be kept.
         self.keep_unknown_options(&request.name, options, encoded_options);
         let name = Bytes::copy_from_slice(request.name.as_bytes());
-        self.put_user(
+        self.insert_user(
+            request.name.clone(),
             User {
                 name,
                 password,
                 roles: Vec::new(),
                 options: Some(options),
             },
-            writes,
         );
+        self.store_user(&request.name, writes);
         self.raise_revision(writes);
         Ok(())
     }
@@ -82,14 +83,14 @@ impl AuthTable {
         request: &AuthUserChangePasswordRequest,
         writes: Writes<'_>,
     ) -> Result<(), Error> {
-        let mut user = self.users.get(&request.name).cloned().ok_or(Error::UserNotFound)?;
+        let user = self.users.get_mut(&request.name).ok_or(Error::UserNotFound)?;
         let without = user.options.as_ref().is_some_and(|options| options.no_password);
         user.password = if without {
             Bytes::new()
         } else {
             decode_hash(&request.hashed_password)?
         };
-        self.put_user(user, writes);
+        self.store_user(&request.name, writes);
         self.raise_revision(writes);
         self.drop_tokens_of(&request.name);
         Ok(())
@@ -104,16 +105,18 @@ impl AuthTable {
         request: &AuthUserGrantRoleRequest,
         writes: Writes<'_>,
     ) -> Result<(), Error> {
-        let mut user = self.users.get(&request.user).cloned().ok_or(Error::UserNotFound)?;
+        let user = self.users.get_mut(&request.user).ok_or(Error::UserNotFound)?;
         if request.role != ROOT && !self.roles.contains_key(&request.role) {
             return Err(Error::RoleNotFound);
         }
-        if has_role(&user, &request.role) {
+        if has_role(user, &request.role) {
             return Ok(());
         }
         user.roles.push(request.role.clone());
         user.roles.sort();
-        self.put_user(user, writes);
+        let holders = self.holders.entry(request.role.clone()).or_default();
+        holders.insert(request.user.clone());
+        self.store_user(&request.user, writes);
         self.raise_revision(writes);
         Ok(())
     }
@@ -129,13 +132,16 @@ impl AuthTable {
         if self.enabled && request.name == ROOT && request.role == ROOT {
             return Err(Error::InvalidAuthManagement);
         }
-        let mut user = self.users.get(&request.name).cloned().ok_or(Error::UserNotFound)?;
+        let user = self.users.get_mut(&request.name).ok_or(Error::UserNotFound)?;
         let before = user.roles.len();
         user.roles.retain(|role| *role != request.role);
         if user.roles.len() == before {
             return Err(Error::RoleNotGranted);
         }
-        self.put_user(user, writes);
+        if let Some(holders) = self.holders.get_mut(&request.role) {
+            holders.remove(&request.name);
+        }
+        self.store_user(&request.name, writes);
         self.raise_revision(writes);
         Ok(())
     }
