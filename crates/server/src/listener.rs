@@ -20,6 +20,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
@@ -53,6 +54,9 @@ fn remedy(error: &io::Error) -> &'static str {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SocketOptions {
     pub reuse_port: bool,
+    /// Ends a TCP connection whose data is not acknowledged, or finds no room at the receiver, for this long. Only Linux
+    /// has this option.
+    pub write_timeout: Option<Duration>,
 }
 
 pub struct Listener {
@@ -196,6 +200,9 @@ fn listen(address: SocketAddr, options: SocketOptions) -> io::Result<TcpListener
         let is_wildcard = address.ip().is_unspecified();
         socket2::SockRef::from(&socket).set_only_v6(!is_wildcard)?;
     }
+    // Accepted connections inherit it.
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(&socket).set_tcp_user_timeout(options.write_timeout)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }

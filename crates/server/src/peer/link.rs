@@ -5,6 +5,7 @@
 //!   streams that the peer has dialled (see [`SendQueue`]).
 //! - A message is sent once: on its stream if that is attached, otherwise by the pipeline (one POST per message),
 //!   otherwise it is dropped.
+//! - A stream that carries nothing ends on both sides: by the reader's timeout, and by that of the listening socket.
 //! - A proposal that is cancelled while it waits here is not sent.
 //! - Every message that could not be sent is reported to raft as unreachable, and every lost snapshot as failed; raft
 //!   sends again.

@@ -1,7 +1,13 @@
 //! The listening sockets of a member.
 
+use std::time::Duration;
+
 use crate::config::{Config, Url};
 use crate::listener::{BindError, Listener, SocketOptions};
+
+/// etcd's ConnWriteTimeout. A stream to a peer always has heartbeats to write, so one that carries nothing ends after
+/// this time, and the pipeline takes over. TCP alone would retransmit for 15 minutes.
+const PEER_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Sockets {
     pub peers: Vec<Listener>,
@@ -31,8 +37,13 @@ impl ClientProtocols {
 pub(super) fn bind(config: &Config) -> Result<Sockets, BindError> {
     let options = SocketOptions {
         reuse_port: config.socket_reuse_port,
+        write_timeout: None,
     };
-    let bind_all = |flag, urls: &[Url]| -> Result<Vec<Listener>, BindError> {
+    let peer_options = SocketOptions {
+        write_timeout: Some(PEER_WRITE_TIMEOUT),
+        ..options
+    };
+    let bind_all = |flag, urls: &[Url], options| -> Result<Vec<Listener>, BindError> {
         urls.iter().map(|url| Listener::bind(flag, url, options)).collect()
     };
     let protocols = if config.listen_client_http_urls.is_empty() {
@@ -62,8 +73,8 @@ pub(super) fn bind(config: &Config) -> Result<Sockets, BindError> {
         .map(|listener| (listener, ClientProtocols::Http));
     Ok(Sockets {
         clients: clients.chain(http_clients).collect(),
-        peers: bind_all("listen-peer-urls", &config.listen_peer_urls)?,
-        metrics: bind_all("listen-metrics-urls", &config.listen_metrics_urls)?,
+        peers: bind_all("listen-peer-urls", &config.listen_peer_urls, peer_options)?,
+        metrics: bind_all("listen-metrics-urls", &config.listen_metrics_urls, options)?,
     })
 }
 
