@@ -150,6 +150,9 @@ pub enum Output<D: Disk> {
     /// This member has started empty, and forms a cluster with one that does not tell its origin. They must compare
     /// their data. Precedes [`Output::Published`].
     UncheckedOrigin,
+    /// This member follows a leader that has started from other data, because no majority has the same. It must raise
+    /// the CORRUPT alarm. Precedes [`Output::Published`].
+    MixedOrigins,
     /// The cluster knows this member's attributes: clients may be served.
     Published,
     /// The state was replaced by a snapshot from the leader.

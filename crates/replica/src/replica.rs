@@ -51,7 +51,7 @@ use self::failover::GoneLeader;
 use self::handover::Handover;
 use self::leadership::Evidence;
 use self::membership::Changes;
-use self::origin::{FIRST_TERM, Origins};
+use self::origin::Origins;
 use self::overload::Overload;
 use self::round::Stage;
 use self::snapshots::Snapshots;
@@ -251,8 +251,13 @@ impl<D: Disk> Replica<D> {
         };
 
         replica.discard_legacy_entries(&entries)?;
-        let is_restored = replica.term <= FIRST_TERM;
-        replica.observe_alarms(if is_restored { Source::Restore } else { Source::Database }, now);
+        let source = if replica.has_run() {
+            let removed = replica.state.membership().removed().collect();
+            Source::Database { removed }
+        } else {
+            Source::Restore
+        };
+        replica.observe_alarms(source, now);
         if replica.state.membership().is_removed(identity.member_id) {
             replica.outputs.push_back(Output::Removed);
         }
@@ -344,6 +349,7 @@ impl<D: Disk> Replica<D> {
         self.proposals_blocked = false;
         self.time_out_proposals(now);
         self.hold_segments(now);
+        self.catch_up.has_watchers = self.state.store().watch_hub().has_watchers();
         if self.deferred_commit.is_some() {
             self.create_job(PersistJob::default());
         }

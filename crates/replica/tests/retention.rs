@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use disk::Disk;
 use prost::Message as _;
-use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest};
+use proto::etcdserverpb::{DeleteRangeRequest, InternalRaftRequest, WatchCreateRequest};
 use proto::raftpb::{Entry, MessageType};
 use replica::state_machine::account::Account;
+use replica::state_machine::mvcc::{Notify, StreamOptions};
 use replica::state_machine::quota::Quota;
 use replica::{Config, Input, Proposal, Start};
 
@@ -268,6 +269,28 @@ fn follower_gets_the_cheaper_of_entries_and_a_snapshot() {
         let (mut world, [_, behind, _]) = far_behind(configure, megabytes, entries);
         let received = snapshots_after_return(&mut world, behind);
         assert_eq!(received, snapshots, "{entries} entries, {megabytes} MB");
+    }
+}
+
+#[test]
+fn follower_with_a_watcher_gets_entries_although_a_snapshot_is_cheaper() {
+    struct Idle;
+    impl Notify for Idle {
+        fn notify(&self) {}
+    }
+
+    for (is_watched, snapshots) in [(true, 0), (false, 1)] {
+        let (mut world, [_, behind, _]) = far_behind(little_memory, 0, 7500);
+        let hub = world.node(behind).replica.state().store().watch_hub();
+        let stream = hub.open(StreamOptions::default(), Arc::new(Idle), Duration::ZERO);
+        if is_watched {
+            stream.create(&WatchCreateRequest {
+                key: "key".into(),
+                ..WatchCreateRequest::default()
+            });
+        }
+        world.tick();
+        assert_eq!(snapshots_after_return(&mut world, behind), snapshots);
     }
 }
 

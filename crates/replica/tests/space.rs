@@ -698,7 +698,28 @@ fn alarm_of_another_member_ends_only_once_it_has_left() {
         cluster.raise_alarm_of(no_member);
         cluster.world.ticks(60 * SECOND);
         assert!(cluster.has_alarm());
+
+        cluster.world.crash(cluster.leader);
+        cluster.world.restart(cluster.leader);
+        cluster.world.ticks(60 * SECOND);
+        assert!(cluster.has_alarm());
     }
+}
+
+#[test]
+fn alarm_of_a_removed_member_ends_after_a_restart() {
+    let mut cluster = Cluster::new(2, disposable);
+    let (leader, other) = (cluster.leader, cluster.follower());
+    cluster.raise_alarm_of(other);
+    let removal = ConfChangeType::ConfChangeRemoveNode;
+    cluster.world.change(leader, removal, other, String::new()).unwrap();
+    cluster.world.ticks(6 * SECOND);
+    cluster.world.crash(leader);
+    cluster.world.restart(leader);
+    assert!(cluster.has_alarm());
+
+    cluster.world.ticks(20 * SECOND);
+    assert!(!cluster.has_alarm());
 }
 
 const PODS: &str = "/registry/pods/";

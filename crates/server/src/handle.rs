@@ -208,6 +208,7 @@ impl Handle {
             quota: status.quota.load(Ordering::Relaxed),
             published: status.published.load(Ordering::Acquire),
             has_unchecked_origin: status.has_unchecked_origin.load(Ordering::Relaxed),
+            has_mixed_origins: status.has_mixed_origins.load(Ordering::Relaxed),
             leader_changes: status.leader_changes.load(Ordering::Relaxed),
             proposals_pending: status.proposals_pending.load(Ordering::Relaxed),
             proposals_failed: status.proposals_failed.load(Ordering::Relaxed),

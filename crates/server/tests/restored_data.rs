@@ -197,6 +197,31 @@ async fn three_different_snapshots_raise_an_alarm_and_replace_nothing() {
     }
 }
 
+#[tokio::test]
+async fn restored_and_empty_halves_raise_an_alarm() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = snapshot(dir.path(), "db", &["a", "b"]).await;
+    // Each of the two leads once, because the other one does not campaign in time.
+    for follower in 0..2 {
+        let mut cluster = Cluster::new([quorate(), quorate(), quorate()]);
+        restore_member(&cluster.members[..2], 0, &cluster.data_dir(0), &file);
+        let both = format!("--initial-cluster={}", initial_cluster(&cluster.members[..2]));
+        let patient = [
+            "--election-timeout=30000",
+            "--initial-election-tick-advance=false",
+            &both,
+        ];
+        cluster.start(follower, &patient);
+        cluster.start(1 - follower, &[&both]);
+
+        for n in 0..2 {
+            let alarm = eventually("an alarm is raised", async || cluster.alarms(n).await.pop()).await;
+            assert_eq!(alarm.alarm(), AlarmType::Corrupt);
+        }
+        cluster.put(0, "new", b"value").await.unwrap_err();
+    }
+}
+
 async fn alarm_names(cluster: &Cluster, n: usize) {
     let id = cluster.status(n).await.header.unwrap().member_id;
     eventually("CORRUPT names the member", async || {

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - A snapshot replaces available entries at most once while a follower is behind. If it fails, or its link turns out
 //!   to be slow, the follower gets the entries.
+//! - It never does so for a follower with watchers, which a snapshot cancels if it passes a compaction.
 //! - One block is read at a time.
 //! - While clients write, reads from a slow disk leave most of its time to the log. But they stay about twice as fast
 //!   as the writes, or the follower would never catch up.
@@ -47,23 +48,38 @@ pub(super) struct CatchUp {
     /// The value of `Backend::written_bytes` when the last read has started, and when it was last seen to change.
     written_bytes: u64,
     written_at: Uptime,
-    /// Whether each follower waits for its compactions, as of its last response to a heartbeat.
-    waits_for_compactions: BTreeMap<u64, bool>,
+    /// What each follower has announced in its last response to a heartbeat.
+    announcements: BTreeMap<u64, Announcement>,
+    /// Whether this member had watchers at the last tick.
+    pub has_watchers: bool,
     /// For each follower, the size of the entries that its next snapshot replaces.
     pub replaced_bytes: BTreeMap<u64, u64>,
 }
 
-/// Marks a response to a heartbeat: this member waits for its compactions. etcd ignores the field `vote` there.
-pub(super) fn announce_waiting(message: &mut Message) {
-    if message.r#type() == MessageType::MsgHeartbeatResp {
-        message.vote = message.from;
+#[derive(Debug, Clone, Copy)]
+struct Announcement {
+    waits_for_compactions: bool,
+    has_watchers: bool,
+}
+
+impl CatchUp {
+    /// Marks a response to a heartbeat: this member waits for its compactions, and may have watchers. etcd ignores the
+    /// fields `vote` and `log_term` there.
+    pub fn announce(&self, message: &mut Message) {
+        if message.r#type() == MessageType::MsgHeartbeatResp {
+            message.vote = message.from;
+            message.log_term = self.has_watchers.into();
+        }
     }
 }
 
 impl<D: Disk> Replica<D> {
     pub(super) fn record_announcement(&mut self, response: &Message) {
-        let waits = response.vote == response.from;
-        self.catch_up.waits_for_compactions.insert(response.from, waits);
+        let announcement = Announcement {
+            waits_for_compactions: response.vote == response.from,
+            has_watchers: response.log_term != 0,
+        };
+        self.catch_up.announcements.insert(response.from, announcement);
     }
 
     /// Runs in every round, before blocks are read.
@@ -85,8 +101,10 @@ impl<D: Disk> Replica<D> {
         let (log, size) = (self.raft.storage(), self.state.backend().size());
         let is_far_behind = (log.stored.base()..self.last_old_entry().min(log.recent_base())).contains(&last);
         let fits = |quota_bytes| size <= share(quota_bytes, SNAPSHOT_PERCENT_MAX);
+        let announcement = self.catch_up.announcements.get(&id);
         // The reads of a snapshot do not rest, so the first blocks of entries must show that the disk can spare them.
         is_far_behind
+            && announcement.is_some_and(|follower| !follower.has_watchers)
             && self.catch_up.rest.is_disk_fast()
             && !self.transfers.was_tried(id)
             && self.quota_bytes().is_none_or(fits)
@@ -99,7 +117,8 @@ impl<D: Disk> Replica<D> {
         let (mut next, mut refused) = (Vec::new(), 0);
         for (id, progress) in self.receiving_followers(now) {
             let last = last_known_entry(progress);
-            match self.catch_up.waits_for_compactions.get(&id).filter(|_| last < base) {
+            let announcement = self.catch_up.announcements.get(&id).filter(|_| last < base);
+            match announcement.map(|follower| follower.waits_for_compactions) {
                 Some(false) if self.may_exceed_quota(id, last) => refused = refused.max(last + 1),
                 Some(_) => next.push(last + 1),
                 None => {}

@@ -12,7 +12,9 @@ use std::collections::VecDeque;
 
 use disk::Disk;
 use mutant::Bug;
-use proto::raftpb::{ConfState, Entry, Message, MessageType};
+use prost::Message as _;
+use proto::raftpb::{ConfChange, ConfState, Entry, EntryType, Message, MessageType};
+use raft::Storage as _;
 use state_machine::Error;
 use state_machine::membership::Member;
 
@@ -37,6 +39,21 @@ struct UnsyncedChange {
 }
 
 impl<D: Disk> Replica<D> {
+    /// Whether the database, or an entry that it lacks, names another member. Meant for the start, when those entries
+    /// are in memory.
+    pub fn has_had_peers(&self) -> bool {
+        let (cluster, own_id) = (self.state.membership(), self.identity.member_id);
+        let names_peer = |entry: &Entry| {
+            entry.r#type() != EntryType::EntryNormal
+                && !ConfChange::decode(entry.data.clone()).is_ok_and(|change| change.node_id == own_id)
+        };
+        let log = &self.raft.storage().recent;
+        let entries = log.entries(log.first_index(), log.last_index() + 1, u64::MAX);
+        cluster.members().any(|member| member.id != own_id)
+            || cluster.removed().next().is_some()
+            || entries.map_or(true, |entries| entries.iter().any(names_peer))
+    }
+
     /// Syncs the commit index if newly committed entries contain a change. Call it after raft's storage message for
     /// them.
     pub(super) fn sync_committed_change(&mut self, committed: &[Entry]) {

@@ -8,9 +8,11 @@
 //! - A member that is not established neither elects a leader with another origin, nor accepts its entries. The first
 //!   commit therefore shows that a majority shares the leader's origin, and nothing has to be stored.
 //! - Only an established leader replaces a member's data, with a snapshot.
-//! - A member that announces no origin makes no such check, and none does if no origin can have a majority. A commit
-//!   proves nothing then. Unless a majority has announced the leader's origin, a restored member gets the entries, and
-//!   the server's comparison of restored data raises the CORRUPT alarm. An empty member asks for that comparison too.
+//! - If no origin can have a majority, members accept each other's entries, because the CORRUPT alarm needs a quorum. A
+//!   member that does so asks for that alarm.
+//! - A member that announces no origin makes no such check, so a commit proves nothing if it takes part. Unless a
+//!   majority has announced the leader's origin, a restored member gets the entries, and the server's comparison of
+//!   restored data raises the CORRUPT alarm. An empty member asks for that comparison too.
 
 use std::collections::BTreeMap;
 
@@ -149,6 +151,11 @@ fn has_announcement(message: &Message) -> bool {
 }
 
 impl<D: Disk> Replica<D> {
+    /// Whether this member has seen an election since it was created or restored.
+    pub fn has_run(&self) -> bool {
+        self.term > FIRST_TERM
+    }
+
     /// Until then, this member's data may differ from the cluster's.
     pub(super) fn is_established(&self) -> bool {
         self.origins.first_members == 0 || self.applied() > self.origins.first_members
@@ -171,10 +178,20 @@ impl<D: Disk> Replica<D> {
             self.outputs.push_back(Output::UncheckedOrigin);
         }
 
+        let origin = Origin::decode(message.reject_hint);
+        let is_first_append = message.r#type() == MessageType::MsgApp && message.log_term <= FIRST_TERM;
+        if is_first_append
+            && message.term >= self.term()
+            && !self.is_established()
+            && origin.differs_from(self.origins.own)
+            && !self.origins.may_have_majority()
+        {
+            self.outputs.push_back(Output::MixedOrigins);
+        }
+
         if !has_announcement(message) {
             return;
         }
-        let origin = Origin::decode(message.reject_hint);
         let is_news = self.origins.peers.insert(message.from, origin) != Some(origin);
         if is_news && origin.differs_from(self.origins.own) {
             self.outputs.push_back(Output::OtherOrigin(message.from));

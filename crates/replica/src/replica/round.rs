@@ -22,8 +22,8 @@ use proto::raftpb::{Message, MessageType};
 use raft::StateType;
 use state_machine::Uptime;
 
+use super::Replica;
 use super::apply::ApplyTask;
-use super::{Replica, catch_up};
 use crate::error::Fatal;
 use crate::forwarding;
 use crate::io::Output;
@@ -182,7 +182,7 @@ impl<D: Disk> Replica<D> {
         let mut messages = std::mem::take(&mut self.messages);
         messages.retain(|message| message.to != self.identity.member_id && !cluster.is_removed(message.to));
         messages.iter_mut().for_each(forwarding::announce_support);
-        messages.iter_mut().for_each(catch_up::announce_waiting);
+        messages.iter_mut().for_each(|message| self.catch_up.announce(message));
         messages
             .iter_mut()
             .for_each(|message| self.announce_origin(message, now));

@@ -25,12 +25,14 @@ pub(crate) enum Owner {
 }
 
 /// Where an alarm that this process sees for the first time comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Log,
-    /// The database had it when the member started.
-    Database,
-    /// The same, and no leader has been elected on that database yet.
+    /// The database had it when the member started, and listed these members as removed.
+    Database {
+        removed: Vec<u64>,
+    },
+    /// The database had it, and no leader has been elected on that database yet.
     Restore,
 }
 
@@ -55,7 +57,12 @@ impl Alarms {
             let has_cause = match owner {
                 Owner::This => file.size >= limit || source == Source::Restore,
                 Owner::Peer => true,
-                Owner::Absent => source != Source::Log,
+                Owner::Absent => match &source {
+                    Source::Log => false,
+                    // A restore forgets the previous members. Their alarms outlast a restart while the file is full.
+                    Source::Database { removed } => removed.contains(&member_id) || file.size >= limit,
+                    Source::Restore => true,
+                },
             };
             let cause = match before {
                 None | Some(Cause::NotSeen) if !has_cause => Cause::NotSeen,

@@ -283,6 +283,7 @@ impl World {
             | Output::EntriesUnavailable(_)
             | Output::OtherOrigin(_)
             | Output::UncheckedOrigin
+            | Output::MixedOrigins
             | Output::Compacted(_) => {}
         }
     }

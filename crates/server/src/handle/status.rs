@@ -32,6 +32,8 @@ pub struct Status {
     pub published: bool,
     /// See [`replica::Output::UncheckedOrigin`].
     pub has_unchecked_origin: bool,
+    /// See [`replica::Output::MixedOrigins`].
+    pub has_mixed_origins: bool,
     pub leader_changes: u64,
     pub proposals_pending: u64,
     /// Proposals that timed out or were dropped.
@@ -74,6 +76,7 @@ pub(crate) struct SharedStatus {
     pub last_cut: Mutex<Option<(Instant, proto::quoratepb::HistoryCut)>>,
     pub published: AtomicBool,
     pub has_unchecked_origin: AtomicBool,
+    pub has_mixed_origins: AtomicBool,
     pub leader_changes: AtomicU64,
     pub proposals_pending: AtomicU64,
     pub proposals_failed: AtomicU64,

@@ -98,6 +98,7 @@ impl RunLoop {
                  remaining members, or restore all members from one snapshot"
             ),
             Output::UncheckedOrigin => self.shared.status.has_unchecked_origin.store(true, Ordering::Release),
+            Output::MixedOrigins => self.shared.status.has_mixed_origins.store(true, Ordering::Release),
             Output::Published => self.shared.status.published.store(true, Ordering::Release),
             Output::Restored => {
                 // No output follows for a compaction that is already complete in the received database.

@@ -136,6 +136,7 @@ impl World {
             | Output::LeadershipConfirmed(_)
             | Output::OtherOrigin(_)
             | Output::UncheckedOrigin
+            | Output::MixedOrigins
             | Output::Space(_)
             | Output::EntriesUnavailable(_)
             | Output::Compacted(_) => {}

@@ -169,6 +169,10 @@ impl<D: Disk> WatchHub<D> {
         self.shared.watchers().stats()
     }
 
+    pub fn has_watchers(&self) -> bool {
+        self.shared.watchers().has_watchers()
+    }
+
     pub fn pending_events(&self) -> usize {
         self.shared.watchers().pending_events()
     }

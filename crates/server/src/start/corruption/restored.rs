@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::etcdserverpb::Member as ClusterMember;
+use proto::etcdserverpb::{AlarmType, Member as ClusterMember};
 use replica::state_machine::membership::Member as StoredMember;
 
 use super::monitor::{fetch_hash, raise_alarm};
@@ -54,8 +54,12 @@ pub(in crate::start) fn peers(own_id: u64, revision: i64, members: &[StoredMembe
 /// Compares the data whenever one of the peers has started, and raises the CORRUPT alarm if it differs.
 pub(in crate::start) async fn check(member: Arc<Member>, peers: FirstPeers) {
     published(&member.handle).await;
+    let status = member.handle.status();
+    if status.has_mixed_origins {
+        report_mixed_origins(&member).await;
+    }
     // The replica of an empty member knows whether all others are empty too, unless they do not tell their origin.
-    if !peers.is_restored && !member.handle.status().has_unchecked_origin {
+    if !peers.is_restored && !status.has_unchecked_origin && !status.has_mixed_origins {
         return;
     }
 
@@ -100,6 +104,15 @@ pub(in crate::start) async fn check(member: Arc<Member>, peers: FirstPeers) {
         for id in minority(member.handle.member_id(), members.len(), equal, different) {
             raise_alarm(&member, id).await;
         }
+    }
+}
+
+/// Raises the alarm for the whole cluster. The hashes may not show the difference, because they cover only keys.
+async fn report_mixed_origins(member: &Member) {
+    tracing::error!("no majority has started from the same data: restore all members from one snapshot");
+    while let Err(error) = member.raise_alarm(0, AlarmType::Corrupt).await {
+        tracing::warn!(%error, "failed to raise the CORRUPT alarm");
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -249,6 +249,10 @@ impl Watchers {
         }
     }
 
+    pub(super) fn has_watchers(&self) -> bool {
+        self.streams.values().any(|stream| !stream.watchers.is_empty())
+    }
+
     pub(super) fn pending_events(&self) -> usize {
         self.streams.values().map(|stream| stream.queue.pending_events()).sum()
     }
