@@ -84,7 +84,7 @@ pub fn peer_http(data: &[u8]) {
     let sent = [head.unwrap_or_default().as_bytes(), rest].concat();
     let response = RUNTIME.block_on(async {
         let client = PeerClient::new(Vec::new(), None).with_identity(1, 2, replica::Incarnation::default());
-        let transport = Transport::new(client, Incarnations::default(), || {});
+        let transport = Transport::new(client, Incarnations::default(), None, || {});
         let (mut peer, own) = tokio::io::duplex(1 << 20);
         peer.write_all(&sent).await.expect("fits into the buffer");
         peer.shutdown().await.expect("in memory");

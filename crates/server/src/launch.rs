@@ -205,8 +205,8 @@ async fn run_until_stopped(config: Config) -> ExitCode {
 
     let ended = tokio::select! {
         ended = server.ended() => {
-            // A member may learn of its removal while its run loop still runs. In all other cases the loop has ended.
-            if matches!(ended, ExitReason::Removed) {
+            // Peers report these two while the run loop still runs. In all other cases the loop has ended.
+            if matches!(ended, ExitReason::Removed | ExitReason::Wiped(_)) {
                 server.stop().await;
             }
             ended
@@ -228,6 +228,11 @@ async fn run_until_stopped(config: Config) -> ExitCode {
                 "the member has been permanently removed from the cluster; a new member needs another, empty data-dir"
             );
             ExitCode::SUCCESS
+        }
+        ExitReason::Wiped(error) => {
+            let damage = Damage::None.name();
+            tracing::error!(fatal = true, name, error, damage, "fatal error, shutting down");
+            ExitCode::FAILURE
         }
         ExitReason::Failed(error) => {
             let damage = error.damage();

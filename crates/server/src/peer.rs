@@ -11,6 +11,7 @@ mod client;
 pub mod codec;
 mod dial;
 mod failures;
+mod first_member;
 mod handler;
 mod incarnations;
 mod link;
@@ -28,6 +29,7 @@ mod transport;
 mod tests;
 
 pub use self::client::PeerClient;
+pub use self::first_member::{Error as FirstMemberError, FirstMember};
 pub use self::handler::RequestHandler;
 pub use self::incarnations::{Error as IncarnationError, Incarnations};
 pub use self::protocol::{BatchedRenewal, MIN_CLUSTER_VERSION, RenewalBatch, Renewer};

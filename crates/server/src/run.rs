@@ -85,6 +85,8 @@ pub enum ExitReason {
     Stopped,
     /// This member was removed from the cluster: its data must not be used again.
     Removed,
+    /// A former peer has shown that this member has lost its data. The text names the remedies.
+    Wiped(String),
     /// A fatal error. Restart the process: it continues from what is durable.
     Failed(Fatal),
 }
@@ -156,7 +158,7 @@ pub fn start(
                 run_loop.resign();
                 Ok(())
             }
-            ExitReason::Stopped => run_loop.close().map_err(Fatal::at_close),
+            ExitReason::Stopped | ExitReason::Wiped(_) => run_loop.close().map_err(Fatal::at_close),
             ExitReason::Removed => match run_loop.close().map_err(Fatal::at_close) {
                 // The data of a removed member is not used again.
                 Err(Fatal::Uncommitted { .. }) => Ok(()),

@@ -47,7 +47,7 @@ use crate::member::{ForwardedRenewals, Member, ReadThreads};
 use crate::memory::{Memory, Meter};
 use crate::metrics::Metrics;
 use crate::pacing::DiskPacer;
-use crate::peer::{Incarnations, PeerClient, Transport};
+use crate::peer::{FirstMember, Incarnations, PeerClient, Transport};
 use crate::run::{self, MetricsObserver};
 use crate::tls::{self, Endpoint, Tls};
 
@@ -73,6 +73,8 @@ pub enum StartError {
     Tokens(#[from] crate::auth::TokenFlagError),
     #[error(transparent)]
     Incarnations(#[from] crate::peer::IncarnationError),
+    #[error(transparent)]
+    FirstMember(#[from] crate::peer::FirstMemberError),
     /// The cluster cannot be bootstrapped or joined.
     #[error("{0}")]
     Bootstrap(String),
@@ -95,6 +97,7 @@ impl StartError {
             | StartError::InitialCluster(_)
             | StartError::Tokens(_)
             | StartError::Incarnations(_)
+            | StartError::FirstMember(_)
             | StartError::Bootstrap(_)
             | StartError::AuditLog(_)
             | StartError::Thread(_) => Damage::None,
@@ -147,6 +150,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let incarnations_file = replica_config.member_dir().join("peer-incarnations");
     let incarnations = Incarnations::open(incarnations_file)?;
     let clients = Clients::open(&config, &replica_config.member_dir(), &metrics).map_err(StartError::AuditLog)?;
+    let first_member = FirstMember::open(&replica_config)?;
 
     let is_initialized = matches!(replica_config.start, replica::Start::Resume);
     let defragment_threshold = config.bootstrap_defrag_threshold_megabytes;
@@ -154,8 +158,13 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
 
     let replica::Identity { member_id, cluster_id } = replica.identity();
     log_start(member_id, cluster_id, is_initialized);
+    let first_member = first_member.filter(|_| !replica.has_had_peers());
+    if let Some(first) = first_member.as_ref().filter(|_| !replica.has_run()) {
+        let own = replica.identity();
+        first.listen(own, &sockets.peers, peer_tls.clone()).await?;
+    }
     let peer_client = peer_client.with_identity(member_id, cluster_id, replica.incarnation());
-    let (transport, removed) = new_transport(peer_client, incarnations);
+    let (transport, removed) = new_transport(peer_client, incarnations, first_member);
 
     let state = replica.state();
     let (kv, leases, watches) = (state.reader(), state.leases().clone(), state.store().watch_hub());
@@ -247,9 +256,13 @@ fn log_start(member_id: u64, cluster_id: u64, is_initialized: bool) {
 }
 
 /// Returns the transport, and a flag that is set once a peer reports that this member was removed.
-fn new_transport(client: PeerClient, incarnations: Incarnations) -> (Arc<Transport>, watch::Receiver<bool>) {
+fn new_transport(
+    client: PeerClient,
+    incarnations: Incarnations,
+    first_member: Option<Arc<FirstMember>>,
+) -> (Arc<Transport>, watch::Receiver<bool>) {
     let (removed_sender, removed) = watch::channel(false);
-    let transport = Transport::new(client, incarnations, move || {
+    let transport = Transport::new(client, incarnations, first_member, move || {
         // Every peer reports it; log it once.
         if !removed_sender.send_replace(true) {
             tracing::warn!("a peer reports that this member was removed from the cluster");

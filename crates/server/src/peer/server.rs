@@ -51,6 +51,14 @@ impl Transport {
             Err(HttpError(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed".into()))
         };
 
+        if let Some(first) = self.first_member()
+            && request.method() == Method::POST
+            && ["/raft", "/raft/snapshot", COMPRESSED_SNAPSHOT_PATH].contains(&path.as_str())
+        {
+            self.check_cluster(request.headers())?;
+            return self.reject_former_peer(first, request).await;
+        }
+
         match path.as_str() {
             "/raft" => {
                 expect(Method::POST)?;
@@ -113,6 +121,17 @@ impl Transport {
 
     /// Checks that a raft request comes from a compatible member of this cluster that has not lost its data.
     async fn check_sender(&self, headers: &HeaderMap) -> Result<(), HttpError> {
+        self.check_cluster(headers)?;
+        if let Some((from, incarnation)) = self.sender_to_check(headers)? {
+            self.incarnations()
+                .register(from, incarnation)
+                .await
+                .map_err(mismatch)?;
+        }
+        Ok(())
+    }
+
+    fn check_cluster(&self, headers: &HeaderMap) -> Result<(), HttpError> {
         let version = |name: &str| header(headers, name).and_then(major_minor);
         let (local, local_min) = (major_minor(VERSION), major_minor(MIN_CLUSTER_VERSION));
         // Members older than any supported version send no version.
@@ -128,12 +147,6 @@ impl Transport {
         if remote != self.cluster_id() {
             tracing::warn!(remote, "request from a member of another cluster");
             return Err(HttpError(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch".into()));
-        }
-        if let Some((from, incarnation)) = self.sender_to_check(headers)? {
-            self.incarnations()
-                .register(from, incarnation)
-                .await
-                .map_err(mismatch)?;
         }
         Ok(())
     }

@@ -95,7 +95,7 @@ async fn start_node_with(id: u64, configure: fn(PeerClient) -> PeerClient) -> No
         adopted: false,
     };
     let client = PeerClient::new(vec![url.clone()], None).with_identity(id, cluster_id, incarnation);
-    let transport = Transport::new(configure(client), Incarnations::default(), || {});
+    let transport = Transport::new(configure(client), Incarnations::default(), None, || {});
     let (sender, commands) = mpsc::channel();
     let dir = tempfile::tempdir().unwrap();
     let leadership = Leadership {

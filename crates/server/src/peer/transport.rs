@@ -10,6 +10,7 @@ use proto::etcdserverpb::Member;
 use proto::raftpb::Message;
 
 use super::client::PeerClient;
+use super::first_member::FirstMember;
 use super::handler::RequestHandler;
 use super::incarnations::Incarnations;
 use super::link::{Link, Shared};
@@ -25,6 +26,7 @@ pub struct Transport {
     shared: Arc<Shared>,
     handler: OnceLock<Arc<dyn RequestHandler>>,
     peers: RwLock<Peers>,
+    first_member: Option<Arc<FirstMember>>,
     /// The run loop's thread spawns tasks here, since it is outside the runtime.
     runtime: tokio::runtime::Handle,
 }
@@ -55,6 +57,7 @@ impl Transport {
     pub fn new(
         client: PeerClient,
         incarnations: Incarnations,
+        first_member: Option<Arc<FirstMember>>,
         on_removed: impl Fn() + Send + Sync + 'static,
     ) -> Arc<Transport> {
         let shared = Shared {
@@ -67,6 +70,7 @@ impl Transport {
             shared: Arc::new(shared),
             handler: OnceLock::new(),
             peers: RwLock::default(),
+            first_member,
             runtime: tokio::runtime::Handle::current(),
         })
     }
@@ -96,6 +100,11 @@ impl Transport {
     /// The peer URLs that a sender has named, if it is not known as a member.
     pub fn urls_of_unknown_sender(&self, id: u64) -> Option<Vec<String>> {
         self.read().unknown.get(&id).map(|link| link.urls())
+    }
+
+    /// The guard of a first member, as long as it has never had a peer.
+    pub fn first_member(&self) -> Option<&Arc<FirstMember>> {
+        self.first_member.as_ref().filter(|first| first.is_alone())
     }
 
     pub(super) fn incarnations(&self) -> &Incarnations {
@@ -168,6 +177,11 @@ impl PeerSender for Transport {
         let mut peers = self.peers.write();
         let own_id = self.client().identity().member_id;
         let others = || members.iter().filter(|member| member.id != own_id);
+        if let Some(first) = self.first_member()
+            && (others().next().is_some() || !removed.is_empty())
+        {
+            first.set_has_peers();
+        }
         peers.members.retain(|id, _| others().any(|member| member.id == *id));
         for member in others() {
             peers.unknown.remove(&member.id);

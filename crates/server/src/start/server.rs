@@ -97,11 +97,17 @@ impl Server {
         self.ready.wait_for(|ready| *ready).await.is_ok()
     }
 
-    /// Waits until the member cannot continue: its run loop has ended, or it was removed from the cluster. It must then
-    /// be stopped.
+    /// Waits until the member cannot continue: its run loop has ended, it was removed from the cluster, or a former
+    /// peer has shown that it has lost its data. It must then be stopped.
     pub async fn ended(&mut self) -> ExitReason {
         let mut removed = self.member.removed.clone();
+        let wiped = async { Some(self.member.transport.first_member()?.stopped().await) };
         tokio::select! {
+            Some(error) = wiped => {
+                // Requests in flight get no grace period: the cluster would lack their writes.
+                self.member.handle.stop();
+                ExitReason::Wiped(error.to_string())
+            }
             ended = &mut self.ended => ended.unwrap_or(ExitReason::Stopped),
             Ok(_) = removed.wait_for(|removed| *removed) => ExitReason::Removed,
         }

@@ -1,14 +1,17 @@
 //! Raft messages: streams, single messages and snapshots.
 
+use std::sync::Arc;
+
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message as _;
-use proto::raftpb::Message;
+use proto::raftpb::{Message, MessageType};
 
 use super::response::{HttpError, Response, bad_request, empty, not_started, read_body};
 use crate::error::Error;
 use crate::peer::codec::StreamKind;
+use crate::peer::first_member::{self, FirstMember};
 use crate::peer::protocol::{TO_HEADER, id_header};
 use crate::peer::transport::Transport;
 use crate::peer::{progress, snapshot};
@@ -48,13 +51,33 @@ impl Transport {
     pub(super) async fn receive_message(&self, request: Request<Incoming>) -> Result<Response, HttpError> {
         let body = read_body(request, MESSAGE_BYTES_MAX).await?;
         let size = body.len() as u64;
-        let message = Message::decode(body).map_err(|_| bad_request("error unmarshalling raft message"))?;
+        let message = decode(body)?;
         if let Some(link) = self.link(message.from) {
             link.statistics().received(size);
         }
         let handle = self.handle().ok_or_else(not_started)?;
         handle.deliver(message).map_err(|error| not_delivered(&error))?;
         Ok(empty(StatusCode::NO_CONTENT))
+    }
+
+    /// A first member that has never had a peer passes nothing to raft, and stops if the sender is a leader. Snapshots
+    /// are not read, because a leader sends heartbeats too.
+    pub(super) async fn reject_former_peer(
+        &self,
+        first: &Arc<FirstMember>,
+        request: Request<Incoming>,
+    ) -> Result<Response, HttpError> {
+        if request.uri().path() == "/raft" {
+            let headers = request.headers().clone();
+            let message = decode(read_body(request, MESSAGE_BYTES_MAX).await?)?;
+            let own_id = self.client().identity().member_id;
+            let is_from_leader = matches!(message.r#type(), MessageType::MsgHeartbeat | MessageType::MsgApp);
+            if is_from_leader && message.to == own_id && message.from != own_id {
+                first.stop(first_member::describe(message.from, &headers));
+            }
+        }
+        let text = "this member began with an empty data directory as a cluster of one, and does not know the sender";
+        Err(HttpError(StatusCode::PRECONDITION_FAILED, text.into()))
     }
 
     pub(super) async fn receive_snapshot(
@@ -85,6 +108,10 @@ impl Transport {
         }
         Ok(empty(StatusCode::NO_CONTENT))
     }
+}
+
+fn decode(body: bytes::Bytes) -> Result<Message, HttpError> {
+    Message::decode(body).map_err(|_| bad_request("error unmarshalling raft message"))
 }
 
 fn misaddressed() -> HttpError {
