@@ -188,7 +188,7 @@ tests:
     - exp_labels: {severity: critical, namespace: n, etcd_cluster: db, prefix: /registry/events/}
       exp_annotations:
         summary: 'etcd n/db refuses new objects under /registry/events/, which fill its quota'
-        description: 'Other resources still work. Stop the controller that creates these objects, and delete some of them. Run: kubectl quorate doctor db -n n'
+        description: 'Other prefixes still work. Stop the controller that creates these objects, and delete some of them. Run: kubectl quorate doctor db -n n'
         runbook: docs/runbooks/nospace.md
   - {eval_time: 40m, alertname: EtcdResourceRefused}
 

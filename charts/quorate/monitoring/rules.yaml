@@ -96,7 +96,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: 'etcd {{ $labels.namespace }}/{{ $labels.etcd_cluster }} refuses new objects under {{ $labels.prefix }}, which fill its quota'
-      description: 'Other resources still work. Stop the controller that creates these objects, and delete some of them. Run: kubectl quorate doctor {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
+      description: 'Other prefixes still work. Stop the controller that creates these objects, and delete some of them. Run: kubectl quorate doctor {{ $labels.etcd_cluster }} -n {{ $labels.namespace }}'
       runbook: docs/runbooks/nospace.md
   - alert: EtcdMemoryNearLimit
     expr: max by (namespace, etcd_cluster) (quorate_server_memory_anonymous_bytes{etcd_cluster!=""} / (quorate_server_memory_limit_bytes{etcd_cluster!=""} > 0)) > 0.75

@@ -31,7 +31,7 @@ pub enum EventReason {
     /// Members have compacted the history early to stay writable. The message names the key that fills it.
     #[strum(props(object = "EtcdCluster"))]
     HistoryCutShort,
-    /// Members refuse new objects of a Kubernetes resource that fills the quota.
+    /// Members refuse new Kubernetes objects under a prefix that fills the quota.
     #[strum(props(object = "EtcdCluster"))]
     ResourceRefused,
     /// A client has used 80% of a limit.

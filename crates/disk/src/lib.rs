@@ -91,6 +91,23 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
     /// Makes the names in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// The contents of a small file.
+    fn read_file(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let file = self.open(path, Open::Read)?;
+        let mut content = vec![0; file.len()? as usize];
+        file.read_exact_at(&mut content, 0)?;
+        Ok(content)
+    }
+    /// Replaces a small file atomically and durably.
+    fn replace_file(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        let temporary = path.with_extension("tmp");
+        let file = self.open(&temporary, Open::WriteOrCreate)?;
+        file.set_len(0)?;
+        file.write_all_at(content, 0)?;
+        file.sync_data()?;
+        self.rename(&temporary, path)?;
+        path.parent().map_or(Ok(()), |dir| self.sync_dir(dir))
+    }
     /// Closes removed files without waiting until their space is free.
     fn close_removed(&self, files: Vec<Self::File>) {
         drop(files);

@@ -195,6 +195,11 @@ impl Config {
         self.data_dir.join("member")
     }
 
+    /// The file with the prefixes that get no new keys.
+    pub fn refused_prefixes(&self) -> PathBuf {
+        self.member_dir().join("refused-prefixes")
+    }
+
     pub fn wal_dir(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.member_dir().join("wal"))
     }

@@ -174,8 +174,10 @@ pub enum SpaceEvent {
     DefragmentationEnded(Result<(), String>),
     /// A NOSPACE alarm is raised although its file has room. Only a user can know whether that is intended.
     AlarmWithoutCause,
-    /// The resources of Kubernetes with these prefixes flood the store, and must get no new keys. Replaces the last list.
+    /// These prefixes flood the store of Kubernetes, and must get no new keys. Replaces the last list.
     Refused(Vec<Bytes>),
+    /// [`crate::Config::refused_prefixes`] cannot be read or written, so refusals do not last across a restart.
+    RefusalsFileFailed(String),
 }
 
 /// Work on the database file.
@@ -206,6 +208,8 @@ pub(crate) enum JobKind<D: Disk> {
     MeasureSpace(Arc<state_machine::File<D>>),
     /// Chooses a compaction that keeps this many bytes.
     Cut(KvReader<D>, u64),
+    /// Replaces the file of refused prefixes with this content.
+    StoreRefusals(D, PathBuf, Vec<u8>),
     /// Reads old entries of the log.
     LogBlock(BlockJob),
 }
@@ -260,6 +264,7 @@ impl<D: Disk> DatabaseJob<D> {
             JobKind::Defragment(step) => JobResult::Defragmented(step()),
             JobKind::MeasureSpace(file) => JobResult::Measured(file.free_space()),
             JobKind::Cut(reader, kept_bytes) => JobResult::Cut(reader.cut(*kept_bytes)),
+            JobKind::StoreRefusals(disk, path, content) => JobResult::RefusalsStored(disk.replace_file(path, content)),
             JobKind::LogBlock(job) => JobResult::LogBlock(job()),
         };
 
@@ -291,6 +296,7 @@ pub(crate) enum JobResult<D: Disk> {
     Defragmented(Result<bool, String>),
     Measured(FreeSpace),
     Cut(Option<Cut>),
+    RefusalsStored(std::io::Result<()>),
     LogBlock(BlockReport),
 }
 

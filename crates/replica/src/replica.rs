@@ -251,6 +251,7 @@ impl<D: Disk> Replica<D> {
         };
 
         replica.discard_legacy_entries(&entries)?;
+        replica.restore_refusals();
         let source = if replica.has_run() {
             let removed = replica.state.membership().removed().collect();
             Source::Database { removed }

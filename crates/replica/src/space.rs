@@ -15,11 +15,11 @@ mod facts;
 mod floods;
 mod overdraft;
 mod pages;
+pub(crate) mod refusals;
 mod resources;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use state_machine::mvcc::Cut;
 use state_machine::quota::RECORD_COST;
 use state_machine::{FreeSpace, Uptime};
@@ -33,7 +33,9 @@ use self::floods::Floods;
 use self::overdraft::{Overdraft, Verdict};
 use self::pages::Pages;
 pub(crate) use self::pages::must_pause as must_pause_defragmentation;
-use self::resources::Survey;
+use self::refusals::Refusals;
+use self::resources::Keys;
+pub(crate) use self::resources::is_compacted_by_kubernetes;
 
 /// The share that the largest writes leave to smaller ones. It falls with the logarithm of the size, to 0.
 const RESERVE_PERCENT: u64 = 5;
@@ -68,8 +70,8 @@ pub(crate) enum Step {
         member_id: u64,
     },
     ReportAlarmWithoutCause,
-    /// From now on, the resources with these prefixes get no new keys.
-    Refuse(Vec<Bytes>),
+    /// From now on, these prefixes get no new keys, also after a restart.
+    Refuse(Refusals),
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +79,7 @@ pub(crate) struct Space {
     gauge: Gauge,
     cuts: Cuts,
     overdraft: Overdraft,
-    floods: Floods,
+    pub floods: Floods,
     pub pages: Pages,
     pub alarms: Alarms,
 }
@@ -150,7 +152,6 @@ impl Space {
     /// A received database has replaced the one that was measured.
     pub fn forget_file(&mut self) {
         (self.gauge, self.cuts) = Default::default();
-        self.floods.forget_file();
         self.overdraft.delays_entries = false;
     }
 
@@ -183,7 +184,7 @@ impl Space {
 /// Decisions.
 impl Space {
     /// Runs on every tick, and after every measurement.
-    pub fn decide(&mut self, facts: &Facts, survey: &impl Survey, now: Uptime) -> Vec<Step> {
+    pub fn decide(&mut self, facts: &Facts, keys: &impl Keys, now: Uptime) -> Vec<Step> {
         let (usage, mut steps) = (self.usage(&facts.file), Vec::new());
         match usage.as_ref().filter(|usage| self.needs_cut(facts, usage)) {
             Some(usage) => {
@@ -196,7 +197,7 @@ impl Space {
         }
         steps.extend(self.pages.decide(facts, usage.as_ref(), now));
         steps.extend(self.judge_overdraft(facts, None, now));
-        steps.extend(self.floods.decide(facts, usage.as_ref(), survey));
+        steps.extend(self.floods.decide(facts, usage.as_ref(), keys));
 
         let unchecked_bytes = match (usage, facts.file.quota_bytes) {
             (Some(usage), _) => {

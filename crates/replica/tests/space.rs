@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use disk::{Disk as _, File as _, Open};
 use prost::Message as _;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, InternalRaftRequest};
@@ -168,7 +169,7 @@ impl Cluster {
         100 * self.sizes(self.leader).1 / QUOTA
     }
 
-    /// The resources that the leader refuses.
+    /// The prefixes that the leader refuses.
     fn refused(&mut self) -> Vec<String> {
         let mut events = self.world.node(self.leader).space_events.iter().rev();
         let last = events.find_map(|event| match event {
@@ -183,13 +184,13 @@ impl Cluster {
     fn flood(&mut self, resources: &[&str], percent: u64, bytes: usize) {
         loop {
             let refused = self.refused();
-            let is_open = |resource: &&&str| !refused.iter().any(|prefix| prefix == **resource);
+            let is_open = |resource: &&&str| !refused.iter().any(|prefix| resource.starts_with(prefix));
             let open: Vec<_> = resources.iter().filter(is_open).collect();
             if open.is_empty() || self.percent_in_use() >= percent {
                 return;
             }
             for resource in open {
-                let key = format!("{resource}default/{}", self.revisions().1);
+                let key = format!("{resource}{}", self.revisions().1);
                 assert!(self.write(self.leader, &key, bytes), "the quota is exhausted");
             }
             self.tick();
@@ -722,23 +723,37 @@ fn alarm_of_a_removed_member_ends_after_a_restart() {
     assert!(!cluster.has_alarm());
 }
 
-const PODS: &str = "/registry/pods/";
-const EVENTS: &str = "/registry/events/";
+const PODS: &str = "/registry/pods/default/";
+const EVENTS: &str = "/registry/events/default/";
+const REPORTS: &str = "/team/a/example.org/reports/";
 
 /// Pods take half of the quota.
 fn kubernetes(configure: fn(&mut Config)) -> Cluster {
+    store_with("compact_rev_key", configure)
+}
+
+fn store_with(key: &str, configure: fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::new(1, configure);
-    for key in ["compact_rev_key", "/team/a/namespaces/kube-system"] {
-        assert!(cluster.write(cluster.leader, key, 1));
-    }
+    assert!(cluster.write(cluster.leader, key, 1));
     cluster.fill(PODS, 50, 7000);
     cluster
 }
 
+impl Cluster {
+    fn restart(&mut self) {
+        self.world.crash(self.leader);
+        self.world.restart(self.leader);
+    }
+
+    fn serve(&mut self) {
+        self.world.elect();
+        self.world.ticks(SECOND);
+    }
+}
+
 #[test]
-fn resources_that_flood_are_refused_until_they_are_deleted() {
-    let reports = "/team/a/example.org/reports/";
-    for (floods, bytes) in [(&[EVENTS][..], 2100), (&[reports], 30_000), (&[EVENTS, reports], 7000)] {
+fn prefixes_that_flood_are_refused_until_they_are_deleted() {
+    for (floods, bytes) in [(&[EVENTS][..], 2100), (&[REPORTS], 30_000), (&[EVENTS, REPORTS], 7000)] {
         let mut cluster = kubernetes(quota_only);
         cluster.flood(floods, 100, bytes);
         assert_eq!(cluster.refused(), floods);
@@ -748,7 +763,7 @@ fn resources_that_flood_are_refused_until_they_are_deleted() {
             cluster.percent_in_use()
         );
 
-        // Updates go on, and make no other resource a flood.
+        // Updates go on, and make no other prefix a flood.
         for _ in 0..QUOTA / 2000 {
             assert!(cluster.write(cluster.leader, "/registry/leases/node", 1000));
         }
@@ -760,47 +775,97 @@ fn resources_that_flood_are_refused_until_they_are_deleted() {
 }
 
 #[test]
-fn member_that_has_restarted_refuses_the_largest_resource_except_pods() {
+fn refusal_ends_when_other_keys_are_deleted() {
     let mut cluster = kubernetes(quota_only);
-    cluster.fill(EVENTS, 95, 7000);
-    cluster.world.ticks(60 * SECOND);
-    cluster.world.crash(cluster.leader);
-    cluster.world.restart(cluster.leader);
-    cluster.world.elect();
-    cluster.world.ticks(SECOND);
-    assert_eq!(cluster.refused(), [EVENTS]);
+    cluster.flood(&[EVENTS], 100, 7000);
+    cluster.delete(&format!("{PODS}1"));
+    cluster.world.ticks(3);
+    assert!(cluster.refused().is_empty());
 }
 
 #[test]
-fn restart_refuses_the_same_floods_and_no_larger_resource() {
-    let floods = [EVENTS, "/team/a/example.org/reports/"];
-    let mut cluster = kubernetes(quota_only);
+fn root_is_evidence_for_refusals_but_not_for_cuts() {
+    let mut cluster = store_with("/team/a/namespaces/kube-system", quota_only);
+    cluster.flood(&["/team/b/", "/team/c/"], 100, 7000);
+    assert_eq!(cluster.refused(), ["/team/b/", "/team/c/"]);
+    assert!(!cluster.world.node(cluster.leader).replica.compacts_for_room());
+}
+
+#[test]
+fn member_that_starts_full_infers_nothing_from_the_past() {
+    let mut cluster = store_with("other", quota_only);
+    cluster.fill(EVENTS, 93, 7000);
+    cluster.world.ticks(60 * SECOND);
+    assert!(cluster.write(cluster.leader, "compact_rev_key", 1));
+    cluster.restart();
+    cluster.serve();
+    assert!(cluster.refused().is_empty());
+
+    cluster.flood(&[REPORTS], 100, 7000);
+    assert_eq!(cluster.refused(), [REPORTS]);
+}
+
+#[test]
+fn refusals_apply_from_the_start_after_a_crash() {
+    let (mut cluster, floods) = (kubernetes(quota_only), [EVENTS, REPORTS]);
     cluster.fill("/registry/configmaps/", 77, 7000);
     cluster.flood(&floods, 100, 7000);
-    assert_eq!(cluster.refused(), floods);
+    for _ in 0..3 {
+        cluster.restart();
+        assert_eq!(cluster.refused(), floods);
+        cluster.serve();
+        assert_eq!(cluster.refused(), floods);
+    }
+}
 
-    cluster.world.ticks(60 * SECOND);
-    cluster.world.crash(cluster.leader);
-    cluster.world.restart(cluster.leader);
-    cluster.world.elect();
-    cluster.world.ticks(SECOND);
-    assert_eq!(cluster.refused(), floods);
+#[test]
+fn stored_refusals_end_with_a_larger_quota_or_the_switch() {
+    let larger: fn(&mut Config) = |config| config.state.quota = Quota::Bytes(2 * QUOTA);
+    for configure in [larger, switched_off] {
+        let mut cluster = kubernetes(quota_only);
+        cluster.flood(&[EVENTS], 100, 7000);
+        for configure in [configure, quota_only] {
+            cluster.world.configure = configure;
+            cluster.restart();
+            cluster.serve();
+            assert!(cluster.refused().is_empty());
+        }
+    }
+}
+
+#[test]
+fn damaged_file_of_refusals_is_reported_and_ignored() {
+    let mut cluster = kubernetes(quota_only);
+    cluster.flood(&[EVENTS], 100, 7000);
+    let path = cluster.world.node(cluster.leader).replica.config().refused_prefixes();
+    let file = cluster.world.nodes[&cluster.leader]
+        .disk
+        .open(&path, Open::Write)
+        .unwrap();
+    file.write_all_at(b"?", file.len().unwrap() - 8).unwrap();
+    file.sync_data().unwrap();
+
+    cluster.restart();
+    cluster.serve();
+    assert!(cluster.refused().is_empty());
+    let events = &cluster.world.node(cluster.leader).space_events;
+    assert!(matches!(events[0], SpaceEvent::RefusalsFileFailed(_)), "{events:?}");
+}
+
+fn switched_off(config: &mut Config) {
+    quota_only(config);
+    config.quota_compaction = false;
 }
 
 #[test]
 fn nothing_is_refused_without_a_flood_of_kubernetes() {
-    let switched_off: fn(&mut Config) = |config| {
-        quota_only(config);
-        config.quota_compaction = false;
-    };
     let cases = [
-        (switched_off, EVENTS, 97),
-        (quota_only, EVENTS, 89),
-        (quota_only, "/registry/masterleases/", 97),
-        (quota_only, "/application/events/", 97),
+        (kubernetes(switched_off), EVENTS, 97),
+        (kubernetes(quota_only), EVENTS, 89),
+        (kubernetes(quota_only), "/registry/", 97),
+        (store_with("other", quota_only), EVENTS, 97),
     ];
-    for (configure, prefix, percent) in cases {
-        let mut cluster = kubernetes(configure);
+    for (mut cluster, prefix, percent) in cases {
         cluster.flood(&[prefix], percent, 7000);
         assert!(cluster.refused().is_empty(), "{prefix}");
     }

@@ -243,7 +243,7 @@ metrics! {
     quota_rejected_writes: Counter "quorate_server_quota_rejected_writes_total" Counter::default(),
         "Those of them that could not wait long enough, and failed with 'too many requests'.";
     resource_refused: GaugeFamily "quorate_server_resource_refused" Family::new(&["prefix"], Gauge::default),
-        "1 while a resource of Kubernetes gets no new keys, because it floods the store.";
+        "1 while a prefix gets no new keys, because it floods the store of Kubernetes.";
     background_defragmentations: Counter "quorate_server_background_defragmentations_total" Counter::default(),
         "Defragmentations that this member has started by itself.";
     database_damaged: Gauge "quorate_server_database_damaged" Gauge::default(),

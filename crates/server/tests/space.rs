@@ -170,7 +170,7 @@ async fn deleting_keys_ends_the_alarm() {
 
 #[tokio::test]
 async fn flood_is_refused_alone_and_can_be_deleted() {
-    let cluster = start(&[]).await;
+    let mut cluster = start(&[]).await;
     let (channel, event) = (cluster.channel(0), |n: usize| format!("/registry/events/default/{n}"));
     cluster.put(0, "compact_rev_key", b"1").await.unwrap();
     let mut added = 0;
@@ -181,8 +181,15 @@ async fn flood_is_refused_alone_and_can_be_deleted() {
     }
     assert_eq!(cluster.alarms(0).await, []);
     let metrics = http(&cluster.client_address(0), "GET", "/metrics", "", "").await.body;
-    assert!(metrics.contains("quorate_server_resource_refused{prefix=\"/registry/events/\"} 1"));
-    assert_eq!(space_report(&cluster, 0).await.refused, ["/registry/events/"]);
+    assert!(metrics.contains("quorate_server_resource_refused{prefix=\"/registry/events/default/\"} 1"));
+    assert_eq!(space_report(&cluster, 0).await.refused, ["/registry/events/default/"]);
+
+    cluster.stop(0);
+    cluster.start(0, &[&format!("--quota-backend-bytes={QUOTA}")]);
+    let channel = cluster.channel(0);
+    let status = put(&channel, &event(added)).await.unwrap_err();
+    assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded");
+    cluster.put(0, "/registry/events/other/new", b"event").await.unwrap();
 
     cluster.put(0, "/registry/pods/default/new", b"pod").await.unwrap();
     let update = |n: usize, bytes: usize| TxnRequest {

@@ -168,10 +168,10 @@ async fn has_alarm(plane: &Plane) -> anyhow::Result<bool> {
     Ok(plane.shell(1, "quorate etcdctl alarm list").await?.contains("NOSPACE"))
 }
 
-/// Adds keys of 1 MB until one is refused.
+/// Adds keys of 1 MB until one is refused. They have no slash, so no member takes them for a flood and avoids the alarm.
 async fn fill(plane: &Plane) -> anyhow::Result<usize> {
     for number in 0..500 {
-        let put = format!("head -c 1000000 /dev/zero | tr '\\0' x | quorate etcdctl put /excess/{number} 2>&1 || true");
+        let put = format!("head -c 1000000 /dev/zero | tr '\\0' x | quorate etcdctl put excess-{number} 2>&1 || true");
         if plane.shell(1, &put).await?.contains("database space exceeded") {
             return Ok(number);
         }
@@ -204,7 +204,7 @@ pub async fn no_space(plane: &Plane) -> anyhow::Result<String> {
         .await?;
     ensure!(later == renewed, "the Lease was renewed under the alarm");
 
-    plane.shell(1, "quorate etcdctl del --prefix /excess/").await?;
+    plane.shell(1, "quorate etcdctl del --prefix excess-").await?;
     let is_renewed = async || {
         ensure!(
             lease_renewal(plane).await? > renewed,

@@ -14,7 +14,7 @@ pub struct SpaceReport {
     pub live_bytes: Option<u64>,
     /// The last early compaction that this member has made, if that was within an hour.
     pub cut: Option<HistoryCut>,
-    /// The prefixes of the Kubernetes resources that get no new keys.
+    /// The prefixes that get no new keys.
     pub refused: Vec<String>,
 }
 

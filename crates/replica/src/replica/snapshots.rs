@@ -22,7 +22,7 @@ use state_machine::{Uptime, v2};
 
 use super::Replica;
 use crate::error::Fatal;
-use crate::io::{DatabaseJob, DatabaseReport, JobKind, JobResult, Output};
+use crate::io::{DatabaseJob, DatabaseReport, JobKind, JobResult, Output, SpaceEvent};
 use crate::writer::{PersistJob, index_of};
 
 /// Snapshots that may wait for a commit. Raft requests dropped ones again.
@@ -172,6 +172,13 @@ impl<D: Disk> Replica<D> {
         match report.result {
             JobResult::Defragmented(result) => self.defragment_step_done(result, now),
             JobResult::LogBlock(report) => self.log_block_done(report, now),
+            JobResult::RefusalsStored(result) => {
+                let failure = result
+                    .err()
+                    .map(|error| SpaceEvent::RefusalsFileFailed(error.to_string()));
+                self.outputs.extend(failure.map(Output::Space));
+                Ok(())
+            }
             JobResult::Committed(committed) if is_current => {
                 self.state.finish(committed);
                 self.stalls.database_committed();

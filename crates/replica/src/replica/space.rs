@@ -16,10 +16,8 @@ use state_machine::quota::Quota;
 use super::Replica;
 use super::background::InternalProposal;
 use crate::io::{JobKind, Output, SpaceEvent};
-use crate::space::{Basis, Facts, File, Owner, Room, Source, Step};
-
-/// kube-apiserver writes this key before each of its compactions.
-const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
+use crate::space::refusals::{self, Refusals};
+use crate::space::{Basis, Facts, File, Owner, Room, Source, Step, is_compacted_by_kubernetes};
 
 #[derive(Debug, Default)]
 pub(super) struct SpaceWork {
@@ -75,15 +73,11 @@ impl<D: Disk> Replica<D> {
     pub fn compacts_for_room(&self) -> bool {
         let is_disposable = || {
             self.config.auto_compaction.is_some()
-                || self.is_kubernetes()
+                || is_compacted_by_kubernetes(&self.state.reader())
                 || mutant::planted(Bug::CompactWithoutEvidence)
         };
         // Under CORRUPT, the log rejects compactions.
         self.config.quota_compaction && !self.state.alarms().is_active(AlarmType::Corrupt) && is_disposable()
-    }
-
-    fn is_kubernetes(&self) -> bool {
-        self.state.reader().totals(KeyRange::Key(KUBERNETES_KEY)).keys > 0
     }
 
     pub(super) fn is_short_of_room(&self) -> bool {
@@ -128,7 +122,7 @@ impl<D: Disk> Replica<D> {
             unapplied_bytes: self.unapplied_entries().0,
             may_cut: self.compacts_for_room(),
             turn: (!self.is_learner()).then(|| self.config.election_timeout() * turn),
-            refuses_floods: self.config.quota_compaction && self.is_kubernetes(),
+            refuses_floods: self.config.quota_compaction,
             auto_defrag: self.config.auto_defrag,
             is_defragmenting: self.defragmentation.is_under_way(),
             is_compacting: self.has_unfinished_compaction(),
@@ -211,9 +205,31 @@ impl<D: Disk> Replica<D> {
             Step::RaiseAlarm => self.propose_alarm(AlarmAction::Activate, self.identity.member_id, now),
             Step::Disarm { .. } if !self.config.quota_compaction => {}
             Step::Disarm { member_id } => self.propose_alarm(AlarmAction::Deactivate, member_id, now),
-            Step::Refuse(prefixes) => self.outputs.push_back(Output::Space(SpaceEvent::Refused(prefixes))),
+            Step::Refuse(refused) => self.refuse(refused),
             Step::ReportAlarmWithoutCause => self.outputs.push_back(Output::Space(SpaceEvent::AlarmWithoutCause)),
         }
+    }
+
+    /// Runs before the first write. Without the file, the member only has to count again.
+    pub(super) fn restore_refusals(&mut self) {
+        let content = self.disk.read_file(&self.config.refused_prefixes());
+        let event = match content.and_then(refusals::decode) {
+            Ok(refused) if refused.is_empty() => return,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
+            Err(error) => SpaceEvent::RefusalsFileFailed(error.to_string()),
+            Ok(refused) => {
+                self.space.floods.refused = refused;
+                SpaceEvent::Refused(self.space.floods.refused.keys().cloned().collect())
+            }
+        };
+        self.outputs.push_back(Output::Space(event));
+    }
+
+    fn refuse(&mut self, refused: Refusals) {
+        let prefixes = refused.keys().cloned().collect();
+        self.outputs.push_back(Output::Space(SpaceEvent::Refused(prefixes)));
+        let (path, content) = (self.config.refused_prefixes(), refusals::encode(refused));
+        self.start_database_job(JobKind::StoreRefusals(self.disk.clone(), path, content));
     }
 
     fn propose_cut(&mut self, revision: i64, now: Uptime) {

@@ -29,7 +29,7 @@ pub(crate) struct Facts {
     /// For how long the member leaves a cut to those before it. `None` for a learner: its quota may be a mistake that
     /// removing it undoes, whereas nothing undoes a cut.
     pub turn: Option<Duration>,
-    /// The store is that of Kubernetes, and the member may refuse a resource.
+    /// The member may refuse a prefix, if an API server uses the store.
     pub refuses_floods: bool,
     pub auto_defrag: AutoDefrag,
     pub is_defragmenting: bool,

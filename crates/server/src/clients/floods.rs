@@ -1,4 +1,4 @@
-//! Tells whether a request adds to a resource of Kubernetes that floods the store. The replica chooses those resources.
+//! Tells whether a request adds to a prefix that floods the store of Kubernetes. The replica chooses those prefixes.
 //!
 //! Invariant: deletions and small updates pass, so that Kubernetes can write the timestamps and finalizers with which it
 //! deletes the objects.
@@ -14,7 +14,6 @@ use super::storage::Growth;
 
 const UPDATE_BYTES_MAX: u64 = 4 << 10;
 
-/// `refused` are the prefixes of the resources.
 pub fn adds_to_flood(view: &ReadView<RealDisk>, refused: &[Bytes], request: Operation<'_>) -> bool {
     let compares = match request {
         Operation::Txn(txn) => &txn.compare[..],

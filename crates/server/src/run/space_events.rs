@@ -56,14 +56,14 @@ impl RunLoop {
             self.settings.metrics.resource_refused.with(&[&prefix]).set(1);
             tracing::warn!(
                 %prefix,
-                "refusing new keys of a resource that fills the quota; delete some of its objects with kubectl, or raise \
+                "refusing new keys under a prefix that fills the quota; delete some of its objects with kubectl, or raise \
                  --quota-backend-bytes"
             );
         }
         let ended = before.iter().filter(|prefix| !prefixes.contains(prefix));
         for prefix in ended.map(|prefix| String::from_utf8_lossy(prefix)) {
             self.settings.metrics.resource_refused.with(&[&prefix]).set(0);
-            tracing::info!(%prefix, "accepting new keys of a resource again");
+            tracing::info!(%prefix, "no longer refusing new keys under a prefix");
         }
     }
 
@@ -78,6 +78,11 @@ impl RunLoop {
             }
             SpaceEvent::HistoryCut { revision } => self.publish_cut(revision),
             SpaceEvent::Refused(prefixes) => self.publish_floods(&prefixes),
+            SpaceEvent::RefusalsFileFailed(error) => tracing::warn!(
+                path = ?self.replica.config().refused_prefixes(),
+                error,
+                "cannot use the file of refused prefixes; after a restart, a flood must grow again before it is refused"
+            ),
             SpaceEvent::DefragmentationStarted => {
                 metrics.background_defragmentations.inc();
                 tracing::info!(

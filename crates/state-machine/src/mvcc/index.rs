@@ -313,6 +313,17 @@ impl Index {
         totals
     }
 
+    /// The key at each multiple of `step_bytes` in [`Totals::live_stored_bytes`].
+    pub(crate) fn samples(&self, step_bytes: u64) -> Vec<Bytes> {
+        let mut sampler = Sampler {
+            step_bytes: step_bytes.max(1),
+            passed_bytes: 0,
+            keys: Vec::new(),
+        };
+        self.tree.walk(b"", None, &mut sampler);
+        sampler.keys
+    }
+
     /// Adds the changes in a range since the main revision `from` to `changes`, in key order. Returns `false` and stops
     /// if `changes` would exceed `limit`.
     pub(crate) fn changes_since(
@@ -451,6 +462,30 @@ impl Visitor<Totals> for Totals {
 
     fn entry(&mut self, _: &Bytes, history: &History) -> ControlFlow<()> {
         self.add(&Totals::of(history));
+        ControlFlow::Continue(())
+    }
+}
+
+struct Sampler {
+    step_bytes: u64,
+    passed_bytes: u64,
+    keys: Vec<Bytes>,
+}
+
+impl Visitor<Totals> for Sampler {
+    fn subtree(&mut self, summary: &Totals) -> bool {
+        let end = self.passed_bytes + summary.live_stored_bytes();
+        let has_no_sample = end / self.step_bytes == self.keys.len() as u64;
+        if has_no_sample {
+            self.passed_bytes = end;
+        }
+        has_no_sample
+    }
+
+    fn entry(&mut self, key: &Bytes, history: &History) -> ControlFlow<()> {
+        self.passed_bytes += Totals::of(history).live_stored_bytes();
+        let samples = (self.passed_bytes / self.step_bytes) as usize;
+        self.keys.resize_with(samples, || key.clone());
         ControlFlow::Continue(())
     }
 }
@@ -606,6 +641,30 @@ mod tests {
                 .all(|modification| index.add(b"foo", modification))
         );
         index
+    }
+
+    #[test]
+    fn samples_are_the_keys_at_multiples_of_the_step() {
+        let (mut index, mut units) = (Index::default(), Vec::new());
+        for n in 0..10_000_i64 {
+            let (key, bytes) = (Bytes::from(format!("{n:05}")), (n * 7919 % 300) as u32);
+            index.add(
+                &key,
+                Modification {
+                    bytes,
+                    ..write(2 * n + 2, 2 * n + 2, 1)
+                },
+            );
+            if n % 3 == 0 {
+                index.add(&key, delete(2 * n + 3));
+            }
+            let size = index.totals(KeyRange::Key(&key)).live_stored_bytes();
+            units.extend(std::iter::repeat_n(n, size as usize));
+        }
+        for step in [100, 5000, 300_000, 10_000_000] {
+            let expected = units.iter().skip(step - 1).step_by(step).map(|n| format!("{n:05}"));
+            assert_eq!(index.samples(step as u64), Vec::from_iter(expected), "{step}");
+        }
     }
 
     #[test]

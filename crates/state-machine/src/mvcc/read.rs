@@ -105,6 +105,12 @@ impl<D: Disk> KvReader<D> {
         self.shared.with(|state| state.index.totals(range))
     }
 
+    /// The key at each multiple of `step_bytes` in the live records, in order. A large key is repeated. The work depends
+    /// on the number of samples, not on that of keys.
+    pub fn samples(&self, step_bytes: u64) -> Vec<Bytes> {
+        self.shared.with(|state| state.index.clone()).samples(step_bytes)
+    }
+
     /// See [`crate::backend::Reader::uncommitted_bytes`].
     pub fn uncommitted_bytes(&self) -> u64 {
         self.shared.with(|state| state.backend.uncommitted_bytes())
@@ -259,12 +265,6 @@ impl<D: Disk> ReadView<D> {
     pub fn first_key(&self, range: KeyRange<'_>) -> Option<Bytes> {
         let (mut found, _) = self.index.select(range, self.current, 1, false);
         found.pop().map(|entry| entry.key)
-    }
-
-    /// Passes the create revision of each key to `visit`. Reads only the index.
-    pub fn for_each_creation(&self, range: KeyRange<'_>, mut visit: impl FnMut(i64)) {
-        self.index
-            .for_each(range, self.current, 0, false, |_, write| visit(write.created));
     }
 
     /// Like [`ReadView::all`], but reads only the index, so values are missing.
