@@ -47,6 +47,8 @@ pub struct Store<'a> {
     pub kv: &'a KvReader<RealDisk>,
     pub leases: &'a Leases,
     pub quota: Quota,
+    /// The member compacts the history when it is short of room.
+    pub compacts_for_room: bool,
 }
 
 impl Clients {

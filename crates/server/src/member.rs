@@ -107,6 +107,7 @@ impl Member {
             kv: &self.kv,
             leases: &self.leases,
             quota: Quota::from_config(self.config.quota_backend_bytes),
+            compacts_for_room: self.handle.compacts_for_room(),
         }
     }
 

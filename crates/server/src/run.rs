@@ -203,7 +203,10 @@ fn shared_state(replica: &Replica<RealDisk>, peers: &Arc<dyn PeerSender>, settin
             max_request_bytes: settings.max_request_bytes,
         },
         ids: replica.ids(),
-        status: SharedStatus::default(),
+        status: SharedStatus {
+            compacts_for_room: replica.compacts_for_room().into(),
+            ..SharedStatus::default()
+        },
         membership: RwLock::default(),
         leadership: tokio::sync::watch::Sender::new(leadership),
         withdrawals: Withdrawals::default(),

@@ -487,6 +487,29 @@ async fn history_may_exceed_the_storage_limit_but_does_not_fill_the_quota() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_history_does_not_stop_a_client_of_a_member_that_compacts_early() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = TestMember::start(dir.path(), |config| {
+        config.quota_backend_bytes = 16 << 20;
+        config.auto_compaction_retention = "24h".into();
+    })
+    .await;
+    // 85% of the quota, which is too little for an early compaction.
+    let mut kv = member.kv();
+    for _ in 0..139 {
+        kv.put(put("/a/junk", 100_000)).await.unwrap();
+    }
+    kv.delete_range(delete("/a/junk")).await.unwrap();
+
+    let usage = set_limits(member.channel.clone(), storage(200_000)).await;
+    assert_eq!(usage.history_bytes_max, 0);
+    kv.put(put("/a/new", 1)).await.unwrap();
+    let status = kv.put(put("/a/large", 300_000)).await.unwrap_err();
+    assert_eq!(status.message(), NO_SPACE);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_and_watchers_are_bounded_by_the_storage_limit() {
     let dir = tempfile::tempdir().unwrap();
     let member = TestMember::start(dir.path(), |_| {}).await;

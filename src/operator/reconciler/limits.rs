@@ -104,7 +104,7 @@ impl LimitSync {
                 self.reported.remove(&key);
             } else if usage.percent() >= NEARLY_USED_PERCENT && self.reported.insert(key) {
                 let remedy = if usage.limit == HISTORY {
-                    "compact more often, or raise the quota"
+                    "let the members compact by themselves, or raise the quota"
                 } else {
                     "reduce its use, or raise the limit"
                 };
@@ -141,7 +141,7 @@ fn usage(spec: &ClusterSpec, reports: &[pb::ClientUsage]) -> Vec<LimitUsage> {
             ),
             (
                 HISTORY,
-                // Each member derives this limit from its free space, and reports 0 if it has no quota.
+                // Each member derives this limit from its free space, and reports 0 if it has no quota or compacts early.
                 history_limits.filter(|bytes| *bytes > 0).min(),
                 most(|report| report.history_bytes),
             ),

@@ -35,17 +35,14 @@ impl LimitUsage {
 
 impl fmt::Display for LimitUsage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if self.limit == HISTORY {
-            "the space for its "
-        } else {
-            "limits."
-        };
+        let (client, percent) = (&self.client, self.percent());
+        if self.limit != HISTORY {
+            return write!(f, "client {client} uses {percent}% of limits.{}", self.limit);
+        }
+        // The spec has no such limit, so users cannot guess the remedy.
         write!(
             f,
-            "client {} uses {}% of {kind}{}",
-            self.client,
-            self.percent(),
-            self.limit
+            "client {client} uses {percent}% of the space for its history (kubectl quorate defrag --compact frees it)"
         )
     }
 }

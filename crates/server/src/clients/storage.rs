@@ -1,7 +1,11 @@
 //! The space that a client uses: its keys, its leases and its history.
 //!
-//! Invariant: the history of a client is limited by the space that is still free. While there is plenty, no client is
-//! affected. When it runs out, the client with the largest history is stopped first, before the quota is reached.
+//! Invariants:
+//! - A member that compacts early limits no history. It frees that space itself, and a client cannot.
+//! - Elsewhere, the history of a client is limited by the space that is still free. While there is plenty, no client is
+//!   affected. When it runs out, the client with the largest history is stopped first, before the quota is reached.
+
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use disk::RealDisk;
@@ -26,6 +30,7 @@ const QUOTA_RESERVE_DIVISOR: u64 = 10;
 const HISTORY_PER_FREE_BYTE: u64 = 8;
 /// A history of this part of the quota is always allowed.
 const SMALL_HISTORY_DIVISOR: u64 = 200;
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a request adds at most.
 #[derive(Debug, Clone, Copy, Default)]
@@ -46,13 +51,15 @@ pub(super) struct Storage {
     ranges: Vec<(Bytes, Bytes)>,
     /// The sum of the requests that are in progress at this member.
     reserved: Growth,
+    /// When the log last reported that the history stops this client.
+    warned_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 pub(super) struct Usage {
     pub live_bytes: u64,
     pub history_bytes: u64,
-    /// `None` without a quota.
+    /// `None` without a quota, and if the member compacts early.
     pub history_bytes_max: Option<u64>,
 }
 
@@ -79,6 +86,7 @@ impl Storage {
         }
         let history_bytes_max = match store.quota {
             Quota::Unlimited => None,
+            Quota::Bytes(_) if store.compacts_for_room => None,
             Quota::Bytes(quota) => {
                 // Writes that are not in the file yet may leave half of their pages empty.
                 let used = 2 * (self.reserved.stored_bytes + store.kv.uncommitted_bytes()) + store.kv.size_in_use();
@@ -97,7 +105,7 @@ impl Storage {
     }
 
     /// Fails with the limit that a request would exceed.
-    pub fn check(&self, store: Store<'_>, growth: Growth) -> Result<(), Limit> {
+    pub fn check(&mut self, store: Store<'_>, growth: Growth) -> Result<(), Limit> {
         if growth.live_bytes == 0 && growth.stored_bytes == 0 {
             return Ok(());
         }
@@ -113,6 +121,17 @@ impl Storage {
         }
         let history_bytes = usage.history_bytes + self.reserved.stored_bytes.saturating_sub(self.reserved.live_bytes);
         if growth.stored_bytes > 0 && usage.history_bytes_max.is_some_and(|max| history_bytes > max) {
+            // The client sees only etcd's error for a full database, because Go's client matches its text.
+            if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                self.warned_at = Some(Instant::now());
+                tracing::warn!(
+                    client = self.user,
+                    history_bytes,
+                    "refusing the puts of a client whose history fills the quota; compact with `kubectl quorate defrag \
+                     --compact` or `etcdctl compact`, or let the member compact early with --auto-compaction-retention \
+                     and --quota-compaction"
+                );
+            }
             return Err(Limit::History);
         }
         Ok(())

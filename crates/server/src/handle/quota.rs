@@ -21,11 +21,16 @@ impl Handle {
         cost_bytes <= self.shared.status.unchecked_bytes.load(Ordering::Relaxed)
     }
 
-    /// The prefixes of the resources that get no new keys, if there are any.
+    /// The prefixes that get no new keys, if there are any.
     pub fn floods(&self) -> Option<Arc<[Bytes]>> {
         let status = &self.shared.status;
         let has_floods = status.has_floods.load(Ordering::Relaxed);
         has_floods.then(|| status.floods.lock().clone())
+    }
+
+    /// Whether this member compacts the history when it is short of room.
+    pub fn compacts_for_room(&self) -> bool {
+        self.shared.status.compacts_for_room.load(Ordering::Relaxed)
     }
 
     /// The last early compaction that this member has made, if it is recent.

@@ -69,7 +69,8 @@ pub(crate) struct SharedStatus {
     pub unchecked_bytes: AtomicU64,
     pub needs_pinned_pages: AtomicBool,
     pub evicts_readers: AtomicBool,
-    /// The prefixes of the resources that flood the store, and whether there are any.
+    pub compacts_for_room: AtomicBool,
+    /// The prefixes that flood the store, and whether there are any.
     pub floods: Mutex<Arc<[Bytes]>>,
     pub has_floods: AtomicBool,
     /// The last early compaction that this member has made.

@@ -108,7 +108,9 @@ impl RunLoop {
         let (needs_pinned_pages, evicts_readers) = (replica.needs_pinned_pages(), replica.evicts_readers());
         status.needs_pinned_pages.store(needs_pinned_pages, Ordering::Relaxed);
         status.evicts_readers.store(evicts_readers, Ordering::Relaxed);
-        let frees_space = replica.compacts_for_room() && replica.config().auto_defrag != AutoDefrag::Off;
+        let compacts_for_room = replica.compacts_for_room();
+        status.compacts_for_room.store(compacts_for_room, Ordering::Relaxed);
+        let frees_space = compacts_for_room && replica.config().auto_defrag != AutoDefrag::Off;
         self.settings.metrics.frees_space.set(frees_space.into());
 
         let revision = status.revision.load(Ordering::Relaxed);
