@@ -152,6 +152,17 @@ fn commands_show_and_change_cluster() {
     let after = std::fs::read_to_string(cluster.cluster().join("events.log")).expect("events");
     let defragmented = after[before.len()..].matches("Defragment ").count();
     assert_eq!(defragmented, 3, "{}", &after[before.len()..]);
+    assert!(!after.contains("Compact "), "{after}");
+    let (succeeded, _, output) = cluster.run_plugin(&["defrag", "--compact"]);
+    assert!(!succeeded && output.contains("confirm with --yes"), "{output}");
+    let compactions = || {
+        let events = std::fs::read_to_string(cluster.cluster().join("events.log")).expect("events");
+        events[after.len()..].matches("Compact ").count()
+    };
+    // The status has the time of the last defragmentation in whole seconds.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    cluster.plugin(&["defrag", "--compact", "--yes"]);
+    assert_eq!(compactions(), 1);
     let replaced = cluster.plugin_json(&["replace", "--member", &members[0]]);
     assert!(
         !replaced["members"]

@@ -87,7 +87,7 @@ pub enum Command {
     /// Write back the deleted keys of a prefix or of a Kubernetes namespace. All other keys stay as they are
     Undelete(keys::undelete::Options),
     /// Defragment all members, one at a time, the leader last
-    Defrag(request::Request),
+    Defrag(request::Defrag),
     /// Transfer the leadership to another member
     MoveLeader(request::MoveLeader),
     /// Replace a member, and retain its data

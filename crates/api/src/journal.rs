@@ -78,6 +78,9 @@ pub struct JournalRecord {
     /// The revision of the next regular compaction, and when it was the latest one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compact_next: Option<CompactionRecord>,
+    /// A compaction that was requested with a defragmentation, until that begins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requested_compaction: Option<RequestedCompactionRecord>,
     /// Whether the last old member of an adopted cluster was removed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub adopted: bool,
@@ -323,6 +326,13 @@ pub struct CompactionRecord {
     pub at: i64,
 }
 
+/// The token of a request, and the revision that it compacts up to.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RequestedCompactionRecord {
+    pub token: String,
+    pub revision: i64,
+}
+
 /// The last defragmentation of a member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DefragmentationRecord {
@@ -452,6 +462,8 @@ impl From<&Journal> for JournalRecord {
             recovery: j.recovery.as_ref().map(RecoveryRecord::from),
             compacted: j.compacted.map(compaction),
             compact_next: j.compact_next.map(compaction),
+            requested_compaction: (j.requested_compaction.clone())
+                .map(|(token, revision)| RequestedCompactionRecord { token, revision }),
             verification: (j.verification != Verification::default()).then(|| (&j.verification).into()),
             updates: j.updates.clone().map(Into::into),
             adopted: j.adopted,
@@ -569,6 +581,7 @@ impl From<&JournalRecord> for Journal {
             recovery: t.recovery.as_ref().map(RecoveryDecision::from),
             compacted: t.compacted.as_ref().map(|c| (c.revision, moment(c.at))),
             compact_next: t.compact_next.as_ref().map(|c| (c.revision, moment(c.at))),
+            requested_compaction: t.requested_compaction.clone().map(|c| (c.token, c.revision)),
             verification: t.verification.as_ref().map(Verification::from).unwrap_or_default(),
             updates: t.updates.clone().map(Into::into),
             adopted: t.adopted,
@@ -851,6 +864,7 @@ mod tests {
             }),
             compacted: Some((5, at)),
             compact_next: Some((7, at)),
+            requested_compaction: Some(("now compact".into(), 8)),
             verification: Verification {
                 last: Some(LastComparison {
                     at,

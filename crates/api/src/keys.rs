@@ -54,7 +54,7 @@ keys! {
     /// `TOKEN`: replaces the CAs, the generated passwords and the token key once for each new token, and ends all
     /// connections.
     REVOKE_ANNOTATION = "quorate.dev/revoke", Request Annotation on "EtcdCluster";
-    /// `TOKEN`: defragments every member once for each new token, the leader last.
+    /// `TOKEN [compact]`: defragments every member once for each new value, the leader last. `compact` discards the history first.
     DEFRAG_ANNOTATION = "quorate.dev/defrag", Request Annotation on "EtcdCluster";
     /// `MEMBER`: replaces that member, and keeps its volume for `storage.retainFor`.
     REPLACE_ANNOTATION = "quorate.dev/replace-member", Request Annotation on "EtcdCluster";

@@ -37,7 +37,7 @@ const REVIEWED: &[(&str, &str)] = &[
         "undelete",
         "cluster prefix etcd-prefix kube-namespace at deletion overwrite dry-run stored source cluster-id | settle yes secrets encryption-key allow-unencrypted image",
     ),
-    ("defrag", "cluster dry-run | no-wait timeout"),
+    ("defrag", "cluster compact dry-run | yes no-wait timeout"),
     ("move-leader", "cluster member dry-run | no-wait timeout"),
     ("replace", "cluster member dry-run | no-wait timeout"),
     ("recover", "cluster approve dry-run | no-wait timeout"),

@@ -12,9 +12,11 @@ use crate::api::convert::{DEFRAG_ANNOTATION, MOVE_LEADER_ANNOTATION, REPLACE_ANN
 use crate::api::etcd_cluster::Engine;
 use crate::api::status::MemberRole;
 use crate::cli::backend::{Backend, KnownCluster};
-use anyhow::{Context, bail};
+use crate::planner::spec::COMPACT_SUFFIX;
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Serialize;
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Args)]
@@ -23,6 +25,18 @@ pub struct Request {
     pub cluster: Option<String>,
     #[command(flatten)]
     pub change: ChangeOptions,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct Defrag {
+    /// Discard the history first. Watchers that are behind must list their keys again
+    #[arg(long)]
+    pub compact: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub request: Request,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -60,8 +74,17 @@ struct Outcome {
     leader: Option<String>,
 }
 
-pub(super) async fn defrag(selection: &Selection, request: &Request, output: Format) -> anyhow::Result<()> {
+pub(super) async fn defrag(selection: &Selection, options: &Defrag, output: Format) -> anyhow::Result<()> {
+    let request = &options.request;
     let (backend, known) = open(selection, request).await?;
+    if options.compact && !options.yes && !request.change.dry_run {
+        confirm_compaction(&known)?;
+    }
+    let (suffix, first) = if options.compact {
+        (COMPACT_SUFFIX, "discard the history, and then ")
+    } else {
+        ("", "")
+    };
     let since = token();
     let done =
         |known: &KnownCluster| settled(known) && known.status.last_defrag.as_ref().is_some_and(|at| *at >= since);
@@ -73,13 +96,30 @@ pub(super) async fn defrag(selection: &Selection, request: &Request, output: For
         output,
         Change {
             annotation: DEFRAG_ANNOTATION,
-            value: since.clone(),
-            action: "defragment all members, one at a time, the leader last".to_owned(),
+            value: format!("{since}{suffix}"),
+            action: format!("{first}defragment all members, one at a time, the leader last"),
         },
         |known| Some(finished.update(known)),
         done,
     )
     .await
+}
+
+fn confirm_compaction(known: &KnownCluster) -> anyhow::Result<()> {
+    let effect = format!(
+        "--compact discards the replaced and deleted values of {}: undelete then finds them only in backups, and \
+         watchers that are behind must list their keys again",
+        known.name
+    );
+    ensure!(
+        std::io::stdin().is_terminal(),
+        "nothing was changed: without a terminal, confirm with --yes. {effect}"
+    );
+    eprint!("{effect}\ntype the name of the cluster to discard its history: ");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    ensure!(line.trim() == known.name, "not confirmed: nothing was changed");
+    Ok(())
 }
 
 /// Counts defragmented members: each of them changes the time of the last defragmentation.

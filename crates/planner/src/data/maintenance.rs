@@ -1,6 +1,6 @@
 //! Maintenance. A NOSPACE alarm is cleared by compacting, defragmenting and disarming, and avoided by compacting in
 //! time. Databases that nobody else compacts are compacted regularly. Fragmented ones are defragmented by threshold,
-//! schedule or request. Leadership is transferred on request.
+//! schedule or request, and a request may ask for a compaction first. Leadership is transferred on request.
 //!
 //! Invariants:
 //! - One member at a time, followers first, the leader last; only if all voters are healthy. NOSPACE is the exception
@@ -19,6 +19,7 @@ use crate::members::membership;
 use crate::prelude::*;
 use crate::vocabulary::journal::{DatabaseContent, Defragmentation, Journal};
 use crate::vocabulary::limits::percent;
+use crate::vocabulary::requests::Requests;
 use crate::vocabulary::spec::{AutoCompaction, Engine};
 use crate::vocabulary::state::{AlarmKind, Member, MemberReport};
 use crate::{ClusterView, Next, Reason, Step, Timestamp, safety};
@@ -36,6 +37,9 @@ const NEARLY_FULL_THROTTLE: Duration = Duration::from_secs(3600);
 /// For this long after an early compaction, the writes that caused it would probably fill a defragmented file again.
 const QUIET_AFTER_CUT: Duration = Duration::from_secs(60);
 
+/// A compaction returns when the leader has finished it. The followers get this long before they are defragmented.
+const FOLLOWER_PAUSE: Duration = Duration::from_secs(5);
+
 /// A compaction waits this long for the recorder of a continuous backup, ...
 const RECORDER_WAIT: Duration = Duration::from_secs(300);
 /// ... and this long if writes are refused, or are about to be.
@@ -49,6 +53,7 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         .or_else(|| nospace(view, journal))
         .or_else(|| nearly_full(view, journal))
         .or_else(|| compact_regularly(view, journal))
+        .or_else(|| compact_on_request(view, journal))
         .or_else(|| defragment(view, journal))
 }
 
@@ -227,7 +232,7 @@ fn compact(view: &ClusterView<'_>, revision: i64, reason: Reason) -> Next {
         // Under load the recorder never has the latest revision. If its archive is recent, compact what it has
         // recorded.
         Reason::NearlyFull { .. } if view.now.since(at) < RECORDER_WAIT_FULL => return take(recorded, reason),
-        Reason::HistoryDue => RECORDER_WAIT,
+        Reason::HistoryDue | Reason::CompactionRequested => RECORDER_WAIT,
         _ => RECORDER_WAIT_FULL,
     };
     let wait = Reason::RecorderBehind {
@@ -270,6 +275,26 @@ fn compact_regularly(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
         return None;
     }
     (view.now.since(since) >= retention).then(|| compact(view, revision, Reason::HistoryDue))
+}
+
+/// Compacts before a requested defragmentation, if the request asks for that.
+fn compact_on_request(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Next> {
+    // The annotation stays, and every new member is defragmented for it. That must not discard later history.
+    let token = &view.spec.defrag_token;
+    let pending = journal.requested_compaction.take();
+    if !view.spec.requests_compaction() || Requests::of(journal).has_defragmented_for(token) {
+        return None;
+    }
+
+    // The revision is fixed, because under load a recorder never has the latest one.
+    let fixed = pending.filter(|(pending, _)| pending == token);
+    let revision = fixed.map_or(view.revision(), |(_, revision)| revision.min(view.revision()));
+    journal.requested_compaction = Some((token.clone(), revision));
+    let Some((_, at)) = journal.compacted.filter(|(compacted, _)| *compacted >= revision) else {
+        return Some(compact(view, revision, Reason::CompactionRequested));
+    };
+    let pause = FOLLOWER_PAUSE.saturating_sub(view.now.since(at));
+    (!pause.is_zero() && view.voters().count() > 1).then(|| Next::wait(Reason::Settle, pause))
 }
 
 /// Defragments members by threshold, schedule or request.

@@ -94,6 +94,10 @@ pub fn restrained<'a>(spec: &'a ClusterSpec, journal: &Journal) -> Cow<'a, Clust
         spec.to_mut().options.auto_compaction = AutoCompaction::Off;
     }
     if is_adopting {
+        // The history still belongs to the old cluster, so the whole request waits.
+        if spec.requests_compaction() {
+            spec.to_mut().defrag_token.clear();
+        }
         let maintenance = &mut spec.to_mut().maintenance;
         maintenance.is_adopting = true;
         maintenance.defrag.free_above_bytes = u64::MAX;

@@ -489,7 +489,7 @@ impl Script {
             ["paused", on] => spec.paused = *on == "true",
             ["replace", name] => spec.replace_member = Some((*name).into()),
             ["leader", request @ ..] => spec.move_leader = Some(request.join(" ")),
-            ["defrag", token] => spec.defrag_token = (*token).into(),
+            ["defrag", token @ ..] => spec.defrag_token = token.join(" "),
             ["deletion", policy] => {
                 spec.deletion_policy = match *policy {
                     "retain" => DeletionPolicy::Retain,

@@ -60,6 +60,8 @@ pub struct Journal {
     /// The revision up to which history is compacted next, and when it was the latest one. Only for clusters that the
     /// operator compacts regularly.
     pub compact_next: Option<(i64, Timestamp)>,
+    /// The token of a request to compact and defragment, and its revision. Only until a member is defragmented for it.
+    pub requested_compaction: Option<(String, i64)>,
     /// The last old member of an adopted cluster was removed.
     pub adopted: bool,
     /// The cluster is adopted, so its members compact only if the spec sets a retention.

@@ -460,6 +460,8 @@ pub enum Reason {
     },
     /// The operator compacts this cluster regularly.
     HistoryDue,
+    /// A request to defragment asks for a compaction first.
+    CompactionRequested,
 
     // --- external clusters
     /// A precondition of a migration does not hold.
@@ -749,7 +751,7 @@ impl Reason {
             Reason::AlarmReported { .. } => ConditionReason::AlarmReported,
             Reason::CorruptMajority { .. } => ConditionReason::CorruptMajority,
             Reason::Fragmented { .. } => ConditionReason::Fragmented,
-            Reason::DefragDue { .. } => ConditionReason::DefragDue,
+            Reason::DefragDue { .. } | Reason::CompactionRequested => ConditionReason::DefragDue,
             Reason::Settle => ConditionReason::Settle,
             Reason::RecorderBehind { .. } => ConditionReason::RecorderBehind,
             Reason::HistoryDue => ConditionReason::HistoryDue,
@@ -1217,6 +1219,7 @@ impl fmt::Display for Reason {
                 f,
                 "the compaction waits until EtcdBackup {policy} has archived revision {revision}"
             ),
+            Reason::CompactionRequested => f.write_str("the history is discarded on request, before a defragmentation"),
             Reason::HistoryDue => f.write_str("history older than external.compactionRetention is deleted"),
             Reason::MigrationBlocked { problems } => write!(f, "the migration waits: {}", problems.join("; ")),
             Reason::Adopting => f.write_str("the operator's members take over the cluster"),

@@ -62,6 +62,12 @@ impl Requests {
         requests
     }
 
+    /// Whether a member has been defragmented for this token.
+    pub(crate) fn has_defragmented_for(&self, token: &str) -> bool {
+        let hashes = self.0.get(DEFRAG);
+        hashes.is_some_and(|hashes| hashes.contains(&short_hash(token)))
+    }
+
     fn is_earlier(&self, kind: &str, token: &str) -> bool {
         let hashes = self.0.get(kind).and_then(|hashes| hashes.split_last());
         hashes.is_some_and(|(_, earlier)| earlier.contains(&short_hash(token)))

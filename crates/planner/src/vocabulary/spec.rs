@@ -493,6 +493,9 @@ impl Maintenance {
     }
 }
 
+/// The end of a `quorate.dev/defrag` annotation that discards the history first.
+pub const COMPACT_SUFFIX: &str = " compact";
+
 /// When to defragment.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Defrag {
@@ -602,6 +605,11 @@ impl ClusterSpec {
 
     pub fn is_external(&self) -> bool {
         matches!(self.mode, Mode::External(_))
+    }
+
+    /// Whether the `quorate.dev/defrag` annotation asks for a compaction first.
+    pub(crate) fn requests_compaction(&self) -> bool {
+        self.defrag_token.ends_with(COMPACT_SUFFIX)
     }
 
     /// Whether the operator takes over a cluster that somebody else has created.

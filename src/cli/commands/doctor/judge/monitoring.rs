@@ -130,7 +130,11 @@ pub(super) fn size(facts: &Facts) -> Finding {
                    (kubectl quorate top --by client), or raise the quota";
         (Verdict::Warn, fix)
     } else {
-        let fix = "compact and defragment; kubectl quorate top shows the keys with the most history";
+        let fix = remedy(
+            facts,
+            "run kubectl quorate defrag --compact; kubectl quorate top shows the keys with the most history",
+            "compact and defragment; kubectl quorate top shows the keys with the most history",
+        );
         (Verdict::Fail, fix)
     };
     finding(Section::Monitoring, check, verdict, seen, fix)

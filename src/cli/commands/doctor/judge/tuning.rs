@@ -213,7 +213,8 @@ pub(super) fn defragmentation(facts: &Facts) -> Finding {
     let check = "compact, then defragment";
     let fix = remedy(
         facts,
-        "run kubectl quorate defrag, or lower spec.maintenance.defrag.rule.freeSpaceAbove",
+        "run kubectl quorate defrag, with --compact to discard the history first, or lower \
+         spec.maintenance.defrag.rule.freeSpaceAbove",
         "run etcdctl defrag on one member at a time, the leader last, at low load",
     );
     let worst = statuses(facts)
