@@ -446,7 +446,6 @@ const SERVER_LAYERS: &[&[&str]] = &[
         "descriptors",
         "error",
         "failpoints",
-        "files",
         "inbox",
         "metadata",
         "method",

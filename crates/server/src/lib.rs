@@ -7,7 +7,6 @@ pub mod config;
 mod descriptors;
 pub mod error;
 mod failpoints;
-mod files;
 pub mod grpc;
 pub mod handle;
 pub mod http;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use disk::{Disk, RealDisk};
 use parking_lot::{Mutex, RwLock};
 use prost::Message as _;
 use proto::quoratepb as pb;
@@ -20,7 +21,6 @@ use tokio::sync::Notify;
 
 use super::Store;
 use super::account::ClientAccount;
-use crate::files::replace_file;
 
 /// The start of the file, which names its format. An encoded [`pb::Limits`] follows.
 const FILE_HEADER: &[u8] = b"quorate client limits 1\n";
@@ -76,7 +76,7 @@ impl Limits {
         }
         self.enforce(&limits);
         *stored = None;
-        replace_file(&self.path, &[FILE_HEADER, &limits.encode_to_vec()].concat())?;
+        RealDisk.replace_file(&self.path, &[FILE_HEADER, &limits.encode_to_vec()].concat())?;
         tracing::info!(clients = limits.clients.len(), "changed the client limits");
         *stored = Some(limits);
         Ok(true)

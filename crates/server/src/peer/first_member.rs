@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use disk::{Disk, RealDisk};
 use futures_util::future::join_all;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -155,7 +156,7 @@ impl FirstMember {
         let this = self.clone();
         let record = move || {
             let path = this.member_dir.join(FILE_NAME);
-            if let Err(error) = crate::files::replace_file(&path, format!("{caller}\n").as_bytes()) {
+            if let Err(error) = RealDisk.replace_file(&path, format!("{caller}\n").as_bytes()) {
                 tracing::warn!(%error, path = %path.display(), "cannot record the stop, so a restart would undo it");
             }
             let member_dir = this.member_dir.clone();
@@ -166,8 +167,8 @@ impl FirstMember {
 }
 
 fn mark(member_dir: &Path) -> io::Result<()> {
-    disk::Disk::create_dir_all(&disk::RealDisk, member_dir)?;
-    crate::files::replace_file(&member_dir.join(FILE_NAME), b"")
+    RealDisk.create_dir_all(member_dir)?;
+    RealDisk.replace_file(&member_dir.join(FILE_NAME), b"")
 }
 
 /// Describes the sender of a request, if it dials a stream of this very member.

@@ -17,6 +17,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use disk::{Disk, RealDisk};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use replica::Incarnation;
@@ -202,7 +203,9 @@ fn save(state: &Mutex<State>, path: Option<&PathBuf>, member_id: u64, actual: In
     }
     if let Some(path) = path {
         let text: String = known.iter().map(|(id, name)| format!("{id:x} {name:032x}\n")).collect();
-        crate::files::replace_file(path, text.as_bytes()).map_err(|error| Error::Save(path.clone(), error))?;
+        RealDisk
+            .replace_file(path, text.as_bytes())
+            .map_err(|error| Error::Save(path.clone(), error))?;
     }
     state.lock().known.insert(member_id, actual.name);
     Ok(())
