@@ -82,8 +82,7 @@ fn second_site_waits_for_an_approval_while_the_first_archives() {
     let archive = "continuous: {interval: 1s}";
     let first = LocalCluster::start(&manifest(store.path(), REBUILD, archive));
     first.put("first");
-    first.wait_for_output("status db", "Recording");
-    first.back_up("base");
+    first.wait_for_output("status db", "restorable: ");
 
     let mut second = LocalCluster::new();
     second.write_manifest(&manifest(store.path(), REBUILD, archive));
@@ -114,7 +113,6 @@ fn second_rebuild_starts_above_a_first_that_has_stored_nothing() {
     cluster.put("original");
     cluster.back_up("only");
 
-    cluster.kill_operator();
     cluster.write_manifest(&manifest(store.path(), REBUILD, "suspend: true"));
     let mut revisions = Vec::new();
     for _ in 0..2 {
