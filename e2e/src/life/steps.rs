@@ -88,10 +88,22 @@ async fn read(site: &impl Site) -> anyhow::Result<State> {
 
 /// The state of a cluster that does not have the id `previous`. The error says what the operator waits for.
 async fn read_new(site: &impl Site, previous: u64) -> anyhow::Result<State> {
-    match read(site).await {
-        Ok(state) if state.cluster_id != previous => Ok(state),
-        _ => bail!("{}", site.objects().await?.0["plan"]),
+    if let Ok(state) = read(site).await
+        && state.cluster_id != previous
+    {
+        return Ok(state);
     }
+
+    // Each local directory is another site. The life skips the wait for it, unless the plan has further objections.
+    let (status, _) = site.objects().await?;
+    let recovery = &status["recovery"];
+    if recovery["lossBound"] == "the later writes of the cluster at the other site"
+        && let Some(hash) = recovery["hash"].as_str()
+    {
+        site.quorate(&["recover", "db", "--approve", hash, "--no-wait"]).await?;
+        bail!("the restore at another site has just been approved");
+    }
+    bail!("{}", status["plan"])
 }
 
 /// Waits until the archive of a policy has a revision.
