@@ -260,7 +260,15 @@ spec:
                     - message: 'adopt.endpoints must be client URLs: start each with https:// and set adopt.clientTLSSecretRef, or start each with http:// and omit it'
                       rule: 'self.endpoints.all(e, e.startsWith(has(self.clientTLSSecretRef) ? ''https://'' : ''http://''))'
                   new:
-                    description: Start with an empty key space, even if an earlier cluster has left data.
+                    description: Start with an empty key space. Without `discard`, that ignores all earlier data, also after every later loss.
+                    properties:
+                      discard:
+                        description: The id of the earlier data that is given up, from the condition `Stalled`. The cluster still waits if it finds other data.
+                        maxLength: 64
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'discard must be 16 hexadecimal digits: remove bootstrap, and use the line that the condition Stalled then shows'
+                          rule: self.matches('^[0-9a-f]{16}$')
                     type: object
                   restore:
                     description: Restore a backup.
@@ -281,10 +289,10 @@ spec:
                         maxLength: 16
                         type: string
                       optional:
-                        description: Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Backups from other namespaces are not restored. The cluster does not start empty with `clusterID`, `target`, or a `backupRef` that names a single backup.
+                        description: Start empty if every store was read, and none holds anything of this cluster. With the cluster's own policy as `backupRef`, the same manifests create the cluster and bring it back after a loss. Backups from other namespaces are not restored, and an archive from another Kubernetes cluster only once it is silent. The cluster does not start empty with `clusterID`, `target`, or a `backupRef` that names a single backup.
                         type: boolean
                       revisionBump:
-                        description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. By default they continue 100000000000 above the highest revision that the store has of the cluster, which also clears the recoveries that the store has missed.
+                        description: How far revisions are raised above the backup's revisions, so that clients never see a revision twice with different content. By default they continue 100000000000 above the highest revision that the store has of the cluster, plus a margin for the age of the backup. That clears the recoveries and rebuilds that the store has missed.
                         format: int64
                         minimum: 0.0
                         type: integer
@@ -3167,7 +3175,7 @@ spec:
                     type: string
                   startRevision:
                     default: 0
-                    description: 'The revision at which the cluster continued. Default: 0.'
+                    description: 'The cluster continued at or above this revision. A new cluster adds a margin for the age of its backup. Default: 0.'
                     format: int64
                     type: integer
                   warning:

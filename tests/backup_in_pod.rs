@@ -227,17 +227,17 @@ async fn errors_name_field_and_whether_to_retry() {
 
 /// Starts a cluster whose members each have their own value for the key `account`, at the same revision.
 ///
-/// Members that are restored with different keys raise an alarm. These get no keys, but a lease for their value, so
-/// that a later put with that lease succeeds only on them. A second lease makes all differ, because a majority with the
-/// same data would replace that of the others.
+/// The members are restored without keys, but with a lease for their value, so that a later put with that lease succeeds
+/// only on them. A second lease makes all differ, because a majority with the same data would replace that of the
+/// others. The alarm that this causes is disarmed.
 async fn start_diverged(dir: &Path, values: &[&str]) -> Vec<Member> {
     let lease_of = |value: &str| 1 + values.iter().position(|known| *known == value).unwrap() as i64;
     let identities: Vec<Identity> = (0..values.len()).map(|n| Identity::new(&format!("m{n}"))).collect();
-    let (cluster, mut members) = (initial_cluster(&identities), Vec::new());
-    for (identity, value) in identities.into_iter().zip(values) {
+    let cluster = initial_cluster(&identities);
+    for ((identity, value), own_lease) in identities.iter().zip(values).zip(100..) {
         let home = dir.join(&identity.name);
         let (pod, (origin, mut client)) = (Pod::new(&home), start_empty_member(&home).await);
-        for id in [lease_of(value), 100 + members.len() as i64] {
+        for id in [lease_of(value), own_lease] {
             let options = etcd_client::LeaseGrantOptions::new().with_id(id);
             client.lease_grant(3600, Some(options)).await.unwrap();
         }
@@ -252,12 +252,40 @@ async fn start_diverged(dir: &Path, values: &[&str]) -> Vec<Member> {
                 .arg(format!("--initial-cluster={cluster}"))
                 .arg(format!("--initial-advertise-peer-urls={}", identity.peer.url())),
         );
-        members.push(Member {
-            _process: identity.start(Command::new(QUORATE).arg("server"), &data, &cluster, &[]),
-            url: identity.client.url(),
-            _identity: identity,
-        });
     }
+
+    let start = |identity: &Identity| {
+        let data = dir.join(&identity.name).join("diverged");
+        identity.start(Command::new(QUORATE).arg("server"), &data, &cluster, &[])
+    };
+    let alarm = async |identity: &Identity, action| {
+        let mut client = connect(&[&identity.client.url()], None).await.ok()?;
+        let response = client.alarm(action, etcd_client::AlarmType::Corrupt, None).await.ok()?;
+        Some(response.alarms().len())
+    };
+    // Members raise the alarm only in their first run, so none does after the restart.
+    let first_run = Vec::from_iter(identities.iter().map(start));
+    for identity in &identities {
+        let has_alarm = async || {
+            alarm(identity, etcd_client::AlarmAction::Get)
+                .await
+                .filter(|count| *count > 0)
+        };
+        eventually("the member has the alarm", has_alarm).await;
+    }
+    drop(first_run);
+    let processes = Vec::from_iter(identities.iter().map(start));
+    eventually("the alarm is disarmed", async || {
+        alarm(&identities[0], etcd_client::AlarmAction::Deactivate).await
+    })
+    .await;
+
+    let members = identities.into_iter().zip(processes).map(|(identity, process)| Member {
+        _process: process,
+        url: identity.client.url(),
+        _identity: identity,
+    });
+    let members = Vec::from_iter(members);
 
     for (member, value) in members.iter().zip(values) {
         let has_value = async || {

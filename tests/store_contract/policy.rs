@@ -26,9 +26,9 @@ async fn credentials_that_may_only_write_are_reported_and_keep_working() {
     let backend = Backend::embedded().await;
     let proxy = backend.proxy();
     let destination = backend.destination(&proxy, BUCKET);
-    let manifest = |settings: &str| {
+    let manifest = |choice: &str, settings: &str| {
         format!(
-            "{{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {{name: db}}, spec: {{replicas: 1}}}}\n---\n\
+            "{{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {{name: db}}, spec: {{replicas: 1, {choice}}}}}\n---\n\
              {{apiVersion: v1, kind: Secret, metadata: {{name: keys}}, stringData: {{accessKeyID: {ACCESS_KEY}, \
              secretAccessKey: {SECRET_KEY}}}}}\n---\n\
              {{apiVersion: quorate.dev/v1alpha1, kind: EtcdBackup, metadata: {{name: yearly}}, spec: {{clusterRef: {{name: db}}, \
@@ -37,8 +37,19 @@ async fn credentials_that_may_only_write_are_reported_and_keep_working() {
     };
     proxy.set(Quirk::OnlyWriting);
     let mut local = LocalCluster::new(env!("CARGO_BIN_EXE_quorate"));
-    local.write_manifest(&manifest("verify: None, immediate: true"));
+    local.write_manifest(&manifest("", "verify: None, immediate: true"));
     local.start_operator();
+
+    // The store cannot be searched, so the cluster starts only with the line that its status offers.
+    let choice = wait_for("the status offers an empty start", || {
+        let text = std::fs::read_to_string(local.cluster().join("status.yaml")).ok()?;
+        let why = serde_yaml::from_str::<EtcdClusterStatus>(&text)
+            .ok()?
+            .plan?
+            .blocked_by?;
+        Some(why.split_once("To start empty, set ")?.1.to_owned())
+    });
+    local.write_manifest(&manifest(&choice, "verify: None, immediate: true"));
 
     let (_, condition) = wait_for_reason(&local, "yearly.json", "Restorable", "ListingFailed");
     assert!(
@@ -51,7 +62,7 @@ async fn credentials_that_may_only_write_are_reported_and_keep_working() {
     assert!(ready.is_true() && policy.status.unwrap().message == Some(condition.message));
 
     proxy.set(Quirk::None);
-    local.write_manifest(&manifest("immediate: true"));
+    local.write_manifest(&manifest(&choice, "immediate: true"));
     let (policy, _) = wait_for_reason(&local, "yearly.json", "Restorable", "Proven");
     assert_eq!(policy.status.unwrap().message, None);
 }
