@@ -39,7 +39,6 @@ pub(super) const TASKS: &[(&str, &[&str])] = &[
         "Maintain members",
         &[
             "defrag db",
-            "defrag db --compact",
             "move-leader db",
             "replace db --member db-5kz6q-t72dm --dry-run",
             "revoke db --dry-run",
