@@ -85,6 +85,10 @@ pub(super) async fn defrag(selection: &Selection, options: &Defrag, output: Form
     } else {
         ("", "")
     };
+    // The status has whole seconds, so a defragmentation of this very second would count for the new request.
+    if known.status.last_defrag >= Some(token()) {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
     let since = token();
     let done =
         |known: &KnownCluster| settled(known) && known.status.last_defrag.as_ref().is_some_and(|at| *at >= since);
