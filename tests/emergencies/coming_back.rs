@@ -3,6 +3,7 @@
 use super::{LocalCluster, object};
 use quorate::api::status::ClusterPhase;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 const REBUILD: &str = "bootstrap: {restore: {backupRef: {name: policy}, optional: true}}";
@@ -104,6 +105,44 @@ fn second_site_waits_for_an_approval_while_the_first_archives() {
     second.write_manifest(&manifest(store.path(), &approved, archive));
     second.wait_until_running();
     assert_eq!(second.value(), "later");
+}
+
+#[test]
+fn waiting_site_leaves_the_archive_alone() {
+    let store = tempfile::tempdir().unwrap();
+    let manifest = manifest(store.path(), REBUILD, "continuous: {interval: 1s}");
+    let first = LocalCluster::start(&manifest);
+    first.wait_for_output("status db", "restorable: ");
+    let revision = first.put("first");
+    first.wait_for_output("status db", &format!("archived up to revision {revision}"));
+    drop(first);
+
+    // A recorder deletes a segment that another one contains, as after a merge.
+    let first_entry = |directory: &Path| std::fs::read_dir(directory).unwrap().next().unwrap().unwrap().path();
+    let timeline = first_entry(&store.path().join("db/policy.archive"));
+    let names = || {
+        let entries = std::fs::read_dir(&timeline).unwrap().flatten();
+        BTreeSet::from_iter(entries.map(|entry| entry.file_name().to_string_lossy().into_owned()))
+    };
+    let whole = names()
+        .iter()
+        .find_map(|name| archive::Segment::parse(name).filter(|found| found.from < found.to));
+    let whole = whole.unwrap();
+    let part = archive::Segment {
+        last: whole.after,
+        to: whole.from,
+        ..whole
+    };
+    std::fs::write(timeline.join(part.name()), "").unwrap();
+    let before = names();
+
+    let mut second = LocalCluster::new();
+    second.write_manifest(&manifest);
+    second.start_operator();
+    second.wait_for_output("status db", "restorable: ");
+    // Its maintenance follows the listing within a second, and nothing reports that it has done nothing.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    assert_eq!(names(), before);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - The parts of a merge are deleted only right after the result was read back.
+//! - Nothing is merged or deleted before the recorder has reached its cluster.
 //! - An object that cannot be read or deleted does not stop the work on other timelines.
 
 use super::proof::prove_regularly;
@@ -141,7 +142,9 @@ impl Maintenance<'_> {
             }
         }
         self.recording.state().has_work |= self.merged.max(self.verified) > ROUND_BYTES;
-        if let Some((listing, timelines)) = own_timelines(self.recording) {
+        if self.recording.may_change_archive()
+            && let Some((listing, timelines)) = own_timelines(self.recording)
+        {
             for timeline in &timelines {
                 if !self.postponed.contains_key(&timeline.id) {
                     result = result.and(self.delete_garbage(&listing, timeline).await);
@@ -165,7 +168,8 @@ impl Maintenance<'_> {
         let parts = contained(timeline.segments(), |_| true).into_iter();
         let mut done: BTreeSet<Segment> = parts.map(|(part, _)| part.clone()).collect();
         timeline.exclude(|segment| done.contains(segment));
-        for (result, parts) in timeline.merges(now()) {
+        let may_merge = self.recording.may_change_archive();
+        for (result, parts) in timeline.merges(now()).into_iter().filter(|_| may_merge) {
             self.merged += result.bytes;
             if self.merged <= ROUND_BYTES {
                 self.merge(listing, &timeline, result, &parts).await?;

@@ -22,7 +22,8 @@ pub(super) async fn prove_regularly(recording: &Recording) {
             let state = recording.state();
             Some((state.listings, state.stored))
         };
-        if std::mem::replace(&mut done, version) != version
+        if recording.may_change_archive()
+            && std::mem::replace(&mut done, version) != version
             && let Err(error) = prove_next(recording).await
         {
             tracing::warn!("cannot compare the archive with the newest snapshot: {error}");

@@ -117,6 +117,12 @@ impl Recording {
         format!("{}{}{SUFFIX}/", listing.prefix, self.policy())
     }
 
+    /// Whether it has reached its cluster. Until then, the archive may belong to a cluster that runs elsewhere, and whose
+    /// key may differ, so the recorder only reads it.
+    pub(super) fn may_change_archive(&self) -> bool {
+        self.state().cluster.is_some()
+    }
+
     pub(super) fn retention(&self) -> u64 {
         let retention = convert::continuous(&self.job.policy).unwrap_or_default().retention;
         u64::try_from(retention.as_millis()).unwrap_or(u64::MAX)

@@ -23,10 +23,14 @@ pub fn earlier_data(source: Source<'_>, namespace: &str) -> Option<EarlierData> 
     let damaged = source.inventory()?.damaged.iter();
     let damaged = damaged.map(|manifest| manifest.defect.key.clone());
     let ids = tips.iter().map(|tip| tip.id.to_string());
-    Some(EarlierData {
-        names: ids.chain(damaged.clone()).collect(),
-        description: resolver.describe(tips).into_iter().chain(damaged).next()?,
-    })
+    let names = ids.chain(damaged.clone()).collect();
+
+    let count = tips.len();
+    let mut description = resolver.describe(tips).into_iter().chain(damaged).next()?;
+    if count > 1 {
+        description += &format!("; it is the newest of {count} clusters, so a restore then asks for restore.clusterID");
+    }
+    Some(EarlierData { description, names })
 }
 
 /// The archive of a cluster that runs at another site, or has run there.
