@@ -168,6 +168,7 @@ fn drill_writes_to_the_store_only_once_its_policy_is_resumed() {
 
     let drill = LocalCluster::start(&manifests);
     drill.client(&["put", "/app/key", "drill"]);
+    drill.wait_for_output("status db", "Suspended");
     let (succeeded, output) = drill.run("restore db --in-place --yes --at 2");
     assert!(!succeeded && output.contains("add or resume one"), "{output}");
     let refuses_backup = || {
@@ -189,11 +190,17 @@ fn drill_writes_to_the_store_only_once_its_policy_is_resumed() {
     assert_eq!(stored_files(&old), before);
 
     let rebuilt = LocalCluster::start(&manifests);
+    rebuilt.wait_for_output("status db", "Suspended");
     rebuilt.write_manifest(&manifests.replace("suspend: true", "suspend: false"));
     test_support::wait_for("the link", || {
         let files = stored_files(&old);
         let has_link = files.iter().any(|name| name.ends_with(".branch"));
         has_link.then_some(()).ok_or(format!("{files:?}"))
+    });
+    // The cluster can see the edit before the policy's object has it.
+    test_support::wait_for("the policy is resumed", || {
+        let (succeeded, status) = rebuilt.run("status db");
+        (succeeded && !status.contains("Suspended")).then_some(()).ok_or(status)
     });
 
     // A policy that has run takes the final backup, even if it is suspended again.
