@@ -7,6 +7,8 @@ use proto::etcdserverpb::cluster_client::ClusterClient;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{MemberAddRequest, MemberListRequest, RangeRequest};
 use test_support::{eventually, initial_cluster, manual, tool};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::fixture::cluster::{Cluster, restore_member};
 use crate::fixture::member::http;
@@ -158,6 +160,41 @@ async fn only_a_leader_stops_a_member_that_has_served() {
 #[ignore = "needs etcd"]
 async fn only_a_leading_etcd_stops_a_member_that_has_served() {
     later_only_a_leader_stops_it(tool("etcd")).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcd_that_writes_into_a_dead_stream_stops_the_member() {
+    let mut cluster = grown_and_wiped(tool("etcd")).await;
+    cluster.kill(1);
+    cluster.kill(2);
+    start_first(&mut cluster);
+    cluster.put(0, "new", b"value").await.unwrap();
+    let own = cluster.status(0).await.header.unwrap();
+    cluster.stop(0);
+    cluster.start(1, &[]);
+    cluster.start(2, &[]);
+    assert!(has_key(&cluster, 1, "old").await);
+
+    // These connections stand for those of a machine that has vanished: they stay open, and nobody reads them.
+    let mut dead_streams = Vec::new();
+    for (n, kind) in [(1, "message"), (1, "msgapp"), (2, "message"), (2, "msgapp")] {
+        let peer = cluster.status(n).await.header.unwrap().member_id;
+        let request = format!(
+            "GET /raft/stream/{kind}/{:x} HTTP/1.1\r\nHost: 127.0.0.1\r\nX-Server-Version: 3.7.3\r\n\
+             X-Min-Cluster-Version: 3.0.0\r\nX-Etcd-Cluster-Id: {:x}\r\nX-Raft-To: {peer:x}\r\n\r\n",
+            own.member_id, own.cluster_id
+        );
+        let mut stream = TcpStream::connect(cluster.members[n].peer.address()).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        dead_streams.push(stream);
+    }
+
+    start_first(&mut cluster);
+    assert_stops(&mut cluster).await;
 }
 
 #[tokio::test]

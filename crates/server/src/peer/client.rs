@@ -23,13 +23,14 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
+use super::codec::StreamKind;
 use super::dial::{self, Proxies};
 use super::failures::Failures;
 use super::incarnations;
 use super::pool::ConnectionPool;
 use super::protocol::{
     CLUSTER_ID_HEADER, FROM_HEADER, INCARNATION_HEADER, MIN_CLUSTER_VERSION, MIN_CLUSTER_VERSION_HEADER,
-    PEER_URLS_HEADER, PeerBody, SERVER_VERSION_HEADER, full_body, set_header,
+    PEER_URLS_HEADER, PeerBody, SERVER_VERSION_HEADER, TO_HEADER, full_body, set_header,
 };
 use crate::config::{Url, VERSION};
 use crate::tls::Tls;
@@ -193,6 +194,14 @@ impl PeerClient {
         if !identity.peer_urls.is_empty() {
             set_header(headers, PEER_URLS_HEADER, &identity.peer_urls.join(","))?;
         }
+        Ok(request)
+    }
+
+    /// Builds the request for a stream on which `peer` sends its messages to this member.
+    pub(super) fn stream_request(&self, url: &str, kind: StreamKind, peer: u64) -> io::Result<Request<PeerBody>> {
+        let path = format!("/raft/stream/{}/{:x}", kind.path(), self.identity.member_id);
+        let mut request = self.request(Method::GET, url, &path, full_body(""))?;
+        set_header(request.headers_mut(), TO_HEADER, &format!("{peer:x}"))?;
         Ok(request)
     }
 

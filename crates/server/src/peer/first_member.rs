@@ -10,6 +10,7 @@
 //! - The file `member/first-member` marks such a directory. It is empty until it names the caller that has stopped the
 //!   member. Deleting it ends the guard for good.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,9 +25,12 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use replica::{Identity, Start};
+use parking_lot::Mutex;
+use replica::{Identity, Incarnation, Start};
 use tokio::sync::{mpsc, watch};
 
+use super::client::PeerClient;
+use super::codec::StreamKind;
 use super::protocol::{CLUSTER_ID_HEADER, FROM_HEADER, PEER_URLS_HEADER, TO_HEADER, header, id_header};
 use crate::listener::{Listener, serve_http1};
 use crate::tls::Tls;
@@ -59,6 +63,8 @@ pub struct FirstMember {
     has_peers: AtomicBool,
     stopped: watch::Sender<Option<Error>>,
     recording: std::sync::Once,
+    /// The former peers that have been called back, or are being called.
+    called_back: Mutex<BTreeSet<u64>>,
 }
 
 impl FirstMember {
@@ -97,6 +103,7 @@ impl FirstMember {
                 has_peers: AtomicBool::new(false),
                 stopped: watch::Sender::new(None),
                 recording: std::sync::Once::new(),
+                called_back: Mutex::default(),
             })
         }))
     }
@@ -151,6 +158,28 @@ impl FirstMember {
         self.has_peers.store(true, Ordering::Release);
     }
 
+    /// Opens a caller's stream of messages once, and closes it. If this member's machine has vanished, a leading etcd
+    /// still writes its heartbeats into the earlier stream, until TCP retransmits them, which can take minutes. A new
+    /// stream replaces that one, and when it has ended, the heartbeats arrive as single requests.
+    pub(super) fn call_back(self: &Arc<Self>, client: &PeerClient, caller: u64, urls: Vec<String>) {
+        if !self.called_back.lock().insert(caller) {
+            return;
+        }
+
+        // A caller that stored this directory's incarnation would reject the real directory if that is found again.
+        let own = client.identity();
+        let client = client.with_identity(own.member_id, own.cluster_id, Incarnation::default());
+        let this = self.clone();
+        tokio::spawn(async move {
+            for url in &urls {
+                if open_and_close_stream(&client, caller, url).await.is_ok() {
+                    return;
+                }
+            }
+            this.called_back.lock().remove(&caller);
+        });
+    }
+
     /// Records the caller, and then ends [`FirstMember::stopped`].
     pub(super) fn stop(self: &Arc<Self>, caller: String) {
         let this = self.clone();
@@ -164,6 +193,12 @@ impl FirstMember {
         };
         self.recording.call_once(|| drop(tokio::task::spawn_blocking(record)));
     }
+}
+
+async fn open_and_close_stream(client: &PeerClient, peer: u64, url: &str) -> io::Result<()> {
+    let mut connection = client.connect(url).await?;
+    let request = client.stream_request(url, StreamKind::Message, peer)?;
+    client.send(&mut connection, request).await.map(drop)
 }
 
 fn mark(member_dir: &Path) -> io::Result<()> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proto::raftpb::Message;
@@ -18,7 +18,6 @@ use super::state::LinkState;
 use crate::error::Error;
 use crate::peer::codec::{Decoder, StreamKind};
 use crate::peer::incarnations;
-use crate::peer::protocol::{TO_HEADER, full_body, set_header};
 
 /// A stream without data for this long has ended (etcd's ConnReadTimeout); the peer sends a heartbeat every third of
 /// it.
@@ -53,9 +52,7 @@ async fn dial(state: &LinkState, kind: StreamKind) -> io::Result<Incoming> {
     let url = state.url().ok_or_else(|| io::Error::other("the peer has no URL"))?;
     let mut connection = client.connect(&url).await?;
 
-    let path = format!("/raft/stream/{}/{:x}", kind.path(), client.identity().member_id);
-    let mut request = client.request(Method::GET, &url, &path, full_body(""))?;
-    set_header(request.headers_mut(), TO_HEADER, &format!("{:x}", state.peer_id))?;
+    let mut request = client.stream_request(&url, kind, state.peer_id)?;
     // Name the data directory that the peer is known to have, so that it rejects the request if it has lost its data.
     state
         .shared

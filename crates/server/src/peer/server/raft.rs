@@ -40,6 +40,9 @@ impl Transport {
         }
         let Some(link) = self.link(from) else {
             self.add_unknown_sender(headers);
+            if let Some((first, urls)) = self.first_member().zip(self.urls_of_unknown_sender(from)) {
+                first.call_back(self.client(), from, urls);
+            }
             return Err(not_found("error sender not found"));
         };
 
