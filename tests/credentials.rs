@@ -134,6 +134,7 @@ async fn lock_out_removed_client(mut cluster: LocalCluster, spec: &str) {
     let mut connected = write(&removed, &removed, None)
         .await
         .expect("the user exists once the cluster is ready");
+    let mut removed_watch = connected.watch("/a/unused", None).await.unwrap();
     let mut bystander = write(&other, &other, None).await.unwrap();
     let mut watch = bystander.watch("/a/k", None).await.unwrap();
 
@@ -152,11 +153,14 @@ async fn lock_out_removed_client(mut cluster: LocalCluster, spec: &str) {
         write(&removed, &removed, None).await.is_none(),
         "the removed client is back"
     );
-    // Upstream etcd checks only handshakes.
+    let has_ended = async { while removed_watch.message().await.is_ok_and(|response| response.is_some()) {} };
+    let timeout = std::time::Duration::from_secs(180);
+    tokio::time::timeout(timeout, has_ended).await.expect("its watch ends");
+    // Upstream etcd is restarted for that, which ends every connection.
     if cluster.server.is_none() {
         eventually("its connection ends", async || connected.get("/a/k", None).await.err()).await;
+        while watch.message().await.unwrap().unwrap().events().is_empty() {}
     }
-    while watch.message().await.unwrap().unwrap().events().is_empty() {}
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,17 +216,21 @@ async fn stay_closed(spec: &str, server: Option<std::path::PathBuf>) {
     intruder.abort();
 }
 
+/// The plain client URLs of all members, also of those that the status does not name yet.
+fn member_endpoints(cluster: &std::path::Path) -> Vec<String> {
+    let endpoint = |member: std::fs::DirEntry| {
+        let volume = std::fs::read(member.path().join("volume.json")).unwrap_or_default();
+        let volume: serde_json::Value = serde_json::from_slice(&volume).unwrap_or_default();
+        format!("http://127.0.0.1:{}", volume["ports"]["client"])
+    };
+    let members = std::fs::read_dir(cluster.join("members")).into_iter().flatten();
+    members.flatten().map(endpoint).collect()
+}
+
 /// Returns once a read without credentials has succeeded.
 async fn read_anonymously(cluster: std::path::PathBuf) {
     loop {
-        for member in std::fs::read_dir(cluster.join("members"))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let volume = std::fs::read(member.path().join("volume.json")).unwrap_or_default();
-            let volume: serde_json::Value = serde_json::from_slice(&volume).unwrap_or_default();
-            let endpoint = format!("http://127.0.0.1:{}", volume["ports"]["client"]);
+        for endpoint in member_endpoints(&cluster) {
             if let Ok(mut client) = Client::connect([endpoint], None).await
                 && client.get("key", None).await.is_ok()
             {
@@ -242,6 +250,139 @@ async fn cluster_with_authentication_is_never_open() {
 #[ignore = "needs etcd"]
 async fn upstream_etcd_with_authentication_is_never_open() {
     stay_closed("replicas: 3, engine: etcd, version: 3.7.3", Some(tool("etcd"))).await;
+}
+
+const POLICY: &str = "apiVersion: quorate.dev/v1alpha1\nkind: EtcdBackup\nmetadata: {name: policy}\n\
+    spec: {clusterRef: {name: db}, schedule: '0 3 29 2 *', destination: {directory: {path: backups}}}\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_a_cluster_that_returns_keep_their_credentials() {
+    const SPEC: &str = "replicas: 1, deletionPolicy: SnapshotThenDelete, \
+        bootstrap: {restore: {backupRef: {name: policy}, optional: true}}";
+    let mut cluster = LocalCluster::new();
+    let return_with = |cluster: &mut LocalCluster, spec: &str| {
+        let (is_deleted, output) = cluster.quorate(&["local", "delete", "db", "--dir"]);
+        assert!(is_deleted, "{output}");
+        cluster.kill_operator();
+        cluster.apply_with(spec, POLICY);
+        cluster.start_operator();
+        cluster.wait_for_output("status", "Running");
+    };
+    cluster.apply_with(&format!("{SPEC}, {CLIENTS}"), POLICY);
+    cluster.start_operator();
+    cluster.wait_for_log("the cluster is ready");
+    let (mut removed, mut strict) = (cluster.secret("app"), cluster.secret("strict"));
+    cluster.wait_for_output("status", "policy");
+
+    // Only the new manifest lacks one client. A local cluster gets other ports, whereas a Service would stay.
+    let clients = CLIENTS.replace("{name: app, password: {}, permissions: [{prefix: /a/}]}, ", "");
+    return_with(&mut cluster, &format!("{SPEC}, {clients}"));
+    let endpoints = wait_for("the endpoints", || {
+        Some(cluster.secret("strict")["endpoints"].clone()).filter(|text| !text.is_empty())
+    });
+    for secret in [&mut removed, &mut strict] {
+        secret.insert("endpoints".to_owned(), endpoints.clone());
+    }
+    eventually("the earlier Secret works", async || {
+        write(&strict, &strict, Some(&strict)).await
+    })
+    .await;
+    assert!(
+        write(&strict, &removed, Some(&strict)).await.is_none(),
+        "the removed certificate connects"
+    );
+    assert!(
+        write(&strict, &strict, Some(&removed)).await.is_none(),
+        "the removed password works"
+    );
+
+    return_with(
+        &mut cluster,
+        &format!("replicas: 1, bootstrap: {{new: {{}}}}, {clients}"),
+    );
+    let new = cluster.secret("strict");
+    assert!(new["ca.crt"] != strict["ca.crt"] && new["password"] != strict["password"]);
+    cluster.wait_for_output("doctor", "no cluster uses");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn required_password_ends_the_earlier_certificate() {
+    let mut cluster = LocalCluster::new();
+    cluster.start(&format!("replicas: 1, {CLIENTS}"));
+    let leaked = cluster.secret("app");
+    eventually("a write", async || write(&leaked, &leaked, None).await).await;
+
+    let required = CLIENTS.replace("password: {}", "password: {required: true}");
+    cluster.apply(&format!("replicas: 1, {required}"));
+    eventually("the certificate is refused", async || {
+        write(&leaked, &leaked, None).await.is_none()
+    })
+    .await;
+    let current = cluster.secret("app");
+    assert_eq!(current["password"], leaked["password"]);
+    eventually("a login", async || write(&current, &current, Some(&current)).await).await;
+}
+
+/// Tries a replaced password of root, and that of a removed client, on each member from its first moment on.
+async fn log_in_with(cluster: std::path::PathBuf, logins: [(&'static str, String); 2]) {
+    loop {
+        for endpoint in member_endpoints(&cluster) {
+            for (user, password) in &logins {
+                let options = etcd_client::ConnectOptions::new().with_user(*user, password);
+                if Client::connect([&endpoint], Some(options)).await.is_ok() {
+                    return;
+                }
+            }
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_does_not_bring_back_withdrawn_passwords() {
+    const SPEC: &str = "replicas: 1, tls: {insecure: true}, auth: {enabled: true}";
+    let mut cluster = LocalCluster::new();
+    cluster.apply_with(
+        &format!("{SPEC}, clients: [{{name: app, password: {{}}, permissions: [{{prefix: /a/}}]}}]"),
+        POLICY,
+    );
+    cluster.start_operator();
+    cluster.wait_for_log("the cluster is ready");
+    cluster.wait_for_output("status", "policy");
+    let read = |file: &str| wait_for(file, || std::fs::read_to_string(cluster.cluster().join(file)).ok());
+    let leaked = [("root", read("root/password")), ("app", read("clients/app/password"))];
+    log_in_with(cluster.cluster(), leaked.clone()).await;
+    let (is_done, output) = cluster.quorate(&["backup", "db", "--name=old", "--dir"]);
+    assert!(is_done, "{output}");
+
+    std::fs::write(cluster.cluster().join("root/new"), "changed").unwrap();
+    std::fs::rename(
+        cluster.cluster().join("root/new"),
+        cluster.cluster().join("root/password"),
+    )
+    .unwrap();
+    wait_for("the new password works", || {
+        read("login/password") == "changed" && cluster.etcdctl(&["get", "key"]).0
+    });
+    cluster.apply_with(SPEC, POLICY);
+    wait_for("the user is deleted", || {
+        cluster.etcdctl(&["user", "list"]).1.trim() == "root"
+    });
+
+    let intruder = tokio::spawn(log_in_with(cluster.cluster(), leaked));
+    let (is_done, output) = cluster.quorate(&[
+        "restore",
+        "db",
+        "--in-place",
+        "--backup=old",
+        "--no-backup",
+        "--yes",
+        "--dir",
+    ]);
+    assert!(is_done, "{output}");
+    wait_for("root logs in", || cluster.etcdctl(&["get", "key"]).0);
+    assert!(!intruder.is_finished(), "a withdrawn password has worked");
+    intruder.abort();
 }
 
 #[test]

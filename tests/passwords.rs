@@ -137,6 +137,11 @@ async fn manage(settings: &str, token: &str, server: Option<PathBuf>) {
     cluster.start_operator();
     let is_done = |status: &EtcdClusterStatus| is_running(status, 3) && has_condition(status, "BackupReady", "True");
     cluster.wait_until("three members and a backup", is_done).await;
+    // Upstream etcd restarts for that.
+    let is_closed = |status: &EtcdClusterStatus| is_done(status) && !has_condition(status, "SpecApplied", "False");
+    cluster
+        .wait_until("the old passwords have no connections", is_closed)
+        .await;
     let mut root = cluster.logged_in(&endpoint, "root", SECOND).await;
     let new_app_password = eventually("a new Secret", generated).await;
     let mut app = cluster.logged_in(&endpoint, "app", &new_app_password).await;

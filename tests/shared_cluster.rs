@@ -143,6 +143,7 @@ async fn share_cluster(engine: &str, server: Option<PathBuf>) {
     use_as_apiserver(&mut b_client, "/team-b/", "/team-a/").await;
 
     // Membership, defragmentation and certificates change as without authentication, and no running member restarts.
+    // Only upstream etcd does, to end the connections of the removed client.
     let member = status.members[0].name.clone();
     let pid_file = cluster.cluster().join("members").join(member).join("pid");
     let pid = std::fs::read_to_string(&pid_file).expect("a pid");
@@ -150,18 +151,19 @@ async fn share_cluster(engine: &str, server: Option<PathBuf>) {
     cluster.write_spec(engine, "now", &format!("replicas: 3, clients: [{TEAM_A}], {outside}"));
     let status = cluster
         .wait_until("three members, one of them defragmented", |status| {
-            has_members(status, 3) && status.last_defrag.is_some()
+            let has_open_connections = status
+                .conditions
+                .iter()
+                .any(|condition| condition.kind == "SpecApplied");
+            has_members(status, 3) && status.last_defrag.is_some() && !has_open_connections
         })
         .await;
     let root = read_access(&cluster.cluster().join("tls"), ["ca.crt", "client.crt", "client.key"]);
     for endpoint in &status.endpoints {
         wait_for_name(endpoint, &root).await;
     }
-    assert_eq!(
-        pid,
-        std::fs::read_to_string(&pid_file).expect("a pid"),
-        "a member was restarted"
-    );
+    let is_restarted = pid != std::fs::read_to_string(&pid_file).expect("a pid");
+    assert_eq!(is_restarted, cluster.server.is_some());
 
     // The removed client has lost its credentials and its access; the other one keeps both.
     assert!(!clients.join("b").exists());

@@ -543,6 +543,16 @@ tests:
     eval_time: 35m
     exp_samples: [{labels: '{alertname="QuorateStalled"}', value: 1}, {labels: '{alertname="QuorateSpreadLost"}', value: 1}, {labels: '{alertname="QuorateCannotRestore"}', value: 1}, {labels: '{alertname="QuoratePolicyFailing"}', value: 1}]
 
+- name: a client without credentials fires an alert, and other problems of the platform do not
+  interval: 1m
+  input_series:
+  - {series: 'quorate_cluster_problem{namespace="n", name="db", type="PlatformReady", reason="ClientNotPublished"}', values: '1x20'}
+  - {series: 'quorate_cluster_problem{namespace="n", name="other", type="PlatformReady", reason="PlatformRefused"}', values: '1x20'}
+  promql_expr_test:
+  - expr: count by (name) (ALERTS{alertstate="firing", alertname="QuorateClientAccessWrong"})
+    eval_time: 15m
+    exp_samples: [{labels: '{name="db"}', value: 1}]
+
 - name: a backup is overdue only after its next scheduled time
   interval: 4m
   input_series:

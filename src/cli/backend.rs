@@ -95,6 +95,8 @@ pub trait Backend: Send + Sync {
     async fn alerting(&self) -> Alerting;
     /// Who can connect to the members' client port.
     async fn client_port(&self, cluster: &KnownCluster) -> ClientPort;
+    /// The kept credentials beside the cluster that no cluster uses.
+    async fn unused_credentials(&self, cluster: &KnownCluster) -> anyhow::Result<Option<UnusedCredentials>>;
     /// Adds the objects, records and logs of the clusters and of their operator.
     async fn add_to_report(&self, archive: &mut report::Archive, clusters: &[KnownCluster]) -> anyhow::Result<()>;
 
@@ -316,4 +318,18 @@ pub enum Alerting {
     Unseen(String),
     #[default]
     Unknown,
+}
+
+/// Copies of the credentials of deleted clusters.
+#[derive(Debug, Clone)]
+pub struct UnusedCredentials {
+    pub names: Vec<String>,
+    /// It deletes exactly these.
+    pub command: String,
+}
+
+impl UnusedCredentials {
+    fn new(names: Vec<String>, command: String) -> Option<UnusedCredentials> {
+        (!names.is_empty()).then_some(UnusedCredentials { names, command })
+    }
 }

@@ -14,13 +14,16 @@ mod client_http;
 pub mod client_secret;
 mod commits;
 mod comparison;
+pub mod credential_store;
 pub mod credentials;
 pub mod data_dir;
 pub mod etcd;
 pub mod exit_log;
 pub mod external;
+pub mod kept;
 mod limits;
 pub mod member_names;
+mod objects;
 pub mod opening;
 pub mod pace;
 pub mod passwords;
@@ -43,7 +46,7 @@ use crate::planner::Timestamp;
 use crate::planner::credentials::RevocationList;
 use crate::planner::state::AlarmKind;
 use crate::planner::step::{CreateMode, RestoreData};
-use crate::planner::{BackgroundTask, ClusterState, Ensure, Next, Plan, Reason, Step, forecast, plan};
+use crate::planner::{BackgroundTask, ClusterState, Next, Plan, Reason, Step, forecast, plan};
 use pace::Pace;
 use std::sync::Arc;
 
@@ -61,8 +64,6 @@ const REQUEUE_SETTLED: Duration = Duration::from_secs(1);
 /// Requeue interval of a cluster that needs manual action: it may be an edit, or members may come back.
 const REQUEUE_BLOCKED: Duration = Duration::from_secs(5);
 const SPACE_REPORT_WAIT: Duration = Duration::from_secs(2);
-const SHARED_CA: &str = "the peer port accepts client certificates, so a client can pose as a member: give spec.tls.peer \
-    a CA of its own";
 
 /// The result of one reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,6 +112,9 @@ pub struct Memory {
     /// Crashes of members up to this time are reported.
     crashed: Option<Timestamp>,
     secrets_fail_since: Option<Timestamp>,
+    keeping: objects::KeepingProblem,
+    /// The last generation whose objects were applied.
+    generation: i64,
 }
 
 /// The report of what fills a database, emitted once each time it is full.
@@ -155,16 +159,22 @@ pub async fn reconcile<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     // Complaints are failures that do not stop the reconciliation. Each new one becomes a warning event.
     let mut complaints: BTreeSet<String> = observed.problems.iter().cloned().collect();
     // The data of a new or restored cluster may admit only root, and whoever waits for the status expects their user.
-    let has_access = plan.ensure.iter().any(|ensure| matches!(ensure, Ensure::Access { .. }));
-    let creates_users = has_access && !memory.credentials.are_applied;
-    if !creates_users {
+    let creates_users = objects::writes_users(&plan) && !memory.credentials.are_applied;
+    // An edit may have added a client that cannot get its Secret.
+    let adds_clients = !desired.clients.is_empty() && memory.generation != desired.generation;
+    if !creates_users && !adds_clients {
         complaints.extend(publish(runtime, &plan).await?);
     }
-    let secrets = apply_objects(runtime, memory, &plan, &mut complaints).await;
-    if creates_users {
+    let applied = objects::apply(runtime, &plan, &mut memory.keeping, &mut complaints).await;
+    let secrets = applied.secrets;
+    memory.credentials.knows_withdrawals |= applied.has_withdrawals;
+    (memory.credentials.are_applied, memory.generation) = (applied.has_credentials, desired.generation);
+    if has_learned_of_access(runtime, &observed, &plan) {
+        return Ok(Outcome::idle(false, Duration::ZERO));
+    }
+    if creates_users || adds_clients {
         complaints.extend(publish(runtime, &plan).await?);
     }
-    complaints.extend(runtime.rotations().shares_provided_ca.then(|| SHARED_CA.to_owned()));
     memory.secrets_fail_since = secrets.has_failed().then(|| memory.secrets_fail_since.unwrap_or(now));
     complaints.extend(start_background_tasks(runtime, memory, &plan).await);
     memory.complaints(runtime, complaints).await;
@@ -229,8 +239,9 @@ async fn observe_fully<R: MemberRuntime>(runtime: &mut R, memory: &mut Memory) -
     let rotations = runtime.rotations();
     memory
         .credentials
-        .observe(runtime.observer(), rotations, &mut observed)
+        .observe(runtime.observer(), rotations, runtime.access(), &mut observed)
         .await;
+    observed.problems.extend(memory.keeping.message.clone());
     Ok(observed)
 }
 
@@ -263,34 +274,20 @@ async fn warn_of<R: Runtime>(runtime: &mut R, plan: &Plan, kind: ConditionType, 
     }
 }
 
-async fn apply_objects<R: MemberRuntime>(
-    runtime: &mut R,
-    memory: &mut Memory,
-    plan: &Plan,
-    complaints: &mut BTreeSet<String>,
-) -> prerequisites::SecretFailures {
-    let mut secrets = prerequisites::SecretFailures::default();
-    let mut are_credentials_applied = !plan.ensure.is_empty()
-        && (plan.effective.auth.is_none() || plan.ensure.iter().any(|ensure| matches!(ensure, Ensure::Access { .. })));
-    for ensure in &plan.ensure {
-        if let Err(error) = runtime.ensure(ensure).await {
-            complaints.insert(format!("cannot apply the {}: {error}", ensure.object()));
-            secrets.note_failure(ensure, &error);
-            are_credentials_applied &= !matches!(
-                ensure,
-                Ensure::Certificates { .. } | Ensure::Login(_) | Ensure::Access { .. }
-            );
-        }
-    }
-    let revokes = matches!(
-        plan.next,
-        Next::Take {
-            step: Step::RevokeCredentials { .. },
-            ..
-        }
-    );
-    memory.credentials.are_applied = are_credentials_applied && !revokes;
-    secrets
+/// Whether applying the objects has shown that the plan admits the wrong clients, or reports the wrong ones as served.
+/// The next plan knows it.
+fn has_learned_of_access<R: MemberRuntime>(runtime: &R, observed: &ClusterState, plan: &Plan) -> bool {
+    let (rotations, planned) = (runtime.rotations(), &plan.journal.access);
+    let has_other_peer_port = rotations.peer_port.is_some_and(|port| port != planned.peer_port);
+
+    let mut unpublished = runtime.access().unpublished.iter().flatten();
+    let has_refused_client = planned.refused_clients.is_empty() && unpublished.any(|client| client.is_refused);
+
+    // A cluster that has taken over a list needs it even if its spec has no clients.
+    let has_found_list = observed.credentials.revocation_list == RevocationList::Unknown
+        && rotations.revocation_list != RevocationList::Unknown
+        && !plan.settings.checks_revocations;
+    has_other_peer_port || has_refused_client || has_found_list
 }
 
 /// Returns the complaints about tasks that could not be started.

@@ -23,6 +23,8 @@ fn stored_fields() -> Fields {
         fields::<quorate::backup::Manifest>("manifest"),
         fields::<quorate::certificates::CertificateAuthority>("ca"),
         fields::<quorate::certificates::Issued>("issued"),
+        fields::<quorate::operator::reconciler::kept::Kept>("kept"),
+        fields::<quorate::operator::reconciler::passwords::clients::PasswordRecord>("passwords"),
         fields::<quorate::operator::reconciler::data_dir::Recovered>("recovered"),
         fields::<local::records::ClusterRecord>("local-cluster"),
         fields::<local::records::ProcessRecord>("local-process"),
@@ -35,6 +37,7 @@ fn stored_fields() -> Fields {
 /// Covers lenient fields, tagged enums and flattened structs, which hide their content from a probe.
 fn hint(path: &str) -> Option<Hint> {
     Some(match path {
+        "journal.access" => Hint::Type(probe::<planner::credentials::AccessRecord>),
         "journal.fence" => Hint::Type(probe::<journal::Fence>),
         "journal.replacements" => Hint::Type(probe::<planner::replacement::Replacements>),
         "journal.resolver.bootstrap" => Hint::Type(probe::<journal::BootstrapRestore>),

@@ -79,7 +79,7 @@ persistence.storageClass and its global defaults cannot be "-": name a storage c
 an etcd called {{ $name }} has a StatefulSet or volumes in this namespace, and this chart would start empty in its place: adopt or restore it with cluster.bootstrap (see the chart's README), or delete them
   {{- end }}
   {{- with and (not $values.persistence.ignoreRetainedVolumes) (include "quorate.etcd.retainedVolumes" . | fromJsonArray) }}
-an earlier installation left its data in the volumes {{ join ", " . }}: to restore the data, add --set-json 'cluster.bootstrap.restore={"source":{"pvc":{"claimName":"{{ first . }}","subPath":"data/member/snap/db"}},"skipHashCheck":true}'; to skip this check, delete the volumes or set persistence.ignoreRetainedVolumes=true. The cluster then restores its backups if backup.schedule is set. Beside the volumes it does not start empty until you set cluster.bootstrap to the line in its status
+an earlier installation left its data in the volumes {{ join ", " . }}: {{ if dig "schedule" "" (default dict $values.backup) }}to restore its latest backup, add --set persistence.ignoreRetainedVolumes=true; {{ end }}to restore the data of a volume, add --set-json 'cluster.bootstrap.restore={"source":{"pvc":{"claimName":"{{ first . }}","subPath":"data/member/snap/db"}},"skipHashCheck":true}'; to skip this check, delete the volumes or set persistence.ignoreRetainedVolumes=true. Beside the volumes, the cluster does not start empty until you set cluster.bootstrap to the line in its status
   {{- end }}
 {{- end }}
 {{- end }}

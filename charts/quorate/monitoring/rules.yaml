@@ -279,6 +279,14 @@ groups:
       summary: 'EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} changes its client CA within 60 days'
       description: 'Restart the clients that have not read the new CA, such as kube-apiservers. Run: kubectl quorate explain {{ $labels.name }} -n {{ $labels.namespace }}'
       runbook: docs/runbooks/certificates.md
+  - alert: QuorateClientAccessWrong
+    expr: max by (namespace, name, reason) (quorate_cluster_problem{type="PlatformReady", reason=~"ClientNotPublished|PeerPortOpen"})
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: 'a client of EtcdCluster {{ $labels.namespace }}/{{ $labels.name }} lacks its credentials, or can pose as a member ({{ $labels.reason }})'
+      description: 'The status names the cause and the remedy. Run: kubectl quorate explain {{ $labels.name }} -n {{ $labels.namespace }}'
+      runbook: docs/access.md
   - alert: QuorateRevocationOverdue
     expr: max by (namespace, name) (quorate_cluster_condition{type="CredentialsRevoked"} == 0)
     for: 10m

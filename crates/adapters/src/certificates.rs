@@ -136,6 +136,9 @@ pub struct CertificateAuthority {
     /// The token of the last revocation.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub revocation: String,
+    /// It has signed nothing, and gives way to the CA of the data that its cluster continues.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_provisional: bool,
 }
 
 impl CertificateAuthority {

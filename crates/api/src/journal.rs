@@ -147,6 +147,14 @@ pub struct JournalRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
     pub ca_separation: Option<planner::credentials::CaSeparation>,
+    /// What is known of the clients' access.
+    #[serde(
+        skip_serializing_if = "planner::credentials::AccessRecord::is_empty",
+        serialize_with = "resolver::as_json",
+        deserialize_with = "resolver::or_default"
+    )]
+    #[schemars(skip)]
+    pub access: planner::credentials::AccessRecord,
     /// Written by earlier releases, and ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_started: Option<i64>,
@@ -507,6 +515,7 @@ impl From<&Journal> for JournalRecord {
             requests: j.requests.clone(),
             client_ca_change: j.client_ca_change,
             ca_separation: j.ca_separation.clone(),
+            access: j.access.clone(),
             fence: j.fence,
             failed_with_good_settings: Vec::new(),
             headway: j
@@ -628,6 +637,7 @@ impl From<&JournalRecord> for Journal {
             requests: t.requests.clone(),
             client_ca_change: t.client_ca_change,
             ca_separation: t.ca_separation.clone(),
+            access: t.access.clone(),
             fence: t.fence,
             set_aside: None,
             learner_progress: t
@@ -973,6 +983,10 @@ mod tests {
                 stage: planner::credentials::SeparationStage::BothCas,
                 restarts: ["a".into()].into(),
             }),
+            access: serde_json::from_str(
+                r#"{"peerPort": {"restricted": "p"}, "openConnections": {"members": {"a": 1}}}"#,
+            )
+            .unwrap(),
             requests: serde_json::from_str(r#"{"revoke": ["a", "b"]}"#).unwrap(),
             revocation: Some(planner::revocation::Revocation {
                 token: "t".into(),

@@ -106,6 +106,8 @@ keys! {
     CLIENT_OF = "quorate.dev/client-of", Published Label on "Secret";
     /// The name of the client.
     CLIENT_NAME = "quorate.dev/client", Published Annotation on "Secret";
+    /// The name of the cluster whose credentials it keeps beyond the cluster's deletion.
+    KEPT_FOR = "quorate.dev/kept-for", Published Label on "Secret";
     /// When the oldest copy that may still be in use stops working. Remove it once all copies are renewed.
     OUTDATED_UNTIL = "quorate.dev/outdated-copies-expire", Published Annotation on "Secret";
     /// Keeps the cluster until its `deletionPolicy` has been applied.
@@ -115,8 +117,10 @@ keys! {
     /// Keeps a policy until it has the last writes of its cluster.
     LAST_BACKUP_FINALIZER = "quorate.dev/last-backup", Published Finalizer on "EtcdBackup";
 
-    /// The UID of the cluster that the volume belongs to.
-    CLUSTER_UID = "quorate.dev/cluster-uid", Internal Annotation on "PersistentVolumeClaim";
+    /// The namespace and the name with which a client's Secret was published. The operator deletes no copy of it.
+    PUBLISHED_AS = "quorate.dev/published-as", Internal Annotation on "Secret";
+    /// The UID of the cluster that the volume or the kept credentials belong to.
+    CLUSTER_UID = "quorate.dev/cluster-uid", Internal Annotation on "PersistentVolumeClaim, Secret";
     /// The state of the volume, as JSON.
     VOLUME = "quorate.dev/volume", Internal Annotation on "PersistentVolumeClaim";
     /// The last state of the volume that the operator could not read completely.

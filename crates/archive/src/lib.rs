@@ -5,7 +5,7 @@
 //! change     one write or deletion          segment    the stored format, and the names of segments
 //! recorder   turns a watch into segments    timeline   what a set of segments can restore, merge and delete
 //! replay     reads segments in order        database   reads and writes snapshot files
-//! hash       etcd's HashKV in one pass      authentication   closes a restored database to anonymous clients
+//! hash       etcd's HashKV in one pass      authentication   gives a restored database the users of the spec
 //! ```
 //! Only [`database`] and [`authentication`] use the disk. Times are milliseconds since the Unix epoch, and enter as values.
 //!

@@ -1,6 +1,7 @@
 //! Keeps the data writable, equal on all members and restorable.
 
 pub(crate) mod commits;
+pub(crate) mod identity;
 pub(crate) mod maintenance;
 pub(crate) mod recovery;
 pub(crate) mod restorable;

@@ -5,5 +5,6 @@ pub(crate) mod choice;
 pub(crate) mod comparison;
 pub(crate) mod inquiry;
 pub(crate) mod outdated;
+pub(crate) mod peer_port;
 pub(crate) mod versions;
 pub(crate) mod view;

@@ -3,12 +3,14 @@
 use alloc::sync::Arc;
 
 use crate::changes::program::SelectedProgram;
-use crate::changes::{ca_separation, program, quota, revocation, switches, update};
-use crate::data::{recovery, restorable, survey, verification};
+use crate::changes::{ca_separation, connections, program, quota, revocation, switches, update};
+use crate::data::{identity, recovery, restorable, survey, verification};
+use crate::facts::peer_port;
 use crate::members::{bootstrap, deletion, migration, replacement, resources, retention};
 use crate::prelude::*;
 use crate::report::status::{self, Status};
 use crate::report::{conditions, progress};
+use crate::vocabulary::credentials::Keeping;
 use crate::vocabulary::requests::Requests;
 use crate::vocabulary::resources::Ensure;
 use crate::vocabulary::survey::SurveyJob;
@@ -22,6 +24,8 @@ use crate::{
 pub struct Plan {
     /// Resources to keep in place; applied on every reconcile.
     pub ensure: Vec<Ensure>,
+    /// Carry it out before `ensure`, which writes the credentials that a new cluster may take over.
+    pub keeping: Option<Keeping>,
     /// Tasks that disrupt no member. They run alongside `next`.
     pub background: Vec<BackgroundTask>,
     /// The jobs that read stores. Their results return in [`ClusterState::stores`].
@@ -91,6 +95,7 @@ fn find_target(written: &ClusterSpec, state: &ClusterState, now: Timestamp) -> (
     // Ignore requests that were handled earlier, so that a revert in Git does not repeat them.
     let requested = Requests::of(&state.journal).remove_from(written, state.journal.updates.as_ref());
     let requested = revocation::with_list(&requested, state);
+    let requested = peer_port::restricted(&requested, state);
     let safe_for_adoption = migration::restrained(&requested, &state.journal);
 
     // Another version or quota has to wait until it suits the members' data and volumes.
@@ -129,6 +134,9 @@ fn record_observation(view: &ClusterView<'_>, program: &SelectedProgram) -> Jour
     survey::collect(view, &mut journal);
     restorable::note_recorded(view, &mut journal);
     program.note(view, &mut journal);
+    journal.access.note(&view.state.credentials);
+    // Before the revocation, whose next stage would hide that the new passwords are its own.
+    connections::advance(view, &mut journal);
     revocation::advance(view, &mut journal);
     revocation::note_ca_change(view, &mut journal);
     ca_separation::advance(view, &mut journal);
@@ -181,6 +189,7 @@ fn report(view: &ClusterView<'_>, target: &Target, journal: Journal, decided: De
 
     Plan {
         ensure,
+        keeping: identity::keeping(view, &journal, &decided.next),
         surveys: decided.surveys,
         rollout_status: fleet::RolloutStatus {
             moves: replacement::move_status(view),

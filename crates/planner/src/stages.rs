@@ -11,7 +11,7 @@ use core::ops::ControlFlow::{self, Break, Continue};
 use mutant::Bug;
 
 use crate::changes::program::SelectedProgram;
-use crate::changes::{ca_separation, quota, revocation, rollout, update, volumes};
+use crate::changes::{ca_separation, connections, quota, revocation, rollout, update, volumes};
 use crate::data::{commits, maintenance, recovery, verification};
 use crate::members::{
     bootstrap, deletion, denied, external, hibernation, membership, migration, processes, replacement,
@@ -138,6 +138,8 @@ impl Search<'_> {
         let view = self.view;
         self.consider(Holds::Nothing, revocation::decide(view, journal))?;
         self.consider(Holds::Nothing, ca_separation::decide(view, journal))?;
+        self.consider(Holds::Nothing, connections::decide(view, journal))?;
+        self.consider(Holds::Disruptions, rollout::wait_for_peer_name(view))?;
         // A member of the later version does not start until a downgrade is canceled.
         self.consider(Holds::Disruptions, program.prepare(view, journal))?;
 
@@ -167,6 +169,7 @@ impl Search<'_> {
             rollout::wait(view),
             revocation::wait(view, journal),
             ca_separation::wait(journal),
+            connections::wait(view, journal),
             volumes::wait(view),
             update::wait(view).filter(|_| view.spec.rejected.is_none()),
         ];

@@ -136,6 +136,8 @@ pub struct Checks {
     pub violations: Vec<Violation>,
     pub repair: repair::RepairChecks,
     pub updates: updates::UpdateChecks,
+    /// The entries of Secrets at their lines `remember`.
+    pub remembered: BTreeMap<String, BTreeMap<String, String>>,
     /// How long the `timed` lines of the script took.
     pub timed: Duration,
     /// The acknowledged writes that the stores lacked at the line `saved`.
@@ -556,8 +558,12 @@ fn check_spec_untouched(state: &mut State, request: &ApiRequest, after: &Value) 
 fn check_secret_read(state: &mut State, request: &ApiRequest, key: &Key) {
     if request.path.name.is_none() {
         let selector = request.parameter("labelSelector").unwrap_or_default();
-        // Those of its objects, and those that were published for clients.
-        let own = ["quorate.dev/cluster=", "quorate.dev/client-of="];
+        // Those of its objects, those that were published for clients, and the kept credentials.
+        let own = [
+            "quorate.dev/cluster=",
+            "quorate.dev/client-of=",
+            "quorate.dev/kept-for=",
+        ];
         if !own.iter().any(|label| selector.contains(label)) {
             let message = format!("all Secrets of {:?} are listed", key.namespace);
             state.checks.report(Invariant::OwnSecretsOnly, message);

@@ -70,8 +70,9 @@
 //! ```
 //! Claims of storage class `local` are bound to one node, those of class `zonal` to one zone, and those of class `none` never.
 //! N counts members from 1 in the order of their names; `all`, `minority`, `majority`, `leader`, `follower`, `pending` and
-//! `ready-but-one` select members too. The module `platform` has further commands.
+//! `ready-but-one` select members too. The modules `credentials` and `platform` have further commands.
 
+mod credentials;
 mod platform;
 
 use crate::api::object::{Key, secret_data, text, uid};
@@ -590,6 +591,7 @@ fn change_state(state: &mut State, line: &str, words: &[&str]) -> Result<(), Str
         ["assign-users", range] => state.store.edit(&Key::new("namespaces", "", NAMESPACE), |namespace| {
             namespace["metadata"]["annotations"]["openshift.io/sa.scc.uid-range"] = json!(range);
         }),
+        ["secret", words @ ..] => credentials::execute(state, words)?,
         ["unannotate", plural, name, key] => annotate(state, plural, name, key, Value::Null)?,
         ["corrupt-record"] => {
             for (key, _) in state.store.list("configmaps", Some(NAMESPACE)) {

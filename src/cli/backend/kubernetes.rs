@@ -300,6 +300,13 @@ impl Backend for Kubernetes {
             .unwrap_or_else(|error| ClientPort::Unseen(describe::error(error)))
     }
 
+    async fn unused_credentials(&self, cluster: &KnownCluster) -> anyhow::Result<Option<super::UnusedCredentials>> {
+        let namespace = self.namespace(cluster);
+        let names = secrets::unused_copies(&self.client, namespace).await?;
+        let command = format!("kubectl -n {namespace} delete secret {}", names.join(" "));
+        Ok(super::UnusedCredentials::new(names, command))
+    }
+
     async fn add_to_report(&self, archive: &mut Archive, clusters: &[KnownCluster]) -> anyhow::Result<()> {
         for cluster in clusters {
             report::add_cluster(archive, &self.client, self.namespace(cluster), cluster).await?;

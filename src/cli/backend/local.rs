@@ -3,6 +3,7 @@
 mod events;
 mod report;
 
+use super::UnusedCredentials;
 use super::report::Archive;
 use super::{
     Alerting, Backend, BackupPlan, ClientPort, ClusterEvent, Creation, HistoryStore, KnownCluster, ManifestPlan,
@@ -15,10 +16,11 @@ use crate::certificates::{CertificateAuthority, Identity};
 use crate::etcd_client::Access;
 use crate::etcd_client::login::Login;
 use crate::operator::reconciler::certificates::Side;
-use crate::operator::reconciler::preview::{ClusterPlan, preview};
+use crate::operator::reconciler::preview::{ClusterPlan, moved_secrets, preview};
 use crate::operator::runtime::local::arguments::member_process;
+use crate::operator::runtime::local::credentials::LOGIN;
+use crate::operator::runtime::local::kept;
 use crate::operator::runtime::local::manifests::Manifests;
-use crate::operator::runtime::local::passwords::LOGIN;
 use crate::operator::runtime::local::records::{ClusterRecord, Layout};
 use crate::operator::runtime::local::{LocalObserver, backups, lock, secure, up};
 use crate::planner::Timestamp;
@@ -76,7 +78,12 @@ impl Local {
         let object = object.with_context(|| format!("{name} is not in the manifest"))?;
         let mut observer = LocalObserver::open(&self.directory, name, self.programs.clone())?;
         observer.update(object, Arc::new(manifests.clone()))?;
-        Ok(preview(&mut observer).await?)
+        let mut plan = preview(&mut observer).await?;
+        let record = ClusterRecord::load(&Layout::new(&self.directory, name))?;
+        if let Some(accepted) = record.and_then(|record| record.accepted()) {
+            plan.moved_secrets = moved_secrets(&accepted.spec, &object.spec, "");
+        }
+        Ok(plan)
     }
 }
 
@@ -200,6 +207,15 @@ impl Backend for Local {
 
     async fn client_port(&self, _: &KnownCluster) -> ClientPort {
         ClientPort::Loopback
+    }
+
+    async fn unused_credentials(&self, _: &KnownCluster) -> anyhow::Result<Option<UnusedCredentials>> {
+        let names: Vec<String> = kept::unused(&self.directory)?
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect();
+        let quoted: Vec<String> = names.iter().map(|name| quoted(name)).collect();
+        Ok(UnusedCredentials::new(names, format!("rm {}", quoted.join(" "))))
     }
 
     async fn add_to_report(&self, archive: &mut Archive, clusters: &[KnownCluster]) -> anyhow::Result<()> {

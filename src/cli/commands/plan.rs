@@ -29,7 +29,8 @@ pub async fn run(selection: &Selection, options: &PlanOptions, output: Format) -
     };
     let report = selection.backend().await?.plan_manifest(file, texts).await?;
     table::print(&report, output, |_| text(&report, selection.directory()))?;
-    let changes = !report.backups.is_empty() || report.clusters.iter().any(|cluster| !cluster.steps.is_empty());
+    let is_changed = |cluster: &ClusterPlan| !cluster.steps.is_empty() || !cluster.moved_secrets.is_empty();
+    let changes = !report.backups.is_empty() || report.clusters.iter().any(is_changed);
     Ok(if changes && options.exit_code {
         ExitCode::from(2)
     } else {
@@ -71,6 +72,7 @@ pub fn text_of(plan: &ClusterPlan) -> String {
     };
 
     let summary = match (plan.steps.len(), plan.end) {
+        (0, Ending::Settled) if !plan.moved_secrets.is_empty() => "only Secrets change".to_owned(),
         (0, Ending::Settled) => "up to date".to_owned(),
         (0, _) => "no steps at present".to_owned(),
         (1, _) => format!("1 step, {}", total(&plan.steps)),
@@ -105,6 +107,9 @@ pub fn text_of(plan: &ClusterPlan) -> String {
         _ => {}
     }
 
+    for moved in &plan.moved_secrets {
+        line(format_args!("  {moved}"));
+    }
     for note in &plan.notes {
         line(format_args!("  note: {note}"));
     }

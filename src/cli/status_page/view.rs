@@ -610,6 +610,7 @@ mod tests {
             name: "db".into(),
             phase: "Progressing".into(),
             once_replacing: Vec::new(),
+            moved_secrets: Vec::new(),
             notes: Vec::new(),
             steps: vec![step("restart db-a"), step("restart db-b")],
             end: Ending::Waiting,

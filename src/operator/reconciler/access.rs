@@ -5,15 +5,18 @@
 //! 2. Reads of users write log entries too, so that nothing is read again before [`RESYNC_INTERVAL`] while nothing
 //!    changes.
 
-use super::etcd;
-use super::runtime::Error;
+use super::credential_store::CredentialStore;
+use super::passwords::clients::{self, ClientPasswords};
+use super::runtime::{Error, Observer};
+use super::{etcd, passwords};
 use crate::certificates::{Issued, common_name_of};
 use crate::etcd_client::key_space::KeySpace;
 use crate::etcd_client::login::Password;
 use crate::etcd_client::{self, Connections, Member, ServerError};
+use crate::planner::ClusterId;
 use crate::planner::access::PasswordState;
-use crate::planner::access::{self, Access, AccessChange, AccessState, Client, Permission, ROOT};
-use crate::planner::{ClusterId, ClusterSpec};
+use crate::planner::access::{self, Access, AccessChange, AccessState, Client, Permission, ROOT, User};
+use crate::planner::credentials::{Unpublished, Withdrawals};
 use crate::system::clock::{self, Instant};
 use ::etcd_client::{Permission as Granted, PermissionType, RoleRevokePermissionOptions, UserAddOptions};
 use std::collections::BTreeMap;
@@ -25,40 +28,63 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The desired users of a cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Users {
+struct Users {
     /// Whether authentication is enabled.
-    pub enabled: bool,
-    pub clients: Vec<Client>,
+    enabled: bool,
+    clients: Vec<User>,
     /// By user.
-    pub passwords: BTreeMap<String, Password>,
+    passwords: BTreeMap<String, Password>,
     /// Clients are identified by their certificates.
-    pub with_certificates: bool,
-    pub cluster: ClusterId,
+    with_certificates: bool,
+    cluster: ClusterId,
 }
 
-impl Users {
-    pub fn new(
-        spec: &ClusterSpec,
-        enabled: bool,
-        clients: &[Client],
-        passwords: BTreeMap<String, Password>,
-        cluster: ClusterId,
-    ) -> Users {
-        Users {
-            enabled,
-            clients: clients.to_vec(),
-            passwords,
-            with_certificates: spec.issues_client_certificates(),
-            cluster,
-        }
+/// Gives etcd the users, roles and passwords of the spec, and enables or disables authentication.
+pub async fn ensure(
+    store: &mut impl CredentialStore,
+    enabled: bool,
+    clients: &[Client],
+    cluster: ClusterId,
+) -> Result<(), Error> {
+    let spec = store.cluster().desired();
+    let login = clients::update(store).await?.into_login();
+    // A password that cannot be read is left out. Publishing the client's Secret reports it.
+    let mut known = BTreeMap::new();
+    if spec.passwords.is_some() {
+        let stored = login.as_ref().ok_or(passwords::Error::RootNotStored)?;
+        let root = stored.login.passwords.first().ok_or(passwords::Error::RootNotStored)?;
+        known.insert(ROOT.to_owned(), root.clone());
+        known.extend(
+            clients
+                .iter()
+                .filter_map(|client| Some((client.name.clone(), stored.record.password(&client.name)?))),
+        );
     }
+
+    let (clients, waiting) = admitted(clients, &store.issued().await?.unwrap_or_default());
+    let users = Users {
+        enabled,
+        clients,
+        passwords: known,
+        with_certificates: spec.issues_client_certificates(),
+        cluster,
+    };
+    let (connections, endpoints) = (store.cluster().connections(), store.cluster().endpoints().clone());
+    let sync = store.access_sync();
+    sync.ensure(&connections, endpoints.values(), users).await?;
+    sync.withdrawals = login.map(|stored| stored.record.withdrawals).unwrap_or_default();
+
+    if enabled && let Some(settings) = &spec.passwords {
+        passwords::forget_previous(store, settings).await?;
+    }
+    waiting
 }
 
 /// The clients whose users may exist, and the error to report about the others. A user would also admit a removed client
 /// of the same name, so it waits until every member refuses that client's certificates.
-pub fn admitted(clients: &[Client], issued: &Issued) -> (Vec<Client>, Result<(), Error>) {
-    let is_admitted = |client: &Client| !issued.pending().contains_key(&client.name);
-    let (admitted, waiting): (Vec<_>, Vec<_>) = clients.iter().cloned().partition(is_admitted);
+fn admitted(clients: &[Client], issued: &Issued) -> (Vec<User>, Result<(), Error>) {
+    let is_admitted = |user: &User| !issued.pending().contains_key(&user.name);
+    let (admitted, waiting): (Vec<_>, Vec<_>) = clients.iter().map(Client::user).partition(is_admitted);
     let Some(first) = waiting.first() else {
         return (admitted, Ok(()));
     };
@@ -67,6 +93,50 @@ pub fn admitted(clients: &[Client], issued: &Issued) -> (Vec<Client>, Result<(),
         first.name
     );
     (admitted, Err(Error::refused(message)))
+}
+
+/// The result of writing the clients' Secrets.
+#[derive(Default)]
+pub struct Publication<'a> {
+    pub published: Vec<&'a Client>,
+    pub unpublished: Vec<Unpublished>,
+}
+
+impl Publication<'_> {
+    /// See [`Unpublished::is_refused`].
+    pub fn note_failure(&mut self, client: &Client, cause: &dyn std::fmt::Display, is_refused: bool) {
+        self.unpublished.push(Unpublished {
+            client: client.name.clone(),
+            message: format!("spec.clients {}: {cause}", client.name),
+            is_refused,
+        });
+    }
+
+    /// Records which Secrets have their passwords, and revokes the certificates that these Secrets have made
+    /// unnecessary. Returns the problems to report.
+    pub async fn finish(
+        self,
+        store: &mut impl CredentialStore,
+        passwords: &ClientPasswords,
+    ) -> Result<Vec<String>, Error> {
+        let problems = Vec::from_iter(self.unpublished.iter().map(|client| client.message.clone()));
+        store.access_sync().unpublished = Some(self.unpublished);
+
+        // From now on, the deletion of such a Secret asks for a new password.
+        if self.published.iter().any(|client| passwords.awaits_publication(client)) {
+            clients::update(store).await?;
+        }
+
+        let mut strict = self.published;
+        strict.retain(|client| client.has_only_password_access());
+        if !strict.is_empty()
+            && let Some(mut issued) = store.issued().await?
+        {
+            strict.iter().for_each(|client| issued.require_password(&client.name));
+            store.put_issued(&issued).await?;
+        }
+        Ok(problems)
+    }
 }
 
 /// Whether a client may get its first certificate now. One that relies on the passwords in the data would have full
@@ -91,15 +161,18 @@ pub async fn may_issue<'a>(
     }
 }
 
-/// What was last written to a cluster.
+/// What was last written to etcd and to the clients' Secrets.
 #[derive(Debug, Default)]
 pub struct AccessSync {
     done: Option<(Users, Instant)>,
+    /// Those of passwords that have reached etcd.
+    pub(super) withdrawals: Withdrawals,
+    pub(super) unpublished: Option<Vec<Unpublished>>,
 }
 
 impl AccessSync {
     /// Enables authentication with these users, or disables it.
-    pub async fn ensure<'a>(
+    async fn ensure<'a>(
         &mut self,
         connections: &Arc<Connections>,
         endpoints: impl Iterator<Item = &'a String>,
@@ -297,7 +370,7 @@ async fn apply(member: &Member, change: AccessChange, users: &Users) -> Result<(
                 || users
                     .clients
                     .iter()
-                    .any(|client| client.name == user && client.password.is_some());
+                    .any(|client| client.name == user && client.has_password);
             let (password, options) = if has_password {
                 (password_of(&user), None)
             } else {

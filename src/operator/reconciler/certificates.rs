@@ -1,7 +1,7 @@
 //! The certificates of a cluster, however a runtime stores them.
 
-use crate::certificates::{Error, FirstCa, Policy, RotationStage, Signer, expiry, has_issued, pem_blocks};
-use crate::planner::credentials::{CaChange, RevocationList, RevokedCas, SeparationStage};
+use crate::certificates::{Error, FirstCa, Issued, Policy, RotationStage, Signer, expiry, has_issued, pem_blocks};
+use crate::planner::credentials::{CaChange, PeerPort, RevocationList, RevokedCas, SeparationStage};
 use crate::planner::spec::TlsSide;
 use crate::planner::state::Certificate;
 use crate::system::environment::timestamp_of;
@@ -62,17 +62,23 @@ pub fn policy(port: Side, side: &TlsSide) -> Policy {
 }
 
 /// The rotations in progress, as far as they have reached the Secrets.
-#[derive(Debug, Clone, Copy, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct Rotations {
     pub revoked: RevokedCas,
     pub client_ca_change: Option<CaChange>,
     pub revocation_list: RevocationList,
     pub ca_separation: Option<SeparationStage>,
-    /// The peer port accepts client certificates, and the operator cannot replace the peer CA.
-    pub shares_provided_ca: bool,
+    /// See [`Issued::revocations`].
+    pub revocations: u64,
+    /// `None` until the certificates have been read.
+    pub peer_port: Option<PeerPort>,
 }
 
 impl Rotations {
+    pub fn note_issued(&mut self, issued: &Issued) {
+        (self.revocation_list, self.revocations) = (issued.state(), issued.revocations());
+    }
+
     pub fn add(&mut self, signer: &Signer) -> Result<(), Error> {
         if signer.ca.is_revoking {
             self.revoked = self.revoked.max(match signer.ca.stage() {

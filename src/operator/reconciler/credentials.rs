@@ -1,12 +1,13 @@
 //! Adds what is known about CAs, client certificates and users to an observation.
 
+use super::access::AccessSync;
 use super::certificates::{Rotations, first_expiry};
 use super::runtime::Observer;
 use crate::etcd_client::key_space::KeySpace;
 use crate::etcd_client::{Error, Member, ServerError};
 use crate::planner::ClusterState;
 use crate::planner::access::ADMINISTRATORS;
-use crate::planner::credentials::{Authentication, certificate_users};
+use crate::planner::credentials::{Authentication, Withdrawals, certificate_users};
 use crate::system::clock::{self, Instant};
 use std::time::Duration;
 
@@ -17,13 +18,28 @@ const USERS_INTERVAL: Duration = Duration::from_secs(30);
 pub struct CredentialTracker {
     /// The last reconciliation has brought the certificates, the login and etcd's users up to date.
     pub are_applied: bool,
+    /// This process has read the counts of withdrawals. They grow only once a withdrawal is applied, so they stay
+    /// valid when a later reconciliation fails.
+    pub knows_withdrawals: bool,
     authentication: Option<Authentication>,
     refused_users: Vec<String>,
     users_read: Option<Instant>,
 }
 
 impl CredentialTracker {
-    pub async fn observe(&mut self, observer: &impl Observer, rotations: Rotations, state: &mut ClusterState) {
+    pub async fn observe(
+        &mut self,
+        observer: &impl Observer,
+        rotations: Rotations,
+        access: &AccessSync,
+        state: &mut ClusterState,
+    ) {
+        state.credentials.peer_port = rotations.peer_port;
+        state.credentials.unpublished.clone_from(&access.unpublished);
+        state.credentials.withdrawals = self.knows_withdrawals.then_some(Withdrawals {
+            removals: access.withdrawals.removals + rotations.revocations,
+            ..access.withdrawals
+        });
         state.credentials.revoked_cas = self.are_applied.then_some(rotations.revoked);
         state.credentials.client_ca_change = rotations.client_ca_change;
         state.credentials.revocation_list = rotations.revocation_list;

@@ -17,16 +17,17 @@
 //! 2. Only a recovery changes existing data. No operation keeps two databases on a volume.
 //! 3. Revisions never go back. A recovered or restored key space starts above every revision that was ever seen, with
 //!    its history marked as compacted, so that watchers get a compaction error instead of stale events.
-//! 4. If the cluster demands authentication, restored data has it enabled before a member can start from it.
+//! 4. If the cluster demands authentication, restored or recovered data has it enabled, and has the users of the
+//!    spec, before a member can start from it.
 
 mod copies;
 mod recovery;
+mod users;
 
 use super::volume::{LogRecord, SalvageRecord};
 use super::{REVISION_MARGIN, exit_log};
 use crate::backup::continuous::replay;
 use crate::backup::recovery::restore::Fetched;
-use crate::etcd_client::login::Password;
 use crate::planner::backup::{Fingerprint, Provenance};
 use crate::planner::cause::abridge;
 use crate::planner::resolver::{Defect, REBUILD_MARGIN, age_margin};
@@ -41,12 +42,11 @@ use std::time::Duration;
 
 pub use copies::Copies;
 pub use recovery::{PrivatePorts, Recovered, is_being_replaced};
+pub use users::Users;
 
 const PROVENANCE: &str = "restored.json";
 const NEW_DATA: &str = "data.after";
 const SNAPSHOT: &str = "snapshot.db";
-/// etcd's default.
-const BCRYPT_COST: u32 = 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -58,9 +58,9 @@ pub enum Error {
     Changed(Fingerprint),
     #[error("{name} does not start as a single member: {why}")]
     ServesNotAlone { name: String, why: String },
-    #[error("cannot hash the root password: {0}")]
+    #[error("cannot hash a password: {0}")]
     Hash(#[from] bcrypt::BcryptError),
-    #[error("cannot enable authentication in the data: {0}")]
+    #[error("cannot give the data the users of the spec: {0}")]
     Authentication(archive::Error),
 }
 
@@ -85,17 +85,17 @@ pub struct NewMember {
     pub peer_url: String,
     /// `--initial-cluster-token`.
     pub token: String,
-    /// A restore enables authentication with this password, unless the data has it enabled.
-    pub root_password: Option<Password>,
+    /// `None` leaves the users of the data as they are.
+    pub users: Option<Users>,
 }
 
 impl NewMember {
-    pub fn new(name: &str, peer_url: &str, token: &str) -> NewMember {
+    pub fn new(name: &str, peer_url: &str, token: &str, users: Option<Users>) -> NewMember {
         NewMember {
             name: name.to_owned(),
             peer_url: peer_url.to_owned(),
             token: token.to_owned(),
-            root_password: None,
+            users,
         }
     }
 }
@@ -214,9 +214,8 @@ impl DataDir {
         let total = bump.saturating_add(floor.for_age(age.unwrap_or_default()));
         self.create_data(snapshot, &after, member, total, skip_hash_check)
             .await?;
-        if let Some(password) = &member.root_password {
-            let hash = bcrypt::hash(password.expose(), BCRYPT_COST)?;
-            archive::authentication::enable(&after.join("member/snap/db"), &hash).map_err(Error::Authentication)?;
+        if let Some(users) = &member.users {
+            users.apply(&after, fetched.is_empty)?;
         }
 
         let provenance = (!fetched.is_empty).then(|| Provenance {

@@ -2,19 +2,25 @@
 //!
 //! Invariants:
 //! 1. A root password is stored before it is set in etcd, and the previous ones are kept until then: the operator can
-//!    always log in. With simple tokens they are kept for longer, because a restored backup accepts only the password
-//!    that it contains.
+//!    always log in. With simple tokens they are kept for longer, because a restore may have read one of them.
 //! 2. A password in a user's Secret is read, never changed.
 //! 3. An error names the Secret and its key, never the content.
-//! 4. A client's generated password counts only if its Secret names the last revocation. So a Secret that cannot be
-//!    written does not delay a revocation, and never brings back a revoked password.
 
-use crate::etcd_client::login::{Login, PASSWORD, Password, REVOCATION, TokenKey, USERNAME};
+pub mod clients;
+
+use super::credential_store::CredentialStore;
+use super::runtime::{self, Observer};
+use crate::etcd_client::login::{Login, PASSWORD, Password, TokenKey, USERNAME};
 use crate::planner::ClusterSpec;
 use crate::planner::access::{Client, PasswordSource, Passwords, ROOT, SecretKey};
+use crate::planner::credentials::Withdrawals;
+use clients::PasswordRecord;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::path::Path;
 
+/// The entry of the login with the [`PasswordRecord`].
+pub const RECORD: &str = "clients.json";
 const ROOT_FIELD: &str = "spec.auth.rootPasswordSecretRef";
 const KEY_FIELD: &str = "spec.auth.token.keySecretRef";
 
@@ -40,6 +46,12 @@ pub enum Error {
     Read(Box<dyn std::error::Error + Send + Sync>),
 }
 
+impl From<Error> for runtime::Error {
+    fn from(error: Error) -> runtime::Error {
+        runtime::Error::runtime(error)
+    }
+}
+
 /// The content of a Secret.
 pub type Entries = BTreeMap<String, String>;
 
@@ -62,6 +74,60 @@ pub trait SecretReader: Send {
     fn entries(&mut self, place: Place<'_>) -> impl Future<Output = Result<Option<Entries>, Error>> + Send;
 }
 
+/// The content of [`Place::Login`].
+#[derive(Clone)]
+pub struct StoredLogin {
+    pub login: Login,
+    pub record: PasswordRecord,
+}
+
+impl StoredLogin {
+    fn new() -> StoredLogin {
+        StoredLogin {
+            login: Login::root(),
+            record: PasswordRecord::default(),
+        }
+    }
+
+    /// With the passwords of the kept copy that has this name. Root's `earlier` passwords stay as previous ones,
+    /// because a restore may have written one of them into the data.
+    pub(super) fn provisional(
+        earlier: Option<StoredLogin>,
+        copy: String,
+        root: Option<&str>,
+        clients: &BTreeMap<String, String>,
+    ) -> StoredLogin {
+        let mut stored = StoredLogin::new();
+        stored.login.passwords = earlier.map(|earlier| earlier.login.passwords).unwrap_or_default();
+        let root = root.and_then(|text| Password::new(text).ok());
+        stored.login.set_password(root.unwrap_or_else(Password::random));
+        for (client, password) in clients {
+            stored.record.set(client, password);
+        }
+        stored.record.provisional = Some(copy);
+        stored
+    }
+
+    /// Without a readable record, the passwords are taken from the clients' Secrets again.
+    fn from_entries(entry: impl Fn(&str) -> Option<String>) -> Option<StoredLogin> {
+        let record = entry(RECORD).and_then(|text| serde_json::from_str(&text).ok());
+        Some(StoredLogin {
+            login: Login::from_entries(entry)?,
+            record: record.unwrap_or_default(),
+        })
+    }
+
+    pub fn from_directory(directory: &Path) -> Option<StoredLogin> {
+        StoredLogin::from_entries(|name| std::fs::read_to_string(directory.join(name)).ok())
+    }
+
+    fn set_root_password(&mut self, password: Password) {
+        let is_new = self.login.passwords.first().is_some_and(|current| *current != password);
+        self.record.withdrawals.new_passwords += u64::from(is_new);
+        self.login.set_password(password);
+    }
+}
+
 /// The login for calls to members, and why a part of it could not be read.
 pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Option<Login>, Option<String>) {
     if let Some((user, reference)) = spec.external_source().and_then(|external| external.login.as_ref()) {
@@ -75,7 +141,7 @@ pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Op
     }
     // Also if the spec no longer has passwords: members that were not restarted yet may accept nothing else.
     let login = match stored(secrets).await {
-        Ok(login) => login,
+        Ok(stored) => stored.map(|stored| stored.login),
         Err(problem) => return (None, Some(problem.to_string())),
     };
     let Some(PasswordSource::Secret(reference)) = spec.passwords.as_ref().map(|passwords| &passwords.root) else {
@@ -91,22 +157,119 @@ pub async fn observe(secrets: &mut impl SecretReader, spec: &ClusterSpec) -> (Op
     }
 }
 
-/// The stored login with the desired root password and token key. Those that are missing are generated.
-pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Login, Error> {
-    let mut login = stored(secrets).await?.unwrap_or_else(Login::root);
-    let current = login.passwords.first().cloned();
-    login.set_password(match &settings.root {
+/// Stores the desired root password, token key and passwords of clients. Those that are missing are generated.
+pub async fn ensure_login(store: &mut impl CredentialStore, settings: &Passwords) -> Result<(), runtime::Error> {
+    let result = ensure_root(store, settings).await;
+    // A job may need the clients' passwords while no quorum exists to set them, and whatever is wrong with root's.
+    // No member needs them to start, so only the clients' Secrets report a failure.
+    clients::ClientPasswords::update(store).await;
+    result
+}
+
+async fn ensure_root(store: &mut impl CredentialStore, settings: &Passwords) -> Result<(), runtime::Error> {
+    if let PasswordSource::Secret(reference) = &settings.root {
+        let password = Login::password_or_random(stored(store).await?.map(|stored| stored.login));
+        store.fill_requested_password(reference, &password).await?;
+    }
+    let desired = desired_login(store, settings).await?;
+    // The Secret is only created: its owner may write another password into it.
+    if let Some(entries) = root_entries(settings, &desired.login)
+        && store.entries(Place::Root).await?.is_none()
+    {
+        store.put_root(entries).await?;
+    }
+    store_login(store, &desired).await
+}
+
+/// Stores a login from which nothing is published yet, with the passwords that the user's Secrets have by now.
+pub(super) async fn store_provisional(
+    store: &mut impl CredentialStore,
+    settings: &Passwords,
+    mut login: StoredLogin,
+) -> Result<(), runtime::Error> {
+    if let PasswordSource::Secret(reference) = &settings.root
+        && let Ok(password) = password(store, reference, ROOT_FIELD).await
+    {
+        login.set_root_password(password);
+    }
+    clients::refresh(store, &mut login).await?;
+    // No member has had a connection yet.
+    login.record.withdrawals = Withdrawals::default();
+    store_login(store, &login).await
+}
+
+/// Replaces the passwords and the token key, unless the user provides them.
+pub async fn revoke(store: &mut impl CredentialStore, token: &str) -> Result<(), runtime::Error> {
+    let spec = store.cluster().desired();
+    let Some(settings) = &spec.passwords else {
+        return Ok(());
+    };
+    let mut revoked = desired_login(store, settings).await?;
+    revoked.login.revocation = Some(token.to_owned());
+    if !matches!(settings.root, PasswordSource::Secret(_)) {
+        revoked.set_root_password(Password::random());
+    }
+    if settings.tokens.as_ref().is_some_and(|tokens| tokens.key.is_none()) {
+        revoked
+            .login
+            .set_key(TokenKey::generate().map_err(Error::KeyGeneration)?);
+    }
+    for client in &spec.clients {
+        if client.password == Some(PasswordSource::Generated) {
+            revoked.record.set(&client.name, Password::random().expose());
+        }
+    }
+
+    if let Some(entries) = root_entries(settings, &revoked.login) {
+        store.put_root(entries).await?;
+    }
+    store_login(store, &revoked).await
+}
+
+/// Forgets root's previous passwords. Call it once etcd has the desired one.
+pub(super) async fn forget_previous(
+    store: &mut impl CredentialStore,
+    settings: &Passwords,
+) -> Result<(), runtime::Error> {
+    if settings.tokens.is_some()
+        && let Some(mut stored) = stored(store).await?.filter(|stored| stored.login.passwords.len() > 1)
+    {
+        stored.login.passwords.truncate(1);
+        store_login(store, &stored).await?;
+    }
+    Ok(())
+}
+
+async fn store_login(store: &mut impl CredentialStore, stored: &StoredLogin) -> Result<(), runtime::Error> {
+    let mut entries = stored.login.entries();
+    entries.insert(
+        RECORD.to_owned(),
+        serde_json::to_string(&stored.record).map_err(runtime::Error::runtime)?,
+    );
+    store.put_login(entries).await?;
+    store.cluster().connections().log_in(Some(stored.login.clone()));
+    Ok(())
+}
+
+/// The stored login with the desired root password and token key.
+async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<StoredLogin, Error> {
+    let mut desired = stored(secrets).await?.unwrap_or_else(StoredLogin::new);
+    let current = desired.login.passwords.first().cloned();
+    let is_unpublished = desired.record.provisional.take().is_some();
+    desired.set_root_password(match &settings.root {
         PasswordSource::Unchanged => current.unwrap_or_else(Password::random),
         PasswordSource::Secret(reference) => password(secrets, reference, ROOT_FIELD).await?,
         PasswordSource::Generated => match secrets.entries(Place::Root).await? {
             // Its owner may have edited it.
             Some(entries) => Password::new(entries.get(PASSWORD).map_or("", String::as_str))
                 .map_err(|why| Error::UnusableRoot { why })?,
-            None => Password::random(),
+            // The deletion of the Secret asks for a new password.
+            None => current.filter(|_| is_unpublished).unwrap_or_else(Password::random),
         },
     });
-    let Some(tokens) = &settings.tokens else {
-        return Ok(login);
+
+    let (Some(tokens), login) = (&settings.tokens, &mut desired.login) else {
+        return Ok(desired);
     };
     match &tokens.key {
         Some(reference) => {
@@ -116,24 +279,11 @@ pub async fn desired_login(secrets: &mut impl SecretReader, settings: &Passwords
         None if login.keys.iter().any(|key| key.method() == tokens.method) => {}
         None => login.set_key(TokenKey::generate().map_err(Error::KeyGeneration)?),
     }
-    Ok(login)
-}
-
-/// The desired login, with a new root password and token key unless the user provides them.
-pub async fn revoked_login(secrets: &mut impl SecretReader, settings: &Passwords, token: &str) -> Result<Login, Error> {
-    let mut login = desired_login(secrets, settings).await?;
-    login.revocation = Some(token.to_owned());
-    if !matches!(settings.root, PasswordSource::Secret(_)) {
-        login.set_password(Password::random());
-    }
-    if settings.tokens.as_ref().is_some_and(|tokens| tokens.key.is_none()) {
-        login.set_key(TokenKey::generate().map_err(Error::KeyGeneration)?);
-    }
-    Ok(login)
+    Ok(desired)
 }
 
 /// The entries of [`Place::Root`]; `None` if the user provides the password.
-pub fn root_entries(settings: &Passwords, login: &Login) -> Option<Entries> {
+fn root_entries(settings: &Passwords, login: &Login) -> Option<Entries> {
     if settings.root != PasswordSource::Generated {
         return None;
     }
@@ -145,103 +295,6 @@ pub fn root_entries(settings: &Passwords, login: &Login) -> Option<Entries> {
 fn user_entries(user: &str, password: &Password) -> Entries {
     let entries = [(USERNAME, user), (PASSWORD, password.expose())];
     entries.map(|(key, text)| (key.to_owned(), text.to_owned())).into()
-}
-
-/// The passwords of the clients in the spec.
-#[derive(Debug, Default)]
-pub struct ClientPasswords {
-    /// Generated ones that are not published yet. They are set in etcd first.
-    unpublished: BTreeMap<String, Password>,
-}
-
-impl ClientPasswords {
-    /// The entries for a client's Secret; `None` if it has only a certificate.
-    pub async fn entries(
-        &mut self,
-        secrets: &mut impl SecretReader,
-        client: &Client,
-    ) -> Result<Option<Entries>, Error> {
-        let Some(source) = &client.password else {
-            return Ok(None);
-        };
-        let revocation = stored(secrets).await?.and_then(|login| login.revocation);
-        let password = self.of(secrets, client, source, revocation.as_ref()).await?;
-        let mut entries = user_entries(&client.name, &password);
-        entries.extend(revocation.map(|token| (REVOCATION.to_owned(), token)));
-        Ok(Some(entries))
-    }
-
-    async fn of(
-        &mut self,
-        secrets: &mut impl SecretReader,
-        client: &Client,
-        source: &PasswordSource,
-        revocation: Option<&String>,
-    ) -> Result<Password, Error> {
-        if let PasswordSource::Secret(reference) = source {
-            return password(secrets, reference, "password.secretRef").await;
-        }
-        let Some(password) = published(secrets, client, revocation).await? else {
-            return Ok(self.generate(client));
-        };
-        self.note_published(client);
-        Ok(password)
-    }
-
-    fn generate(&mut self, client: &Client) -> Password {
-        self.unpublished
-            .entry(client.name.clone())
-            .or_insert_with(Password::random)
-            .clone()
-    }
-
-    /// Call it when a client's Secret was written, so that its deletion leads to a new password.
-    pub fn note_published(&mut self, client: &Client) {
-        self.unpublished.remove(&client.name);
-    }
-
-    /// The passwords by user, with that of root. One that cannot be read is left out, and publishing the client's
-    /// Secret reports it. During a revocation, a generated one is replaced instead.
-    pub async fn all(
-        &mut self,
-        secrets: &mut impl SecretReader,
-        spec: &ClusterSpec,
-        is_revoking: bool,
-    ) -> Result<BTreeMap<String, Password>, Error> {
-        let mut all = BTreeMap::new();
-        if spec.passwords.is_none() {
-            return Ok(all);
-        }
-        let login = stored(secrets).await?.ok_or(Error::RootNotStored)?;
-        all.insert(
-            ROOT.to_owned(),
-            login.passwords.into_iter().next().ok_or(Error::RootNotStored)?,
-        );
-        for client in &spec.clients {
-            let Some(source) = &client.password else {
-                continue;
-            };
-            let password = match self.of(secrets, client, source, login.revocation.as_ref()).await {
-                Ok(password) => password,
-                Err(_) if is_revoking && *source == PasswordSource::Generated => self.generate(client),
-                Err(_) => continue,
-            };
-            all.insert(client.name.clone(), password);
-        }
-        Ok(all)
-    }
-}
-
-/// The stored login without its previous passwords, if it has any. Store it once etcd has the desired password.
-pub async fn without_previous(secrets: &mut impl SecretReader, settings: &Passwords) -> Result<Option<Login>, Error> {
-    if settings.tokens.is_none() {
-        return Ok(None);
-    }
-    let login = stored(secrets).await?.filter(|login| login.passwords.len() > 1);
-    Ok(login.map(|mut login| {
-        login.passwords.truncate(1);
-        login
-    }))
 }
 
 /// The password in a user's Secret, which `field` names.
@@ -256,21 +309,9 @@ pub fn password_in(entries: Option<Entries>, reference: &SecretKey, field: &str)
 }
 
 /// The login that the operator has stored.
-pub async fn stored(secrets: &mut impl SecretReader) -> Result<Option<Login>, Error> {
+pub async fn stored(secrets: &mut impl SecretReader) -> Result<Option<StoredLogin>, Error> {
     let entries = secrets.entries(Place::Login).await?.unwrap_or_default();
-    Ok(Login::from_entries(|name| entries.get(name).cloned()))
-}
-
-async fn published(
-    secrets: &mut impl SecretReader,
-    client: &Client,
-    revocation: Option<&String>,
-) -> Result<Option<Password>, Error> {
-    let entries = secrets.entries(Place::Client(client)).await?.unwrap_or_default();
-    if revocation.is_some() && entries.get(REVOCATION) != revocation {
-        return Ok(None);
-    }
-    Ok(entries.get(PASSWORD).and_then(|text| Password::new(text).ok()))
+    Ok(StoredLogin::from_entries(|name| entries.get(name).cloned()))
 }
 
 async fn entry(secrets: &mut impl SecretReader, reference: &SecretKey, field: &str) -> Result<String, Error> {

@@ -16,6 +16,7 @@ const ISSUING_TIME: Duration = Duration::from_secs(30);
 pub(super) struct SecretFailures {
     certificates_failed: bool,
     login_failed: bool,
+    take_over_failed: bool,
     error: Option<String>,
     exceeded_quota: Option<String>,
 }
@@ -27,7 +28,17 @@ impl SecretFailures {
             Ensure::Login(_) => self.login_failed = true,
             _ => return,
         }
-        self.error = Some(format!("cannot apply the {}: {error}", ensure.object()));
+        self.note_error(format!("cannot apply the {}: {error}", ensure.object()), error);
+    }
+
+    /// It is unknown which credentials a new cluster must have.
+    pub fn note_failed_take_over(&mut self, message: String, error: &Error) {
+        self.take_over_failed = true;
+        self.note_error(message, error);
+    }
+
+    fn note_error(&mut self, message: String, error: &Error) {
+        self.error = Some(message);
         if let Error::QuotaExceeded(message) = error {
             self.exceeded_quota = Some(message.clone());
         }
@@ -40,6 +51,7 @@ impl SecretFailures {
     /// Whether a step would start a process without its certificates or its token key.
     pub fn prevents(&self, step: &Step, state: &ClusterState, now: Timestamp) -> bool {
         match step {
+            Step::CreateMember { .. } | Step::StartMember { .. } if self.take_over_failed => true,
             // The failure may concern another member, and the quorum may depend on this one.
             Step::StartMember { member, .. } => {
                 let observed = state.members.iter().find(|observed| observed.name == member.name);

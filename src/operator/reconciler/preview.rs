@@ -1,9 +1,12 @@
 //! Previews the reconciliation of a cluster: all remaining steps with their reasons, restarts and possible data loss.
 
+use super::access::AccessSync;
 use super::certificates::Rotations;
 use super::credentials::CredentialTracker;
 use super::observe;
 use super::runtime::{Error, Observer};
+use crate::api::EtcdClusterSpec;
+use crate::api::clients::ClusterClient;
 use crate::api::status::ConditionType;
 use crate::planner::forecast::{End, ExpectedStep, forecast};
 use crate::planner::state::{ClusterState, Member, Process};
@@ -23,6 +26,9 @@ pub struct ClusterPlan {
     /// Those of an adoption that follow once its goal is `Replace`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub once_replacing: Vec<PlannedStep>,
+    /// The clients whose Secrets get another name or namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moved_secrets: Vec<String>,
     /// What clients and users notice.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
@@ -64,7 +70,8 @@ pub struct PlannedStep {
 pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error> {
     // Boxed, because the commands that call this are deeply nested futures.
     let mut state = Box::pin(observe_and_confirm(observer)).await?;
-    Box::pin(CredentialTracker::default().observe(observer, Rotations::default(), &mut state)).await;
+    Box::pin(CredentialTracker::default().observe(observer, Rotations::default(), &AccessSync::default(), &mut state))
+        .await;
     let (spec, now) = (observer.desired(), observer.now());
     let current = plan(&spec, &state, now);
     let forecast = forecast(&spec, &state, now);
@@ -136,6 +143,7 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         name: spec.name.clone(),
         phase: current.status.phase.to_string(),
         once_replacing: later.iter().map(planned).collect(),
+        moved_secrets: Vec::new(),
         notes,
         steps: forecast.steps.iter().map(planned).collect(),
         end,
@@ -145,6 +153,28 @@ pub async fn preview(observer: &mut impl Observer) -> Result<ClusterPlan, Error>
         background,
         problems: state.problems.clone(),
     })
+}
+
+/// Describes the clients whose Secrets an edit of a cluster in `namespace` moves.
+pub fn moved_secrets(before: &EtcdClusterSpec, after: &EtcdClusterSpec, namespace: &str) -> Vec<String> {
+    let place = |client: &ClusterClient| {
+        let name = client.secret.name.as_ref().unwrap_or(&client.name);
+        match client.secret.namespace.as_deref().filter(|other| *other != namespace) {
+            Some(other) => format!("{other}/{name}"),
+            None => name.clone(),
+        }
+    };
+    let describe = |client: &ClusterClient| {
+        let earlier = before.clients.iter().find(|earlier| earlier.name == client.name)?;
+        let (name, from, to) = (&client.name, place(earlier), place(client));
+        let keeps = if client.password.is_some() {
+            ", with its password"
+        } else {
+            ""
+        };
+        (from != to).then(|| format!("the Secret of client {name} moves from {from} to {to}{keeps}"))
+    };
+    after.clients.iter().filter_map(describe).collect()
 }
 
 /// The forecast assumes that unhealthy members stay so. One late response on a new connection is no evidence for that,

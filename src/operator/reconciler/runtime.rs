@@ -13,10 +13,12 @@
 //!    plan was based on.
 
 use super::data_dir::Recovered;
+use super::kept;
 use super::volume::{LogRecord, SalvageRecord, VolumeState};
 use crate::api::events::EventReason;
 use crate::etcd_client::{self, Connections};
 use crate::planner::backup::Request;
+use crate::planner::credentials::Keeping;
 use crate::planner::resolver::Defect;
 use crate::planner::step::{CreateMode, StartMode};
 use crate::planner::survey::SurveyJob;
@@ -174,6 +176,11 @@ pub trait MemberRuntime: Runtime {
 
     /// As of the last time that all certificates were written.
     fn rotations(&self) -> super::certificates::Rotations;
+
+    fn access(&self) -> &super::access::AccessSync;
+
+    /// Calls [`kept::carry_out`] with the runtime's store.
+    fn keep_credentials(&mut self, keeping: &Keeping) -> impl Future<Output = Result<kept::Credentials, Error>> + Send;
 
     /// Stores new generated passwords and a new token key, and starts to replace the CAs.
     fn revoke_credentials(&mut self, token: &str) -> impl Future<Output = Result<(), Error>> + Send;

@@ -33,11 +33,14 @@ mod settings;
 
 use crate::api::events::EventReason;
 use crate::api::{EtcdBackup, EtcdCluster, convert};
+use crate::operator::reconciler::access::{self as users, AccessSync};
 use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
+use crate::operator::reconciler::{kept, passwords};
 use crate::planner::backup::Request;
+use crate::planner::credentials::Keeping;
 use crate::planner::fleet::{MoveStatus, Turn};
 use crate::planner::step::{CreateMode, StartMode, StepKind};
 use crate::planner::survey::SurveyJob;
@@ -257,17 +260,12 @@ impl KubernetesRuntime {
                     .ensure_certificates(tls, members, *may_separate_cas)
                     .await
             }
-            Ensure::Login(settings) => self.credentials().ensure_login(settings).await,
+            Ensure::Login(settings) => Ok(passwords::ensure_login(&mut self.credentials(), settings).await?),
             Ensure::Access {
                 enabled,
                 clients,
                 cluster,
-                is_revoking,
-            } => {
-                self.credentials()
-                    .ensure_access(*enabled, clients, *cluster, *is_revoking)
-                    .await
-            }
+            } => Ok(users::ensure(&mut self.credentials(), *enabled, clients, *cluster).await?),
             Ensure::ClientSecrets(clients) => self.credentials().publish_clients(clients).await,
             Ensure::OrdinalNames => self.ordinal_names.publish(&self.observer, &mut self.writer).await,
             Ensure::NoOrdinalNames => self.ordinal_names.remove(&self.observer, &mut self.writer).await,
@@ -468,7 +466,15 @@ impl MemberRuntime for KubernetesRuntime {
     }
 
     fn rotations(&self) -> Rotations {
-        self.credentials.rotations
+        self.credentials.rotations.clone()
+    }
+
+    fn access(&self) -> &AccessSync {
+        &self.credentials.access
+    }
+
+    async fn keep_credentials(&mut self, keeping: &Keeping) -> Result<kept::Credentials, Error> {
+        kept::carry_out(&mut self.credentials(), keeping).await
     }
 
     async fn revoke_credentials(&mut self, token: &str) -> Result<(), Error> {

@@ -7,8 +7,8 @@
 //! up        `quorate local up`                  manifests  the file that it applies
 //! clients   credentials of clients in the spec   external   external members
 //! upstream  etcd's programs on PATH              observer   everything that only reads
-//! surveys        reads the stores                passwords  the root password and the token key
-//! arguments, ports, journal, lock, namespaces, unreadable
+//! surveys        reads the stores                credentials  passwords, keys and records
+//! arguments, kept, ports, journal, lock, namespaces, unreadable
 //! ```
 //! Invariants:
 //! 1. Members outlive the operator. An operator that was killed at any moment resumes from what it observes: nothing
@@ -19,15 +19,16 @@
 pub mod arguments;
 pub mod backups;
 mod clients;
+pub mod credentials;
 mod external;
 pub mod journal;
+pub mod kept;
 pub mod lock;
 pub mod manifests;
 mod members;
 mod namespaces;
 mod observe;
 mod observer;
-pub mod passwords;
 pub mod ports;
 pub mod presence;
 pub mod records;
@@ -43,14 +44,15 @@ use crate::api::status::EtcdClusterStatus;
 use crate::api::status::MemberRole;
 use crate::backup::jobs::run::SourceCluster;
 use crate::etcd_client::login;
-use crate::operator::reconciler::access::AccessSync;
+use crate::operator::reconciler::access::{self, AccessSync};
 use crate::operator::reconciler::backups::JobInputs;
 use crate::operator::reconciler::certificates::Rotations;
 use crate::operator::reconciler::data_dir::Recovered;
-use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::reconciler::runtime::{Error, Event, MemberRuntime, Runtime};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord, VolumeState};
+use crate::operator::reconciler::{self, passwords};
 use crate::planner::backup::Request;
+use crate::planner::credentials::{Keeping, PeerPort};
 use crate::planner::resources::template;
 use crate::planner::spec::Engine;
 use crate::planner::step::{CreateMode, StartMode};
@@ -78,7 +80,6 @@ pub struct LocalRuntime {
     /// Events are printed as well.
     verbose: bool,
     access: AccessSync,
-    passwords: ClientPasswords,
     rotations: Rotations,
     sources: backups::Sources,
     /// The members that serve no clients, because they are learners.
@@ -101,7 +102,6 @@ impl LocalRuntime {
             wake,
             verbose,
             access: AccessSync::default(),
-            passwords: ClientPasswords::default(),
             rotations: Rotations::default(),
             sources: Arc::default(),
             learners: Vec::new(),
@@ -292,19 +292,22 @@ impl MemberRuntime for LocalRuntime {
                     .cloned()
                     .collect();
 
-                let shares_provided_ca = secure::separate_cas(&self.observer.layout, &desired, *may_separate_cas);
-                let shares_provided_ca = shares_provided_ca.map_err(Error::runtime)?;
+                secure::separate_cas(&self.observer.layout, &desired, *may_separate_cas).map_err(Error::runtime)?;
                 let rotated =
                     secure::ensure(&self.observer.layout, &desired, tls, &members, &running).map_err(Error::runtime)?;
                 self.observer
                     .connections
                     .trust(secure::access(&self.observer.layout, tls).map_err(Error::runtime)?);
+                let shares_provided_ca = secure::shares_provided_ca(&self.observer.layout, tls)?;
                 let issued = self.revoke_removed_clients().map_err(Error::runtime)?;
-                self.rotations = Rotations {
-                    revocation_list: issued.map(|issued| issued.state()).unwrap_or_default(),
-                    shares_provided_ca,
-                    ..rotated.rotations
-                };
+                self.rotations = rotated.rotations;
+                issued.iter().for_each(|issued| self.rotations.note_issued(issued));
+                // All members have the same address, so no name is known that only their certificates have.
+                self.rotations.peer_port = Some(if shares_provided_ca {
+                    PeerPort::Shared
+                } else {
+                    PeerPort::Separate
+                });
                 for message in rotated.messages {
                     log_event(
                         &self.observer.layout,
@@ -314,13 +317,12 @@ impl MemberRuntime for LocalRuntime {
                 }
                 Ok(())
             }
-            Ensure::Login(settings) => self.ensure_login(settings).await,
+            Ensure::Login(settings) => passwords::ensure_login(self, settings).await,
             Ensure::Access {
                 enabled,
                 clients,
                 cluster,
-                is_revoking,
-            } => self.ensure_access(*enabled, clients, *cluster, *is_revoking).await,
+            } => access::ensure(self, *enabled, clients, *cluster).await,
             Ensure::ClientSecrets(clients) => self.publish_clients(clients).await,
             // Endpoints are published with the status. One machine has no Services, budgets or network policies.
             Ensure::PeerService
@@ -337,14 +339,21 @@ impl MemberRuntime for LocalRuntime {
         }
     }
 
-    /// Each operation checks the member's directory itself.
     fn rotations(&self) -> Rotations {
-        self.rotations
+        self.rotations.clone()
+    }
+
+    fn access(&self) -> &AccessSync {
+        &self.access
+    }
+
+    async fn keep_credentials(&mut self, keeping: &Keeping) -> Result<reconciler::kept::Credentials, Error> {
+        reconciler::kept::carry_out(self, keeping).await
     }
 
     async fn revoke_credentials(&mut self, token: &str) -> Result<(), Error> {
         secure::revoke(&self.observer.layout, &self.observer.desired, token).map_err(Error::runtime)?;
-        self.revoke_passwords(token).await
+        passwords::revoke(self, token).await
     }
 
     /// A process needs only its binary, which [`MemberRuntime::check_program`] checks.
@@ -352,6 +361,7 @@ impl MemberRuntime for LocalRuntime {
         Ok(())
     }
 
+    /// Each operation checks the member's directory itself.
     async fn check_volume(&mut self, _member: &str) -> Result<(), Error> {
         Ok(())
     }
@@ -485,7 +495,7 @@ impl LocalRuntime {
         }
 
         if self.observer.desired.passwords.is_some() || external.is_some_and(|external| external.login.is_some()) {
-            let directory = self.observer.layout.file(passwords::LOGIN);
+            let directory = self.observer.layout.file(credentials::LOGIN);
             for (variable, file) in [("USER", login::USERNAME), ("PASSWORD", login::PASSWORD)] {
                 // The shell drops the newlines at the end of a command's output. The dot protects those of the file.
                 let (name, file) = (format!("ETCDCTL_{variable}"), quoted(&directory.join(file)));

@@ -5,7 +5,7 @@
 //! 2. A revocation is never undone.
 //! 3. The list is DER. With any other content, etcd rejects every certificate.
 
-use super::{CLOCK_SKEW, Error, Identity, distinguished_name, inspect, timestamp};
+use super::{CLOCK_SKEW, Error, Identity, common_name_of, distinguished_name, inspect, timestamp};
 use planner::credentials::RevocationList;
 use rcgen::{
     CertificateParams, CertificateRevocationListParams, DnType, Issuer, KeyIdMethod, KeyPair, RevokedCertParams,
@@ -26,6 +26,11 @@ pub struct Issued {
     pending: BTreeMap<String, Identity>,
     /// The present clients that may have certificates which are not recorded.
     incomplete: BTreeSet<String>,
+    /// The present clients whose credentials an earlier cluster has published, and this one has not.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    inherited: BTreeSet<String>,
+    /// How often certificates have been revoked.
+    revocations: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +40,9 @@ struct Certificate {
     /// In seconds since the Unix epoch.
     not_after: i64,
     is_revoked: bool,
+    /// It works without a password. `None` if an earlier release has recorded it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    names_user: Option<bool>,
 }
 
 /// A client whose certificates have just been revoked.
@@ -67,14 +75,70 @@ impl Issued {
         }
 
         // Members accept no certificate that cannot be parsed.
-        for (serial, not_after) in old.into_iter().chain([new]).filter_map(serial_and_expiry) {
-            self.certificates.entry(serial).or_insert_with(|| Certificate {
+        for identity in old.into_iter().chain([new]) {
+            let Some((serial, not_after)) = serial_and_expiry(identity) else {
+                continue;
+            };
+            let certificate = self.certificates.entry(serial).or_insert_with(|| Certificate {
                 client: client.to_owned(),
                 not_after,
                 is_revoked: false,
+                names_user: None,
             });
+            certificate.names_user.get_or_insert_with(|| names_user(identity));
         }
         self.present.insert(client.to_owned(), new.clone());
+        self.inherited.remove(client);
+    }
+
+    /// The same record for a cluster that continues this one's data.
+    pub fn for_successor(&self) -> Issued {
+        Issued {
+            inherited: self.present.keys().cloned().collect(),
+            revocations: 0,
+            ..self.clone()
+        }
+    }
+
+    /// The credentials that a client has from an earlier cluster. They are published again, so that the reported expiry
+    /// is that of the copies in use.
+    pub fn inherited(&self, client: &str) -> Option<Identity> {
+        self.present
+            .get(client)
+            .filter(|_| self.inherited.contains(client))
+            .cloned()
+    }
+
+    /// Revokes the certificates with which a client that must log in could do without. Call it once its Secret has one
+    /// that names no user. A record of an earlier release may be of such a certificate too.
+    pub fn require_password(&mut self, client: &str) {
+        let is_named = |certificate: &Certificate| {
+            certificate.client == client && !certificate.is_revoked && certificate.names_user == Some(true)
+        };
+        if self.certificates.values().any(is_named) {
+            self.revoke_passwordless(client);
+        }
+    }
+
+    /// Revokes the certificates of a client that are not known to need its password, unless its latest one needs none.
+    pub fn revoke_passwordless(&mut self, client: &str) {
+        let Some(latest) = self.present.get(client).filter(|latest| !names_user(latest)) else {
+            return;
+        };
+        let latest = serial_and_expiry(latest).map(|(serial, _)| serial);
+
+        let mut has_revoked = false;
+        for (serial, certificate) in &mut self.certificates {
+            let is_earlier = certificate.client == client && Some(serial) != latest.as_ref();
+            if is_earlier && certificate.names_user != Some(false) {
+                has_revoked |= !std::mem::replace(&mut certificate.is_revoked, true);
+            }
+        }
+        self.revocations += u64::from(has_revoked);
+    }
+
+    pub fn revocations(&self) -> u64 {
+        self.revocations
     }
 
     pub fn is_revoked(&self, identity: &Identity) -> bool {
@@ -94,6 +158,8 @@ impl Issued {
         for (client, identity) in self.present.extract_if(.., |client, _| !is_in_spec(client)) {
             let is_complete = !self.incomplete.remove(&client);
             self.pending.insert(client.clone(), identity);
+            self.inherited.remove(&client);
+            self.revocations += 1;
             removals.push(Removal { client, is_complete });
         }
         removals
@@ -169,6 +235,10 @@ impl Issued {
     }
 }
 
+fn names_user(identity: &Identity) -> bool {
+    common_name_of(&identity.certificate, "a client").is_ok_and(|name| !name.is_empty())
+}
+
 fn serial_and_expiry(identity: &Identity) -> Option<(String, i64)> {
     let read = inspect(&identity.certificate, "a client", |parsed| {
         (
@@ -220,6 +290,34 @@ mod tests {
 
         issued.revoke_others(|_| true, now + 2 * Policy::default().validity);
         assert_eq!(issued.revoked_serials().count(), 0);
+    }
+
+    #[test]
+    fn required_password_revokes_only_certificates_that_may_work_without_it() {
+        let (now, policy) = (SystemTime::now(), Policy::default());
+        let ca = CertificateAuthority::create("clients", &policy, now).unwrap();
+        let usages = [Usage::Client, Usage::Connection, Usage::Connection];
+        let all = usages.map(|usage| ca.issue("a", &[], usage, &policy, now).unwrap());
+        let [named, first, renewed] = &all;
+        let revoked = |issued: &Issued| all.each_ref().map(|identity| issued.is_revoked(identity));
+
+        let mut issued = Issued::default();
+        issued.record("a", named, None, false);
+        issued.require_password("a");
+        assert_eq!(revoked(&issued), [false; 3], "its Secret has no other certificate");
+        issued.record("a", first, Some(named), false);
+        issued.record("a", renewed, Some(first), false);
+
+        let mut upgraded = issued.clone();
+        issued.require_password("a");
+        issued.require_password("a");
+        assert_eq!((revoked(&issued), issued.revocations()), ([true, false, false], 1));
+
+        upgraded.certificates.values_mut().for_each(|one| one.names_user = None);
+        upgraded.require_password("a");
+        assert_eq!(revoked(&upgraded), [false; 3]);
+        upgraded.revoke_passwordless("a");
+        assert_eq!(revoked(&upgraded), [true, true, false]);
     }
 
     #[test]

@@ -221,6 +221,7 @@ fn convert_spec(check: &mut Checker, spec: &EtcdClusterSpec) -> plan::ClusterSpe
         restart_token: String::new(),
         defrag_token: String::new(),
         revoke_token: String::new(),
+        restored_claim: restored_claim(spec),
         replace_member: None,
         move_leader: None,
         trust: None,
@@ -561,4 +562,9 @@ fn maintenance(check: &mut Checker, maintenance: &spec::Maintenance) -> plan::Ma
         // An interval of `0s` disables the comparisons.
         compare_interval: Some(compare_interval).filter(|interval| !interval.is_zero()),
     }
+}
+
+fn restored_claim(spec: &spec::EtcdClusterSpec) -> Option<String> {
+    let source = spec.bootstrap.as_ref()?.restore.as_ref()?.source.as_ref()?;
+    Some(source.pvc.as_ref()?.claim_name.clone())
 }

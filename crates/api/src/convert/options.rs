@@ -43,21 +43,25 @@ const OWNED_PREFIXES: [&str; 7] = [
     "experimental-peer-",
 ];
 
+/// Flags with one of those prefixes that the user may set.
+const USER_FLAGS: [&str; 2] = ["peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
+
 /// The CEL rule by which the API server makes the checks of [`extra_args`].
 pub(crate) fn extra_args_rule() -> String {
     let flags = OWNED_FLAGS.map(|flag| format!("'{flag}'")).join(", ");
     let prefixes = OWNED_PREFIXES
         .map(|prefix| format!("!k.startsWith('{prefix}')"))
         .join(" && ");
-    format!("self.all(k, k.matches('^[a-z][a-z0-9-]*$') && !(k in [{flags}]) && {prefixes})")
+    let allowed = USER_FLAGS.map(|flag| format!("'{flag}'")).join(", ");
+    format!("self.all(k, k in [{allowed}] || (k.matches('^[a-z][a-z0-9-]*$') && !(k in [{flags}]) && {prefixes}))")
 }
 
 pub(crate) const EXTRA_ARGS_MESSAGE: &str = "extraArgs must contain flag names without dashes, and none that the \
-    operator sets (name, data-dir, initial-*, listen-*, advertise-*, peer-*, certificates, force-new-cluster, or what \
+    operator sets (name, data-dir, initial-*, listen-*, advertise-*, peer-* except peer-cert-allowed-*, certificates, force-new-cluster, or what \
     spec.options sets): remove it, or use the field of spec.options or spec.tls";
 
 pub(super) fn extra_args(check: &mut Checker, args: &BTreeMap<String, String>) {
-    for flag in args.keys() {
+    for flag in args.keys().filter(|flag| !USER_FLAGS.contains(&flag.as_str())) {
         let path = format!("spec.extraArgs.{flag}");
         let well_formed = flag.starts_with(|c: char| c.is_ascii_lowercase())
             && flag

@@ -21,8 +21,10 @@ use core::time::Duration;
 
 use super::{program, update};
 use crate::facts::outdated::{is_outdated, may_keep_failed_settings, outdated_members};
+use crate::facts::peer_port;
 use crate::members::{causes, membership};
 use crate::prelude::*;
+use crate::vocabulary::credentials::PeerPort;
 use crate::vocabulary::reason::{Reason, ReplacementCause};
 use crate::vocabulary::resources;
 use crate::vocabulary::state::{Data, Member, Process, Scheduling};
@@ -236,6 +238,12 @@ fn reason_unproven(view: &ClusterView<'_>) -> Option<Reason> {
         member: unproven_member(view)?.name.clone(),
         detail: "its pod is not ready".into(),
     })
+}
+
+/// The restriction of the peer port is about to need a restart too, so the members restart only then.
+pub(crate) fn wait_for_peer_name(view: &ClusterView<'_>) -> Option<Next> {
+    let is_preparing = peer_port::state(view.spec, view.state) == Some(&PeerPort::Preparing);
+    is_preparing.then(|| Next::wait(Reason::PeerNamePending, Duration::from_secs(1)))
 }
 
 /// Waits for the last member of a rollout.

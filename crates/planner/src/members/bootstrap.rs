@@ -22,11 +22,11 @@ pub(crate) mod restore;
 use core::time::Duration;
 
 use super::processes;
-use crate::facts::inquiry;
+use crate::facts::{inquiry, peer_port};
 use crate::prelude::*;
 use crate::vocabulary::journal::{BootstrapDecision, Journal};
 use crate::vocabulary::spec::Bootstrap;
-use crate::vocabulary::state::{Data, Member, Origin};
+use crate::vocabulary::state::{Data, Member, Origin, Process};
 use crate::vocabulary::step::{CreateMode, RestoreData, StartMode, Step};
 use crate::{ClusterView, Next, Reason};
 use earlier::Search;
@@ -56,6 +56,13 @@ pub(crate) fn decide(view: &ClusterView<'_>, journal: &mut Journal) -> Option<Ne
     let must_choose = matches!(search, Search::NeedsChoice(_)) && view.members().next().is_some();
     if is_unstarted(view) && (must_choose || !fits(view, &decision)) {
         return Some(withdraw(view, journal));
+    }
+    if would_start_open(view) {
+        // A pod may get its node at any time, so all are stopped before the first volume is given up.
+        return Some(match view.members().find(|member| member.may_run()) {
+            Some(member) => Next::take(view.step_to_stop(member), Reason::BootstrapWithdrawn),
+            None => withdraw(view, journal),
+        });
     }
     let reason = match search {
         Search::NeedsChoice(reason) => return Some(Next::blocked(*reason)),
@@ -128,6 +135,20 @@ pub(crate) fn is_unstarted(view: &ClusterView<'_>) -> bool {
     view.cluster_id().is_none()
         && !view.members().any(shows_cluster)
         && view.state.retired.iter().all(|volume| volume.member_id.is_none())
+}
+
+/// Whether authentication was added while the first members, which have none, still wait for their nodes.
+fn would_start_open(view: &ClusterView<'_>) -> bool {
+    let has_never_run = |member: &Member| {
+        let is_waiting = member.data == Data::Unknown && member.awaits_node_since().is_some();
+        let is_stopped = member.data == Data::Fresh && member.process == Process::Absent;
+        matches!(member.volume.origin, Origin::Initial { .. }) && (is_waiting || is_stopped)
+    };
+    view.spec.auth == Some(true)
+        && view.cluster_id().is_none()
+        && view.members().next().is_some()
+        && view.members().all(has_never_run)
+        && view.state.retired.iter().all(|volume| volume.data == Data::Fresh)
 }
 
 /// Whether the data of a single member is written before it starts. The others then join it as learners.
@@ -258,6 +279,9 @@ fn create(
     let has_data = matches!(&create, CreateMode::Restored { data, .. } if *data != RestoreData::Empty);
     if view.spec.has_unprotected_tenants() && !has_data {
         return Next::blocked(Reason::TenantsUnprotected);
+    }
+    if peer_port::bypasses_permissions(view.spec, view.state) && !has_data {
+        return Next::blocked(Reason::PeerPortOpen);
     }
     let name = name.to_string();
     Next::take(Step::CreateMember { name, create }, why)

@@ -5,7 +5,6 @@ use core::time::Duration;
 use super::{deletion, evictions, membership};
 use crate::prelude::*;
 use crate::vocabulary::resources::Ensure;
-use crate::vocabulary::revocation::Revocation;
 use crate::vocabulary::spec::{ClusterSpec, Tls};
 use crate::vocabulary::state::{ClusterState, Data};
 use crate::{ClusterView, Journal};
@@ -63,7 +62,6 @@ pub(crate) fn ensure(view: &ClusterView<'_>, journal: &Journal) -> Vec<Ensure> {
             enabled,
             clients: spec.clients.clone(),
             cluster: report.cluster_id,
-            is_revoking: journal.revocation.as_ref().is_some_and(Revocation::is_replacing),
         });
     }
     all.push(Ensure::ClientSecrets(spec.clients.clone()));

@@ -120,7 +120,9 @@ pub(crate) fn conditions(view: &ClusterView<'_>, journal: &Journal, next: &Next,
     let available = available(view, planned);
     let started = started(view, available.on == Some(true));
     let mut drafts = vec![
-        readiness(view, ready, planned),
+        credentials::unready(view, journal)
+            .filter(|_| ready)
+            .unwrap_or_else(|| readiness(view, ready, planned)),
         progress(
             ConditionType::Reconciling,
             !ready && in_progress(next) && !is_stalled,
@@ -138,7 +140,7 @@ pub(crate) fn conditions(view: &ClusterView<'_>, journal: &Journal, next: &Next,
         volume_gone(view),
         storage_ready(view, quota_percent),
         disk_full(view),
-        platform_ready(view),
+        credentials::platform_ready(view, journal),
         credentials::certificates_valid(view),
         started,
     ];
@@ -220,7 +222,7 @@ fn optional_conditions(view: &ClusterView<'_>, journal: &Journal, planned: Optio
             .halt()
             .map(|halt| Draft::new(ConditionType::UpdateHalted, true, halt.code(), halt.to_string())),
     );
-    drafts.extend(edits::spec_applied(view, planned));
+    drafts.extend(credentials::open_connections(view, journal).or_else(|| edits::spec_applied(view, planned)));
     drafts.extend(edits::crashes(view));
     drafts.extend(volumes_protected(view));
     drafts.extend(within_limits(view));
@@ -490,17 +492,6 @@ fn disk_full(view: &ClusterView<'_>) -> Draft {
         full.join(", ")
     );
     Draft::new(ConditionType::DiskFull, true, ConditionReason::NoSpaceOnDisk, message)
-}
-
-fn platform_ready(view: &ClusterView<'_>) -> Draft {
-    let problems = &view.state.problems;
-    let on = problems.is_empty();
-    let reason = if on {
-        ConditionReason::NothingInTheWay
-    } else {
-        ConditionReason::PlatformRefused
-    };
-    Draft::new(ConditionType::PlatformReady, on, reason, problems.join("; "))
 }
 
 /// Returns the condition if the cluster has backup policies.

@@ -3,16 +3,73 @@
 use core::time::Duration;
 
 use super::conditions::Draft;
-use crate::changes::revocation;
+use crate::changes::{connections, revocation};
+use crate::facts::peer_port;
 use crate::prelude::*;
 use crate::vocabulary::credentials::{Authentication, CaChange};
 use crate::vocabulary::revocation::{Stage, user_managed_fields};
 use crate::vocabulary::values::{ConditionReason, ConditionType};
-use crate::{ClusterView, Journal};
+use crate::{ClusterView, Journal, Reason};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const EXPIRY_WARNING_MAX: Duration = DAY.saturating_mul(30);
 const RELOAD_WARNING: Duration = DAY.saturating_mul(60);
+
+/// `Ready` of a cluster whose members serve, but not the clients that the spec lists, or others too.
+pub(crate) fn unready(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
+    let (kind, refused) = (ConditionType::Ready, &journal.access.refused_clients);
+    if !refused.is_empty() {
+        return Some(Draft::new(
+            kind,
+            false,
+            ConditionReason::ClientNotPublished,
+            refused.join("; "),
+        ));
+    }
+    let open = Reason::PeerPortOpen;
+    peer_port::bypasses_permissions(view.spec, view.state)
+        .then(|| Draft::new(kind, false, open.code(), open.to_string()))
+}
+
+/// The reason names the most important kind of problem, and the message has all.
+pub(crate) fn platform_ready(view: &ClusterView<'_>, journal: &Journal) -> Draft {
+    let mut problems = view.state.problems.clone();
+    let mut reason = (!problems.is_empty()).then_some(ConditionReason::PlatformRefused);
+    if peer_port::is_open(view.spec, view.state) {
+        problems.push(Reason::PeerPortOpen.to_string());
+        reason = Some(ConditionReason::PeerPortOpen);
+    }
+
+    let observed = view.state.credentials.unpublished.iter().flatten();
+    for message in observed
+        .map(|client| &client.message)
+        .chain(&journal.access.refused_clients)
+    {
+        if !problems.iter().any(|problem| problem.contains(message)) {
+            problems.push(message.clone());
+        }
+        reason = Some(ConditionReason::ClientNotPublished);
+    }
+
+    let code = reason.unwrap_or(ConditionReason::NothingInTheWay);
+    Draft::new(
+        ConditionType::PlatformReady,
+        reason.is_none(),
+        code,
+        problems.join("; "),
+    )
+}
+
+/// `SpecApplied`, while connections from before a withdrawal of access may be open.
+pub(crate) fn open_connections(view: &ClusterView<'_>, journal: &Journal) -> Option<Draft> {
+    let message = connections::describe(view, journal)?;
+    Some(Draft::new(
+        ConditionType::SpecApplied,
+        false,
+        ConditionReason::AdmitsOtherClients,
+        message,
+    ))
+}
 
 pub(crate) fn certificates_valid(view: &ClusterView<'_>) -> Draft {
     let kind = ConditionType::CertificatesValid;

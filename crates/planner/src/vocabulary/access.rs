@@ -116,7 +116,32 @@ pub struct Client {
     pub limits: Option<super::limits::Limits>,
 }
 
+/// What etcd stores of a client.
+#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct User {
+    pub name: String,
+    pub permissions: Vec<Permission>,
+    pub has_password: bool,
+    pub is_administrator: bool,
+}
+
 impl Client {
+    /// Whether no certificate of it may work without its password.
+    pub fn has_only_password_access(&self) -> bool {
+        self.requires_password && !self.keeps_named_certificate
+    }
+
+    pub fn user(&self) -> User {
+        User {
+            name: self.name.clone(),
+            permissions: self.permissions.clone(),
+            has_password: self.password.is_some(),
+            // Kamaji adds users and roles for its tenants.
+            is_administrator: self.secret.format == SecretFormat::Kamaji,
+        }
+    }
+
     /// The lifetime of its certificate and the remaining lifetime at which that is renewed, if they differ from the
     /// cluster's.
     pub fn certificate_lifetimes(&self) -> Option<(Duration, Duration)> {
@@ -125,7 +150,8 @@ impl Client {
 }
 
 /// Access to the keys of `[key, range_end)`, as etcd stores it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Permission {
     pub access: Access,
     pub key: Vec<u8>,
@@ -143,7 +169,7 @@ pub fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     )
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum Access {
     Read,
     Write,
@@ -227,18 +253,17 @@ pub fn role_of(client: &str) -> String {
 }
 
 /// The users that must exist, with their roles. Without client certificates, root is the only administrator.
-pub fn users(clients: &[Client], with_certificates: bool) -> BTreeMap<String, Vec<String>> {
+pub fn users(clients: &[User], with_certificates: bool) -> BTreeMap<String, Vec<String>> {
     let administrators = ADMINISTRATORS
         .into_iter()
         .filter(|name| with_certificates || *name == ROOT);
     let administrators = administrators.map(|name| (name.to_owned(), vec![ROOT.to_owned()]));
     let own = clients.iter().map(|client| {
         let mut roles = vec![role_of(&client.name)];
-        // Kamaji adds users and roles for its tenants.
-        if client.secret.format == SecretFormat::Kamaji {
+        if client.is_administrator {
             roles.push(ROOT.to_owned());
         }
-        if client.password.is_some() {
+        if client.has_password {
             roles.push(PASSWORD_ROLE.to_owned());
         }
         (client.name.clone(), roles)
@@ -247,9 +272,9 @@ pub fn users(clients: &[Client], with_certificates: bool) -> BTreeMap<String, Ve
 }
 
 /// What must change so that etcd admits these clients, each to its own keys.
-pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState) -> Vec<AccessChange> {
+pub fn changes(clients: &[User], with_certificates: bool, state: &AccessState) -> Vec<AccessChange> {
     let mut changes = Vec::new();
-    let has_passwords = clients.iter().any(|client| client.password.is_some());
+    let has_passwords = clients.iter().any(|client| client.has_password);
     if has_passwords && !state.roles.contains_key(PASSWORD_ROLE) {
         changes.push(AccessChange::AddRole(PASSWORD_ROLE.to_owned()));
     }
@@ -281,7 +306,7 @@ pub fn changes(clients: &[Client], with_certificates: bool, state: &AccessState)
 }
 
 /// Adds the changes that give a client's role exactly the client's permissions.
-fn update_role(client: &Client, state: &AccessState, changes: &mut Vec<AccessChange>) {
+fn update_role(client: &User, state: &AccessState, changes: &mut Vec<AccessChange>) {
     let role = role_of(&client.name);
     let existing = state.roles.get(&role);
     if existing.is_none() {
@@ -356,8 +381,8 @@ mod tests {
         }
     }
 
-    fn client(name: &str, format: SecretFormat, permissions: Vec<Permission>) -> Client {
-        Client {
+    fn client(name: &str, format: SecretFormat, permissions: Vec<Permission>) -> User {
+        let client = Client {
             name: name.into(),
             permissions,
             certificate_validity: None,
@@ -371,7 +396,8 @@ mod tests {
                 namespace: None,
                 format,
             },
-        }
+        };
+        client.user()
     }
 
     /// Carries out changes as etcd does.
@@ -473,9 +499,9 @@ mod tests {
     fn passwords_follow_the_spec() {
         let certified = [client("a", SecretFormat::Plain, vec![permission(Access::Read, "/a/")])];
         let mut with_password = certified.clone();
-        with_password[0].password = Some(PasswordSource::Generated);
+        with_password[0].has_password = true;
         let mut state = AccessState::default();
-        let step = |state: &mut AccessState, clients: &[Client], password: Option<PasswordState>| {
+        let step = |state: &mut AccessState, clients: &[User], password: Option<PasswordState>| {
             state.passwords = password
                 .map(|password| ("a".to_owned(), password))
                 .into_iter()

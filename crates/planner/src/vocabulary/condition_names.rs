@@ -189,6 +189,7 @@ pub enum ConditionReason {
     ImageUnusable,
     UpdateFailed,
     Revoking,
+    PeerPortOpen,
     // The other reasons of a cluster's conditions.
     NeedsNewMembers,
     AsWanted,
@@ -210,6 +211,7 @@ pub enum ConditionReason {
     NoSpaceOnDisk,
     NothingInTheWay,
     PlatformRefused,
+    ClientNotPublished,
     Valid,
     Expired,
     ExpiresSoon,

@@ -1,6 +1,7 @@
 //! What is known about a cluster's certificates and users.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
+use serde::{Deserialize, Serialize};
 
 use super::access::{ADMINISTRATORS, ROOT};
 use super::spec::{ClusterSpec, Issuer};
@@ -18,6 +19,111 @@ pub struct Credentials {
     pub authentication: Option<Authentication>,
     /// Those of [`certificate_users`] whom authentication keeps out.
     pub refused_users: Vec<String>,
+    /// `None` until the certificates have been read.
+    pub peer_port: Option<PeerPort>,
+    /// `None` until the clients' Secrets have been written.
+    pub unpublished: Option<Vec<Unpublished>>,
+    /// `None` until the Secrets and etcd's users are known to be up to date.
+    pub withdrawals: Option<Withdrawals>,
+}
+
+/// A client whose Secret cannot be written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unpublished {
+    pub client: String,
+    /// It names the client and the remedy.
+    pub message: String,
+    /// Its Secret is taken, or its namespace is not allowed. Other causes can end without the user, for example when
+    /// a later wave of a GitOps tool creates the namespace.
+    pub is_refused: bool,
+}
+
+/// Whether the peer CAs that the user or an issuer provides also accept the certificates of clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PeerPort {
+    #[default]
+    Separate,
+    /// They do, and the members are getting certificates with a name that tells them from clients.
+    Preparing,
+    /// They do, and only the members' certificates have this name.
+    Restricted(String),
+    /// They do, and no name tells members from clients.
+    Shared,
+}
+
+/// How often access has been withdrawn. Only a rise has a meaning.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Withdrawals {
+    /// Clients were removed, or their certificates revoked.
+    pub removals: u64,
+    pub new_passwords: u64,
+}
+
+/// What the journal stores about the access of clients. A restarted operator reports it until it has observed it again.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AccessRecord {
+    pub peer_port: PeerPort,
+    /// The messages of the [`Unpublished`] clients that are refused.
+    pub refused_clients: Vec<String>,
+    pub withdrawals: Withdrawals,
+    pub open_connections: Option<OpenConnections>,
+}
+
+impl AccessRecord {
+    pub fn is_empty(&self) -> bool {
+        *self == AccessRecord::default()
+    }
+
+    /// Takes over the state of the peer port and of the clients' Secrets, as far as they were observed.
+    pub fn note(&mut self, observed: &Credentials) {
+        if let Some(port) = &observed.peer_port {
+            self.peer_port = port.clone();
+        }
+        if let Some(clients) = &observed.unpublished {
+            let refused = clients.iter().filter(|client| client.is_refused);
+            self.refused_clients = refused.map(|client| client.message.clone()).collect();
+        }
+    }
+}
+
+/// Members of upstream etcd that have run since before access was withdrawn.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OpenConnections {
+    /// The start of each member's process, if it is known. It identifies the process, and is compared with no clock.
+    pub members: BTreeMap<String, Option<Timestamp>>,
+    pub first_withdrawal: Timestamp,
+    pub last_withdrawal: Timestamp,
+    /// More than passwords was withdrawn.
+    pub has_removal: bool,
+    /// A member has been restarted for it.
+    pub has_started: bool,
+}
+
+/// What happens to the copy of the credentials that outlives the cluster.
+///
+/// An *origin* is a lineage or a cluster id. A copy belongs to the data with which it shares an origin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Keeping {
+    /// A new cluster takes the credentials of the data that it continues.
+    TakeOver {
+        origins: BTreeSet<String>,
+        /// The cluster can no longer get other data.
+        is_final: bool,
+    },
+    Update {
+        origins: BTreeSet<String>,
+        /// The hashes of the tokens of all revocations.
+        revocations: Vec<String>,
+        /// The last of them is unfinished.
+        is_revoking: bool,
+        /// All members exist, so the copy cannot take the room of a member's Secret in a quota.
+        may_create: bool,
+    },
+    Delete,
 }
 
 /// What is left of revoked CAs in the members' Secrets.
@@ -47,14 +153,14 @@ pub enum RevocationList {
 }
 
 /// What the members' Secrets contain while a peer CA that has also signed client certificates is replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SeparationStage {
     BothCas,
     OnlyNewCa,
 }
 
 /// Upstream etcd reads CAs only at its start, so its members restart in each [`SeparationStage`].
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaSeparation {
     pub stage: SeparationStage,
     /// The members that have yet to restart.
@@ -62,7 +168,7 @@ pub struct CaSeparation {
 }
 
 /// A routine rotation of the client CA.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaChange {
     /// Secrets contain the new CA since this time.
     pub published: Timestamp,

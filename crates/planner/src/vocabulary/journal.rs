@@ -88,6 +88,7 @@ pub struct Journal {
     /// A restarted operator reports it before it has read the CA again.
     pub client_ca_change: Option<crate::vocabulary::credentials::CaChange>,
     pub ca_separation: Option<crate::vocabulary::credentials::CaSeparation>,
+    pub access: crate::vocabulary::credentials::AccessRecord,
     /// Failed steps; cleared when a step succeeds.
     pub failures: Vec<StepFailure>,
     /// The current step or wait and its start.
@@ -497,6 +498,10 @@ impl Journal {
                 }
                 if let Some(separation) = &mut self.ca_separation {
                     separation.restarts.remove(&member.name);
+                }
+                if let Some(open) = &mut self.access.open_connections {
+                    open.members.remove(&member.name);
+                    open.has_started = true;
                 }
             }
             Step::Record { .. }

@@ -95,6 +95,10 @@ pub enum Reason {
     BootstrapWithdrawn,
     /// A new cluster has a client with the format `Kamaji`, and no authentication.
     TenantsUnprotected,
+    /// The peer port accepts the certificates of clients, which have only limited permissions.
+    PeerPortOpen,
+    /// The members are getting certificates with the name to which the peer port is then restricted.
+    PeerNamePending,
     /// An earlier cluster with the same name has left data, or may have, and the spec does not say whether to use it.
     EarlierData {
         volumes: Box<LeftVolumes>,
@@ -731,6 +735,7 @@ impl Reason {
             Reason::BackupBeforeRestore { .. } => ConditionReason::BackupBeforeRestore,
             Reason::RestoreRefused { .. } => ConditionReason::RestoreRefused,
             Reason::SpecRefused { .. } | Reason::TenantsUnprotected => ConditionReason::SpecRefused,
+            Reason::PeerPortOpen | Reason::PeerNamePending => ConditionReason::PeerPortOpen,
             Reason::Outdated { .. } => ConditionReason::Outdated,
             Reason::Downgrade { .. } => ConditionReason::Downgrade,
             Reason::DowngradeBackup { .. } => ConditionReason::DowngradeBackup,
@@ -846,6 +851,13 @@ impl fmt::Display for Reason {
             Reason::BootstrapWithdrawn => {
                 f.write_str("no member has started, and the spec has changed or earlier data may exist")
             }
+            Reason::PeerPortOpen => f.write_str(
+                "the peer port accepts client certificates, so a client can pose as a member: give spec.tls.peer a CA \
+                 of its own, or set peer-cert-allowed-cn or peer-cert-allowed-hostname in spec.extraArgs",
+            ),
+            Reason::PeerNamePending => f.write_str(
+                "the peer port accepts client certificates, until all members have certificates with a name of their own",
+            ),
             Reason::TenantsUnprotected => f.write_str(
                 "a client has the format Kamaji, whose tenants could read and write each other's keys: set \
                  spec.auth.enabled to true",

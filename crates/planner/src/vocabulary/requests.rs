@@ -68,6 +68,11 @@ impl Requests {
         hashes.is_some_and(|hashes| hashes.contains(&short_hash(token)))
     }
 
+    /// The hashes of the tokens of all revocations.
+    pub(crate) fn revocations(&self) -> Vec<String> {
+        self.0.get(REVOKE).cloned().unwrap_or_default()
+    }
+
     fn is_earlier(&self, kind: &str, token: &str) -> bool {
         let hashes = self.0.get(kind).and_then(|hashes| hashes.split_last());
         hashes.is_some_and(|(_, earlier)| earlier.contains(&short_hash(token)))

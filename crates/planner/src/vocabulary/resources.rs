@@ -28,8 +28,6 @@ pub enum Ensure {
         clients: Vec<Client>,
         /// Users are lost with a restore.
         cluster: ClusterId,
-        /// No generated password from before the last revocation may remain.
-        is_revoking: bool,
     },
     /// The credentials of these clients; others are deleted.
     ClientSecrets(Vec<Client>),

@@ -36,6 +36,10 @@ pub enum Stage {
 }
 
 impl Revocation {
+    pub(crate) fn is_finished(&self) -> bool {
+        matches!(self.stage, Stage::Inherited | Stage::Done)
+    }
+
     pub(crate) fn is_replacing(&self) -> bool {
         matches!(
             self.stage,

@@ -77,6 +77,8 @@ pub struct ClusterSpec {
     pub defrag_token: String,
     /// A new value revokes the credentials that the operator has issued.
     pub revoke_token: String,
+    /// The PersistentVolumeClaim that `bootstrap.restore.source` names.
+    pub restored_claim: Option<String>,
     /// The `quorate.dev/replace-member` annotation.
     pub replace_member: Option<String>,
     /// The `quorate.dev/move-leader` annotation: a member name, optionally followed by a space and a token that makes
@@ -748,6 +750,7 @@ impl ClusterSpec {
             restart_token: String::new(),
             defrag_token: String::new(),
             revoke_token: String::new(),
+            restored_claim: None,
             replace_member: None,
             move_leader: None,
             trust: None,

@@ -9,7 +9,7 @@ use crate::api::status::ConditionType;
 use crate::api::status::EtcdClusterStatus;
 use crate::api::{Document, EtcdBackup, EtcdCluster, manifest};
 use crate::cli::backend::{BackupPlan, ManifestPlan};
-use crate::operator::reconciler::preview::{ClusterPlan, preview};
+use crate::operator::reconciler::preview::{ClusterPlan, moved_secrets, preview};
 use crate::operator::runtime::kubernetes::names::{CLUSTER, FIELD_MANAGER, ROLE};
 use crate::operator::runtime::kubernetes::{KubernetesObserver, Settings};
 use crate::operator::runtime::local::manifests;
@@ -84,6 +84,7 @@ pub async fn plan(
             super::forward::check_permission(&pods).await?;
         }
 
+        let moved_secrets = moved_secrets(&live.spec, &applied.spec, &namespace);
         let environment = Arc::new(ForwardingEnvironment::new(pods));
         let mut observer = open(client, &live, applied, backups, environment).await?;
         let mut plan = preview(&mut observer)
@@ -92,6 +93,7 @@ pub async fn plan(
         plan.notes.extend(held_update(&status));
         plans.push(ClusterPlan {
             namespace: Some(namespace),
+            moved_secrets,
             ..plan
         });
     }

@@ -1,9 +1,35 @@
 //! Describes the Secrets that the operator publishes for a cluster's clients.
 
+use crate::api::keys::{CLUSTER_UID, KEPT_FOR};
 use crate::api::{EtcdCluster, convert};
 use crate::operator::reconciler::client_secret::identity_keys;
 use crate::operator::runtime::kubernetes::names::Names;
 use crate::planner::access::PasswordSource;
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::ListParams;
+use kube::{Api, Client, ResourceExt};
+
+/// The names of the kept credentials in a namespace whose last cluster is gone, and that no new cluster may still
+/// take over. Their content is not read.
+pub async fn unused_copies(client: &Client, namespace: &str) -> kube::Result<Vec<String>> {
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
+    let copies = secrets.list_metadata(&ListParams::default().labels(KEPT_FOR)).await?;
+    let clusters: Api<EtcdCluster> = Api::namespaced(client.clone(), namespace);
+    let clusters = clusters.list(&ListParams::default()).await?;
+
+    let unused = copies.iter().filter(|copy| {
+        let may_use = |cluster: &EtcdCluster| {
+            let has_started = cluster
+                .status
+                .as_ref()
+                .is_some_and(|status| status.cluster_id.is_some());
+            let is_successor = copy.labels().get(KEPT_FOR) == cluster.metadata.name.as_ref();
+            copy.annotations().get(CLUSTER_UID) == cluster.metadata.uid.as_ref() || (is_successor && !has_started)
+        };
+        !clusters.iter().any(may_use)
+    });
+    Ok(unused.map(ResourceExt::name_any).collect())
+}
 
 pub fn published(object: &EtcdCluster) -> Vec<String> {
     let Ok(spec) = convert::cluster_spec(object, &[], Default::default()) else {

@@ -42,6 +42,8 @@ pub(crate) struct Facts {
     pub problems: Vec<crate::api::status::Condition>,
     /// `None` if the users cannot be read.
     pub authentication: Option<crate::planner::credentials::Authentication>,
+    /// The error says why they cannot be listed.
+    pub unused_credentials: Option<Result<crate::cli::backend::UnusedCredentials, String>>,
     /// The recent load; `None` if the members do not report it.
     pub load: Option<crate::etcd_client::load::Load>,
 }

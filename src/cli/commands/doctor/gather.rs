@@ -52,6 +52,8 @@ pub(super) async fn gather(selection: &Selection, options: &Options) -> anyhow::
             if !known.is_external() {
                 facts.managed = Some(managed(backend.as_ref(), &known).await);
             }
+            let unused = backend.unused_credentials(&known).await;
+            facts.unused_credentials = unused.map_err(|error| error.to_string()).transpose();
             facts.backups = backups(&backend.backups(&known).await?);
             add_status(&known, &mut facts);
             facts.alerting = backend.alerting().await;

@@ -61,6 +61,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     findings.extend(debug_build::warning(facts));
     findings.extend(checks.iter().map(|check| check(facts)));
     findings.extend(security::empty_start(facts));
+    findings.extend(security::unused_credentials(facts));
     findings
 }
 

@@ -185,6 +185,10 @@ impl DataDir {
         let skip_hash_check = true;
         self.create_data(&link, &work.join("after"), member, bump, skip_hash_check)
             .await?;
+        // Only now, because a server would reject the entries of the old log after a change of the users.
+        if let Some(users) = &member.users {
+            users.apply(&work.join("after"), false)?;
+        }
         Ok(files::remove(&link)?)
     }
 

@@ -4,14 +4,14 @@ pub(super) mod adopted_services;
 mod certificates;
 pub(super) mod clients;
 mod copies;
+mod kept;
 pub(super) mod network_policies;
 pub(super) mod ordinal_names;
-mod passwords;
 mod removed_clients;
+mod store;
 
 use crate::operator::reconciler::access::AccessSync;
 use crate::operator::reconciler::certificates::Rotations;
-use crate::operator::reconciler::passwords::ClientPasswords;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::writer::Writer;
 use crate::operator::runtime::kubernetes::failure::Failure;
@@ -28,8 +28,9 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub(crate) struct CredentialState {
     pub clients: PublishedClients,
-    access: AccessSync,
-    passwords: ClientPasswords,
+    pub access: AccessSync,
+    kept: Option<kept::KeptSecrets>,
+    peer_name: certificates::peer_name::PeerName,
     /// Hashes of the cert-manager Certificates that were applied, and when.
     requested_certificates: BTreeMap<String, (String, Instant)>,
     /// Members that have certificates.
@@ -38,7 +39,7 @@ pub(crate) struct CredentialState {
     pub provided: BTreeMap<String, Certificate>,
     pub rotations: Rotations,
     /// The revoked certificates and the stages of revoked CAs of which the pods were last notified.
-    announced: String,
+    announced: Option<String>,
 }
 
 /// Issues, publishes and revokes the certificates and passwords of one cluster.

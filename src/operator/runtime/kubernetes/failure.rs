@@ -17,6 +17,12 @@ pub enum Failure {
     Certificate(#[from] crate::certificates::Error),
     #[error(transparent)]
     Password(#[from] crate::operator::reconciler::passwords::Error),
+    /// A client's Secret is taken, or its namespace is not allowed.
+    #[error("{0}")]
+    ClientRefused(String),
+    /// From the code that both runtimes share.
+    #[error(transparent)]
+    Reconciler(#[from] Error),
     /// The prefix is short, so that the cause fits into the column `PROBLEM`.
     #[error("not restarted: {0}")]
     Veto(Box<Veto>),
@@ -35,7 +41,10 @@ impl Failure {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        Error::runtime(failure)
+        match failure {
+            Failure::Reconciler(error) => error,
+            failure => Error::runtime(failure),
+        }
     }
 }
 

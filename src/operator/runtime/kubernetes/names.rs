@@ -176,6 +176,11 @@ impl Names {
         )
     }
 
+    /// A name below the peer Service that no member has as its own, and that the certificates of all can share.
+    pub fn peer_name(&self) -> String {
+        self.member_host("peer")
+    }
+
     /// The DNS name of the client Service.
     pub fn client_host(&self) -> String {
         format!("{}.{}.svc", self.cluster, self.namespace)

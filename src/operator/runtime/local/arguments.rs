@@ -92,7 +92,7 @@ pub fn arguments(
         all.push("--peer-client-cert-auth=true".to_owned());
     }
 
-    let login = layout.file(super::passwords::LOGIN).display().to_string();
+    let login = layout.file(super::credentials::LOGIN).display().to_string();
     all.extend(desired.signed_tokens().map(|tokens| tokens.flag(&login)));
     all.extend(
         member_flags(desired)

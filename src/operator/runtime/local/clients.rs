@@ -3,10 +3,11 @@
 use super::LocalRuntime;
 use super::secure::{Error, pair};
 use crate::certificates::{CertificateAuthority, Identity, Issued, Signer, Usage};
-use crate::operator::reconciler::access::may_issue;
+use crate::operator::reconciler::access::{Publication, may_issue};
 use crate::operator::reconciler::certificates::{CLIENT, policy};
 use crate::operator::reconciler::client_secret::{self, Credentials};
 use crate::operator::reconciler::passwords::Entries;
+use crate::operator::reconciler::passwords::clients::ClientPasswords;
 use crate::operator::reconciler::runtime;
 use crate::planner::access::{Client, SecretFormat};
 use crate::system::files;
@@ -17,42 +18,48 @@ use std::time::SystemTime;
 impl LocalRuntime {
     /// Writes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(super) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), runtime::Error> {
+        // A new password can revoke certificates, so it precedes the reading of their record.
+        let passwords = ClientPasswords::update(self).await;
         // A removed client loses its files only once its certificates are revoked.
         let mut issued = self
             .revoke_removed_clients()
             .map_err(runtime::Error::runtime)?
             .unwrap_or_default();
-        let (mut kept, mut problems) = (BTreeSet::new(), Vec::new());
+
+        let (mut kept, mut publication) = (BTreeSet::new(), Publication::default());
         for client in clients {
-            if !self.observer.layout.file("clients").join(&client.secret.name).exists() {
-                let may_issue = may_issue(&self.observer.connections, self.observer.endpoints.values(), client).await;
-                if !matches!(may_issue, Ok(true)) {
-                    problems.extend(
-                        may_issue
-                            .err()
-                            .map(|error| format!("spec.clients {}: {error}", client.name)),
-                    );
-                    continue;
-                }
-            }
-            let password = self.passwords.entries(&mut self.observer, client).await;
-            match password.map_err(|error| error.to_string()).and_then(|password| {
-                self.publish_client(client, password, &mut issued)
-                    .map_err(|error| error.to_string())
-            }) {
+            match self.try_to_publish(client, &passwords, &mut issued).await {
                 Ok(written) => {
-                    self.passwords.note_published(client);
+                    publication.published.extend((!written.is_empty()).then_some(client));
                     kept.extend(written);
                 }
-                Err(problem) => problems.push(format!("spec.clients {}: {problem}", client.name)),
+                Err(error) => publication.note_failure(client, &error, false),
             }
         }
+        let problems = publication.finish(self, &passwords).await?;
+
         // The credentials of a client with a problem may still be in use.
         if problems.is_empty() {
             Ok(delete_others(&self.observer.layout.file("clients"), &kept)?)
         } else {
             Err(runtime::Error::runtime(problems.join("; ")))
         }
+    }
+
+    /// As [`LocalRuntime::publish_client`], unless the client must wait for its first certificate.
+    async fn try_to_publish(
+        &self,
+        client: &Client,
+        passwords: &ClientPasswords,
+        issued: &mut Issued,
+    ) -> Result<Vec<String>, runtime::Error> {
+        let observer = &self.observer;
+        let is_new = !observer.layout.file("clients").join(&client.secret.name).exists();
+        if is_new && !may_issue(&observer.connections, observer.endpoints.values(), client).await? {
+            return Ok(Vec::new());
+        }
+        let written = self.publish_client(client, passwords.entries(client)?, issued);
+        written.map_err(runtime::Error::runtime)
     }
 
     /// Writes a client's credentials, with a certificate if the operator issues them. Returns the names of the
@@ -92,7 +99,8 @@ impl LocalRuntime {
             };
             let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
             let own = directory.join(name);
-            let old = pair(&own.join(certificate), &own.join(key))?.filter(|old| !issued.is_revoked(old));
+            let old = pair(&own.join(certificate), &own.join(key))?.or_else(|| issued.inherited(&client.name));
+            let old = old.filter(|old| !issued.is_revoked(old));
             credentials.identity = client_secret::identity(&signer, client, old.clone())?;
             let gets_ca_key = client.secret.format == SecretFormat::Kamaji;
             issued.record(&client.name, &credentials.identity, old.as_ref(), gets_ca_key);

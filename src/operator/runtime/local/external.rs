@@ -55,7 +55,7 @@ impl LocalRuntime {
             files::write(&tls.join("ca.crt"), access.ca_bundle.as_bytes())?;
         }
         match self.observer.connections.login() {
-            Some(login) => self.store_login(login),
+            Some(login) => self.store_login(&login),
             None => Ok(()),
         }
     }

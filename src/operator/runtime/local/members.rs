@@ -90,7 +90,7 @@ impl LocalRuntime {
             ..
         } = create
         {
-            let root_password = self.root_password_for_restore()?;
+            self.require_login()?;
             let snapshot = stage.join("snapshot.db");
             let fetched = self.fetch(data, &snapshot).await;
             if fetched.is_err() {
@@ -113,10 +113,8 @@ impl LocalRuntime {
                 above: *above_revision,
                 bump: *revision_bump,
             };
-            let restored = NewMember {
-                root_password,
-                ..NewMember::new(member, &arguments::peer_url(&self.observer.desired, &ports), token)
-            };
+            let peer_url = arguments::peer_url(&self.observer.desired, &ports);
+            let restored = NewMember::new(member, &peer_url, token, self.users());
             volume.state.provenance = dir
                 .restore(&restored, &snapshot, fetched, floor, *skip_hash_check)
                 .await?;
@@ -359,7 +357,12 @@ impl LocalRuntime {
             peer: private.peer,
         };
         let peer_url = arguments::peer_url(&self.observer.desired, &self.observer.record.volumes[member].ports);
-        let survivor = NewMember::new(member, &peer_url, &format!("{}-{hash}", self.observer.record.uid));
+        let survivor = NewMember::new(
+            member,
+            &peer_url,
+            &format!("{}-{hash}", self.observer.record.uid),
+            self.users(),
+        );
         let dir = self.data_dir(member);
         Ok(dir
             .recover(&survivor, above_revision, hash, private, &self.copies(member))

@@ -81,23 +81,37 @@ pub fn revoke(layout: &Layout, desired: &ClusterSpec, token: &str) -> Result<(),
     Ok(())
 }
 
-/// Starts to replace a peer CA that accepts client certificates, if that is allowed. Returns whether the peer port
-/// accepts them with a CA that the user provides.
-pub fn separate_cas(layout: &Layout, desired: &ClusterSpec, is_allowed: bool) -> Result<bool, Error> {
-    let (Some(peer), Some(client_cas)) = (&desired.tls.peer, files::read(&layout.file("pki").join("ca.crt"))?) else {
+/// The CAs that have issued the clients' certificates. They are unknown until the first ones are written.
+fn client_cas(layout: &Layout) -> Result<String, files::Error> {
+    Ok(text(
+        files::read(&layout.file("pki").join("ca.crt"))?.unwrap_or_default(),
+    ))
+}
+
+/// Whether the peer port accepts client certificates, with a CA that the user provides.
+pub fn shares_provided_ca(layout: &Layout, tls: &Tls) -> Result<bool, files::Error> {
+    let Some(Issuer::Secret { name, .. }) = tls.peer.as_ref().map(|peer| &peer.issuer) else {
         return Ok(false);
     };
-    let client_cas = text(client_cas);
-    if let Issuer::Secret { name, .. } = &peer.issuer {
-        let peer_cas = files::read(&Path::new(name).join("ca.crt"))?.unwrap_or_default();
-        return Ok(accepts_certificates_of(&text(peer_cas), &client_cas));
-    }
+    let peer_cas = files::read(&Path::new(name).join("ca.crt"))?.unwrap_or_default();
+    Ok(accepts_certificates_of(&text(peer_cas), &client_cas(layout)?))
+}
 
+/// Starts to replace the cluster's own peer CA if it accepts client certificates, and if that is allowed.
+pub fn separate_cas(layout: &Layout, desired: &ClusterSpec, is_allowed: bool) -> Result<(), Error> {
+    let Some(peer) = desired
+        .tls
+        .peer
+        .as_ref()
+        .filter(|peer| peer.issuer == Issuer::SelfSigned)
+    else {
+        return Ok(());
+    };
     let file = ca_file(layout, PEER);
     if let Some(mut ca) = files::read_json::<CertificateAuthority>(&file)?
         && is_allowed
         && !ca.is_revoking
-        && accepts_certificates_of(&ca.bundle(), &client_cas)
+        && accepts_certificates_of(&ca.bundle(), &client_cas(layout)?)
     {
         ca.revoke(
             SEPARATION_TOKEN,
@@ -107,7 +121,7 @@ pub fn separate_cas(layout: &Layout, desired: &ClusterSpec, is_allowed: bool) ->
         )?;
         files::write_json(&file, &ca)?;
     }
-    Ok(false)
+    Ok(())
 }
 
 fn title(desired: &ClusterSpec, side: Side) -> String {

@@ -5,6 +5,7 @@
 use alloc::borrow::Cow;
 use mutant::Bug;
 
+use crate::facts::peer_port;
 use crate::vocabulary::access::{PasswordSource, Passwords, SecretFormat};
 use crate::vocabulary::spec::{ClusterSpec, Issuer};
 use crate::vocabulary::state::Member;
@@ -31,7 +32,8 @@ impl Updates {
 
         (edit.client_cert_auth && may_ignore_certificates)
             || tokens.any(|(old, new)| old.key != new.key)
-            || new_flags.any(|(flag, _)| flag == RESTRICTING_FLAG)
+            || new_flags
+                .any(|(flag, _)| flag == RESTRICTING_FLAG || peer_port::RESTRICTING_FLAGS.contains(&flag.as_str()))
     }
 }
 

@@ -343,6 +343,27 @@ pub(super) fn empty_start(facts: &Facts) -> Option<Finding> {
     })
 }
 
+/// Warns of CA keys and passwords that deleted clusters have left.
+pub(super) fn unused_credentials(facts: &Facts) -> Option<Finding> {
+    let check = "no credentials of deleted clusters are left";
+    let (verdict, seen, remedy) = match facts.unused_credentials.as_ref()? {
+        Ok(unused) => (
+            Verdict::Warn,
+            format!("no cluster uses {}", unused.names.join(", ")),
+            format!(
+                "unless that data is to be restored for the same clients, run: {}",
+                unused.command
+            ),
+        ),
+        Err(why) => (
+            Verdict::Unseen,
+            why.clone(),
+            "run this as a user who may list Secrets".to_owned(),
+        ),
+    };
+    Some(finding(Section::Security, check, verdict, seen, &remedy))
+}
+
 /// Judges the age of the last verified backup. `active` is a policy that runs and verifies its backups.
 fn last_verified_backup(facts: &Facts, active: Option<&Policy>) -> (Verdict, String) {
     let newest = facts

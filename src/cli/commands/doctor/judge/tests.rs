@@ -152,6 +152,7 @@ fn healthy() -> Facts {
         is_learner: false,
     };
     Facts {
+        unused_credentials: None,
         difference: None,
         verified: Default::default(),
         name: "db".to_owned(),

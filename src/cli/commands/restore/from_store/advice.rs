@@ -178,8 +178,9 @@ fn certificates(name: &str, spec: &EtcdClusterSpec) -> Option<String> {
     side.is_none_or(|side| side.cert_manager.is_none() && side.secret_ref.is_none())
         .then(|| {
             format!(
-                "the CA is new, so earlier certificates do not work, and every client must load its Secret again. Give \
-             {name}-client and {name}-apiserver only to administrators"
+                "the CA is new, so earlier certificates do not work, and every client must load its Secret again. That \
+                 is not so for the CA and the passwords if the namespace still has their Secret {name}-kept-*. Give \
+                 {name}-client and {name}-apiserver only to administrators"
             )
         })
 }

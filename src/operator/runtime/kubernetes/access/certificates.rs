@@ -13,6 +13,7 @@
 
 mod ca;
 mod cert_manager;
+pub(super) mod peer_name;
 mod revocation;
 
 use super::CredentialManager;
@@ -28,7 +29,7 @@ use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::Names;
 use crate::operator::runtime::kubernetes::observation::secrets::{identity, text};
 use crate::planner::access::SecretFormat;
-use crate::planner::credentials::RevocationList;
+use crate::planner::credentials::{PeerPort, RevocationList};
 use crate::planner::spec::{Issuer, Tls, TlsSide};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -90,6 +91,7 @@ impl CredentialManager<'_> {
         let external = self.observer.external_addresses().names;
         let mut member_files: BTreeMap<&str, BTreeMap<String, ByteString>> = BTreeMap::new();
         let (mut rotations, mut revoked, mut client_cas) = (Rotations::default(), String::new(), String::new());
+        let (mut peer_port, mut of_clients) = (PeerPort::Separate, Vec::new());
         // If the list cannot be written, certificates are still renewed.
         let record = self.revoke_removed_clients().await;
         if matches!(record, Ok(Record::Missing(_))) {
@@ -101,7 +103,7 @@ impl CredentialManager<'_> {
             let Some(settings) = settings else { continue };
             let mut source = self.source(side, settings, members).await?;
             if side == CLIENT {
-                client_cas = source.bundle();
+                (client_cas, of_clients) = (source.bundle(), source.provided_to_clients(members));
             } else if accepts_certificates_of(&source.bundle(), &client_cas) {
                 match &source {
                     CertificateOrigin::Own(signer) if may_separate_cas && !signer.ca.is_revoking => {
@@ -109,7 +111,13 @@ impl CredentialManager<'_> {
                         source = self.source(side, settings, members).await?;
                     }
                     CertificateOrigin::Own(_) => {}
-                    CertificateOrigin::Provided(_) => rotations.shares_provided_ca = true,
+                    CertificateOrigin::Provided(provided) => {
+                        let (name, now) = (
+                            self.observer.render.names.peer_name(),
+                            self.observer.environment.timestamp(),
+                        );
+                        peer_port = self.state.peer_name.observe(name, provided.values(), &of_clients, now);
+                    }
                 }
             }
             if let CertificateOrigin::Own(signer) = &source {
@@ -166,14 +174,16 @@ impl CredentialManager<'_> {
             Record::Stored(issued) => Some(issued),
             Record::Unneeded | Record::Missing(_) => None,
         };
+        let is_under_way = !revoked.is_empty() || issued.as_ref().is_some_and(|issued| !issued.pending().is_empty());
         revoked.extend(issued.iter().flat_map(Issued::revoked_serials));
         // Pods must not wait for the kubelet's periodic update of their Secrets, but those must be written first.
         result?;
-        self.refresh_mounted_secrets(&revoked).await;
+        self.refresh_mounted_secrets(&revoked, is_under_way).await;
         if let Some(issued) = &mut issued {
             self.confirm_removals(issued).await?;
-            rotations.revocation_list = issued.state();
+            rotations.note_issued(issued);
         }
+        rotations.peer_port = Some(peer_port);
         self.state.rotations = rotations;
         Ok(())
     }
@@ -304,6 +314,16 @@ impl CertificateOrigin {
                 any.map(|access| access.ca_bundle.clone()).unwrap_or_default()
             }
         }
+    }
+
+    /// The provided certificates that are handed out to others than the members and the operator.
+    fn provided_to_clients(&self, members: &[String]) -> Vec<Access> {
+        let CertificateOrigin::Provided(provided) = self else {
+            return Vec::new();
+        };
+        let is_own = |key: &String| key.is_empty() || key == User::Operator.key() || members.contains(key);
+        let others = provided.iter().filter(|(key, _)| !is_own(key));
+        others.map(|(_, access)| access.clone()).collect()
     }
 
     /// The private key of the CA that signs, if it is the cluster's own.

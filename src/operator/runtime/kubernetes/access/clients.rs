@@ -1,7 +1,8 @@
 //! Secrets with the credentials of the clients in the spec, in the namespaces of their platforms.
 //!
 //! Invariants:
-//! 1. A Secret that was not published for this cluster is never changed or deleted.
+//! 1. Only a Secret that was published for this cluster or a predecessor is changed. Only one that was published under
+//!    its name is deleted, so a user's copy stays.
 //! 2. Owner references do not cross namespaces, so the operator itself deletes Secrets in other namespaces: with their
 //!    client, and before the cluster is released.
 //! 3. Nothing is published in another namespace unless the operator's settings allow it.
@@ -12,14 +13,16 @@ use super::certificates::CertificateOrigin;
 use super::copies::{self, Copies, Previous};
 use super::removed_clients::Record;
 use crate::api::events::EventReason;
-use crate::api::keys::{CLIENT_NAME, CLIENT_OF};
+use crate::api::keys::{CLIENT_NAME, CLIENT_OF, PUBLISHED_AS};
 use crate::api::schedule::rfc3339;
 use crate::api::status::ClientStatus;
 use crate::certificates::{Identity, Issued, Signer};
 use crate::etcd_client::Access;
-use crate::operator::reconciler::access::may_issue;
+use crate::operator::reconciler::access::{Publication, may_issue};
 use crate::operator::reconciler::certificates::CLIENT;
 use crate::operator::reconciler::client_secret::{self, Credentials, SecretContent};
+use crate::operator::reconciler::kept;
+use crate::operator::reconciler::passwords::clients::ClientPasswords;
 use crate::operator::reconciler::runtime::Event;
 use crate::operator::runtime::kubernetes::api_client::apply;
 use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
@@ -68,6 +71,9 @@ pub struct PublishedClients {
     cleaned: Option<(InUse, Instant)>,
     /// By client.
     certificates: BTreeMap<String, PublishedCertificate>,
+    /// Credentials that are recorded, but whose Secret could not be written, by client. They are used for the next
+    /// attempt, or each attempt would add a certificate to the record.
+    unpublished: BTreeMap<String, Identity>,
     /// When an event last reported the outdated copies of a client.
     warned: BTreeMap<String, Instant>,
 }
@@ -116,6 +122,8 @@ impl CredentialManager<'_> {
     /// Publishes the credentials of `clients`, and deletes those of others. One client never delays another.
     pub(crate) async fn publish_clients(&mut self, clients: &[Client]) -> Result<(), Failure> {
         let mut problems = Vec::new();
+        // A new password can revoke certificates, so it precedes the reading of their record.
+        let passwords = ClientPasswords::update(self).await;
         // A removed client loses its Secrets only once its recorded certificates are revoked.
         let mut record = match self.revoke_removed_clients().await? {
             Record::Stored(issued) => Some(issued),
@@ -130,6 +138,7 @@ impl CredentialManager<'_> {
         let mut in_use = InUse::default();
         let is_in_spec = |name: &String| clients.iter().any(|client| client.name == *name);
         self.state.clients.certificates.retain(|name, _| is_in_spec(name));
+        self.state.clients.unpublished.retain(|name, _| is_in_spec(name));
         self.state.clients.warned.retain(|name, _| is_in_spec(name));
 
         let tls = self.observer.render.desired.tls.client.clone();
@@ -141,16 +150,24 @@ impl CredentialManager<'_> {
             source = Some(self.source(CLIENT, &settings, &members).await?);
         }
 
+        let mut publication = Publication::default();
         for client in clients {
-            match self.publish_client(client, source.as_ref(), record.as_mut()).await {
-                Ok(secrets) => in_use.secrets.extend(secrets),
+            match self
+                .publish_client(client, &passwords, source.as_ref(), record.as_mut())
+                .await
+            {
+                Ok(secrets) => {
+                    publication.published.extend((!secrets.is_empty()).then_some(client));
+                    in_use.secrets.extend(secrets);
+                }
                 Err(failure) => {
                     // A client that cannot be published keeps its existing Secrets.
                     in_use.clients.insert(client.name.clone());
-                    problems.push(format!("spec.clients {}: {failure}", client.name));
+                    publication.note_failure(client, &failure, matches!(failure, Failure::ClientRefused(_)));
                 }
             }
         }
+        problems.extend(publication.finish(self, &passwords).await?);
 
         if let Err(failure) = self.delete_other_clients(clients, in_use).await {
             if problems.is_empty() {
@@ -172,7 +189,7 @@ impl CredentialManager<'_> {
         let namespace = client.secret.namespace.clone().unwrap_or_else(|| own.clone());
         let allowed = &self.observer.render.settings.client_namespaces;
         if namespace != own && !allowed.iter().any(|name| name == "*" || *name == namespace) {
-            return Err(Failure::Other(format!(
+            return Err(Failure::ClientRefused(format!(
                 "the operator must not publish Secrets in namespace {namespace}: add it to clientNamespaces of the \
                  chart (QUORATE_CLIENT_NAMESPACES), or omit secret.namespace"
             )));
@@ -195,7 +212,14 @@ impl CredentialManager<'_> {
             self.state.clients.elsewhere.remove(&key);
         }
         let found = self.published(&key.0, &key.1).await?;
-        Ok(found.filter(|secret| self.is_published(secret)))
+        // Two clients may have swapped the names of their Secrets.
+        let is_of_another = |secret: &Secret| {
+            secret
+                .annotations()
+                .get(CLIENT_NAME)
+                .is_some_and(|name| *name != client.name)
+        };
+        Ok(found.filter(|secret| self.is_published(secret) && !is_of_another(secret)))
     }
 
     /// Writes a client's certificate, password and endpoints to its Secrets, and returns their namespaces and names.
@@ -203,17 +227,20 @@ impl CredentialManager<'_> {
     async fn publish_client(
         &mut self,
         client: &Client,
+        passwords: &ClientPasswords,
         source: Option<&CertificateOrigin>,
         record: Option<&mut Issued>,
     ) -> Result<Vec<SecretKey>, Failure> {
         let namespace = self.namespace_of(client)?;
         let (name, certificate, key) = client_secret::identity_keys(client.secret.format, &client.secret.name);
         let old = self.published_for(client).await?.unwrap_or_default();
+        let is_valid = |identity: &Identity| record.as_ref().is_none_or(|record| !record.is_revoked(identity));
         let old_identity = old
             .data
             .as_ref()
             .and_then(|data| secrets::identity(data, certificate, key))
-            .filter(|old| record.as_ref().is_none_or(|record| !record.is_revoked(old)));
+            .or_else(|| record.as_ref()?.inherited(&client.name))
+            .filter(is_valid);
 
         let (connections, endpoints) = (&self.observer.connections, self.observer.endpoints.values());
         if old_identity.is_none()
@@ -232,7 +259,10 @@ impl CredentialManager<'_> {
         };
         let (issued, certificate) = match source {
             Some(source) => {
-                let issued = source.client(client, old_identity.clone())?;
+                let unpublished = self.state.clients.unpublished.remove(&client.name).filter(is_valid);
+                let issued = source.client(client, unpublished.or_else(|| old_identity.clone()))?;
+                let unpublished = &mut self.state.clients.unpublished;
+                unpublished.insert(client.name.clone(), issued.identity.clone());
                 if let Some(record) = record {
                     self.record_certificate(record, client, source, &issued.identity, old_identity.as_ref())
                         .await?;
@@ -260,11 +290,7 @@ impl CredentialManager<'_> {
         // when those copies stop working.
         let copies = certificate.as_ref().and_then(|certificate| certificate.copies.as_ref());
 
-        // `entries` borrows `self`, so the passwords are moved out of it, and put back even after an error.
-        let mut known = std::mem::take(&mut self.state.passwords);
-        let password = known.entries(self, client).await;
-        self.state.passwords = known;
-        let password = password?;
+        let password = passwords.entries(client)?;
         let credentials = Credentials {
             identity: issued.identity,
             ca_bundle: issued.ca_bundle,
@@ -288,7 +314,7 @@ impl CredentialManager<'_> {
                 .await?;
         }
 
-        self.state.passwords.note_published(client);
+        self.state.clients.unpublished.remove(&client.name);
         self.report_copies(client, &namespace, &name, copies).await;
         match certificate {
             Some(certificate) => self.state.clients.certificates.insert(client.name.clone(), certificate),
@@ -415,14 +441,10 @@ impl CredentialManager<'_> {
         secret.annotations_mut().extend(annotations);
 
         let mut live = self.published(namespace, &name).await?;
+        if let Some(found) = live.take_if(|found| !self.is_published(found)) {
+            self.delete_of_predecessor(namespace, &found).await?;
+        }
         if let Some(found) = &live {
-            if !self.is_published(found) {
-                return Err(Failure::Other(format!(
-                    "Secret {namespace}/{name} exists and was not published for this cluster: delete it, or set \
-                     secret.name"
-                )));
-            }
-
             let contains = |all: &BTreeMap<String, String>, some: &BTreeMap<String, String>| {
                 some.iter().all(|(key, value)| all.get(key) == Some(value))
             };
@@ -457,6 +479,25 @@ impl CredentialManager<'_> {
         Ok(())
     }
 
+    /// Makes room for a client's Secret. A backup tool may have restored that of an earlier cluster in its place.
+    async fn delete_of_predecessor(&mut self, namespace: &str, found: &Secret) -> Result<(), Failure> {
+        let name = found.name_any();
+        // The next attempt must notice at once if the user has deleted it.
+        self.observer.secrets.known.remove(&name);
+        self.state
+            .clients
+            .elsewhere
+            .remove(&(namespace.to_owned(), name.clone()));
+        if let Some(uid) = found.labels().get(CLIENT_OF)
+            && kept::is_predecessor(self, uid).await?
+        {
+            return apply::delete(&self.secrets_in(namespace), found, None).await;
+        }
+        Err(Failure::ClientRefused(format!(
+            "Secret {namespace}/{name} exists and was not published for this cluster: delete it, or set secret.name"
+        )))
+    }
+
     fn render_client_secret(&self, client: &str, namespace: &str, content: SecretContent) -> Secret {
         let mut metadata = self.observer.render.meta(&content.name);
         let mut labels = content.labels;
@@ -468,7 +509,10 @@ impl CredentialManager<'_> {
         }
         labels.insert(CLIENT_OF.to_owned(), self.observer.render.desired.uid.clone());
         metadata.labels = Some(labels);
-        metadata.annotations = Some(BTreeMap::from([(CLIENT_NAME.to_owned(), client.to_owned())]));
+        metadata.annotations = Some(BTreeMap::from([
+            (CLIENT_NAME.to_owned(), client.to_owned()),
+            (PUBLISHED_AS.to_owned(), format!("{namespace}/{}", content.name)),
+        ]));
         let bytes = |(key, text): (String, String)| (key, ByteString(text.into_bytes()));
         Secret {
             metadata,
@@ -534,7 +578,9 @@ impl CredentialManager<'_> {
             for secret in listed {
                 let key = (secret.namespace().unwrap_or_default(), secret.name_any());
                 let client = secret.annotations().get(CLIENT_NAME);
-                if kept.secrets.contains(&key) || client.is_some_and(|client| kept.clients.contains(client)) {
+                let is_copy = secret.annotations().get(PUBLISHED_AS) != Some(&format!("{}/{}", key.0, key.1));
+                if is_copy || kept.secrets.contains(&key) || client.is_some_and(|client| kept.clients.contains(client))
+                {
                     continue;
                 }
                 apply::delete(&self.secrets_in(&key.0), &secret, None).await?;

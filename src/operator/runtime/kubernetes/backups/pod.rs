@@ -104,6 +104,11 @@ pub fn for_attempt(object: &EtcdBackup, attempt: &Attempt, origin: &Origin) -> J
         // Beside its spooled segments, a recorder keeps the snapshot from which it verifies the archive.
         job.scratch_bytes =
             Some(jobs::scratch_bytes([origin.db_bytes.unwrap_or(0); 2]).saturating_add(backlog::BYTES_MAX));
+        // The cleanup after a backup tool selects this label. A restored recorder would block its successor.
+        let labels = job.metadata.labels.get_or_insert_default();
+        if let Some(cluster) = labels.get(crate::api::keys::JOB_OF).cloned() {
+            labels.insert(crate::api::keys::CLUSTER.into(), cluster);
+        }
         // Other jobs that mount this claim find the recorder's node by this label.
         if let Some(pvc) = &object.spec.destination.pvc {
             let labels = job.metadata.labels.get_or_insert_default();

@@ -3,10 +3,10 @@
 //! Invariant: one pod per volume at a time. Its name is a function of the member and the work, so a restarted operator
 //! waits for the pod that exists.
 
-use super::volume_command::Restored;
+use super::volume_command::{Restored, UserOptions};
 use super::{JobFailure, JobPod, Progress, gate};
-use crate::backup::jobs::mounts;
-use crate::operator::reconciler::data_dir::Recovered;
+use crate::backup::jobs::{mounts, pod};
+use crate::operator::reconciler::data_dir::{Recovered, Users};
 use crate::operator::reconciler::exit_log;
 use crate::operator::reconciler::runtime::{Error, Observer};
 use crate::operator::reconciler::volume::{LogRecord, SalvageRecord};
@@ -80,7 +80,8 @@ impl VolumeJobs<'_> {
             format!("--above-revision={above_revision}"),
             format!("--mark={hash}"),
         ];
-        let job = self.survivor_job(member, "recover", arguments).await?;
+        let mut job = self.survivor_job(member, "recover", arguments).await?;
+        self.add_users(&mut job);
         serde_json::from_str(&self.run_job(&job, EXCLUSIVE_TIME).await?).map_err(Error::runtime)
     }
 
@@ -112,11 +113,7 @@ impl VolumeJobs<'_> {
             "--data={}",
             serde_json::to_string(data).map_err(Error::runtime)?
         ));
-
-        if render.desired.auth == Some(true) {
-            job.arguments.push("--enable-auth".to_owned());
-            job.mounts.extend(render.root_password_mount());
-        }
+        self.add_users(&mut job);
 
         let mut origin = None;
         match data {
@@ -141,6 +138,14 @@ impl VolumeJobs<'_> {
             Err(error) => Err(Error::runtime(format!(
                 "pod {member}-restore did not return a result: {error}"
             ))),
+        }
+    }
+
+    fn add_users(&self, job: &mut JobPod) {
+        let render = &self.observer.render;
+        if let Some(users) = Users::of(&render.desired, pod::LOGIN.into()) {
+            job.arguments.extend(UserOptions::arguments(&users));
+            job.mounts.extend(render.login_mount());
         }
     }
 

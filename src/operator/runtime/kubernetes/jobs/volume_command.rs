@@ -5,9 +5,9 @@ use crate::backup::jobs::pod;
 use crate::backup::recovery::restore;
 use crate::backup::recovery::survey::{self, message};
 use crate::backup::storage::location::{StoreContext, StoreLocation};
-use crate::etcd_client::login::Login;
-use crate::operator::reconciler::data_dir::{self, Copies, DataDir, NewMember, PrivatePorts, RevisionFloor};
+use crate::operator::reconciler::data_dir::{self, Copies, DataDir, NewMember, PrivatePorts, RevisionFloor, Users};
 use crate::operator::runtime::kubernetes::manifests::cluster_jobs::DAMAGED;
+use crate::planner::access::User;
 use crate::planner::backup::Provenance;
 use crate::planner::cause::abridge;
 use crate::planner::resolver::Defect;
@@ -40,6 +40,40 @@ impl Restored {
     }
 }
 
+/// The users that the new data gets.
+#[derive(Debug, Clone, clap::Args)]
+pub struct UserOptions {
+    /// Enable authentication in the data, with the passwords of the mounted login.
+    #[arg(long)]
+    enable_auth: bool,
+    /// Clients are identified by their certificates too.
+    #[arg(long)]
+    with_certificates: bool,
+    /// A client of the spec, in JSON. The operator's other users are deleted.
+    #[arg(long)]
+    client: Vec<String>,
+}
+
+impl UserOptions {
+    pub(super) fn arguments(users: &Users) -> Vec<String> {
+        let client = |client: &User| format!("--client={}", serde_json::to_string(client).unwrap_or_default());
+        let mut arguments = vec!["--enable-auth".to_owned()];
+        arguments.extend(users.with_certificates.then(|| "--with-certificates".to_owned()));
+        arguments.extend(users.clients.iter().map(client));
+        arguments
+    }
+
+    fn users(&self) -> Result<Option<Users>, Error> {
+        let clients = self.client.iter().map(|text| parse("--client", text));
+        let users = Users {
+            clients: clients.collect::<Result<_, _>>()?,
+            with_certificates: self.with_certificates,
+            login: pod::LOGIN.into(),
+        };
+        Ok(self.enable_auth.then_some(users))
+    }
+}
+
 /// Work on the volume of a stopped member.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum DataCommand {
@@ -64,6 +98,8 @@ pub enum DataCommand {
         /// Identifies the recovery, which is done once.
         #[arg(long)]
         mark: String,
+        #[command(flatten)]
+        users: UserOptions,
     },
     /// Create the data from a backup.
     Restore {
@@ -88,9 +124,8 @@ pub enum DataCommand {
         /// Accept a file without a hash at its end.
         #[arg(long)]
         skip_hash_check: bool,
-        /// Enable authentication in the data, with the root password of the mounted login.
-        #[arg(long)]
-        enable_auth: bool,
+        #[command(flatten)]
+        users: UserOptions,
         /// What to restore, as the operator has planned it, in JSON.
         #[arg(long)]
         data: String,
@@ -148,8 +183,9 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             token,
             above_revision,
             mark,
+            users,
         } => {
-            let member = NewMember::new(name, peer_url, token);
+            let member = NewMember::new(name, peer_url, token, users.users()?);
             json(&dir.recover(&member, *above_revision, mark, PORTS, &copies).await?)
         }
         DataCommand::Restore {
@@ -160,7 +196,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
             above_revision,
             revision_bump,
             skip_hash_check,
-            enable_auth,
+            users,
             data,
         } => {
             // An earlier attempt has finished: the directory is complete before it is renamed into place.
@@ -193,11 +229,7 @@ pub async fn run(command: &DataCommand, root: &Path, exe: &Path) -> Result<Strin
                 above: *above_revision,
                 bump: *revision_bump,
             };
-            let login = Login::from_directory(Path::new(pod::LOGIN));
-            let member = NewMember {
-                root_password: enable_auth.then(|| Login::password_or_random(login)),
-                ..NewMember::new(name, peer_url, token)
-            };
+            let member = NewMember::new(name, peer_url, token, users.users()?);
             json(&Restored::of(
                 dir.restore(&member, &snapshot, fetched, floor, *skip_hash_check)
                     .await?,

@@ -4,13 +4,12 @@
 //! is bound.
 
 use super::job::{JobPod, Mount, StoreAccess};
-use super::render::{MOUNT, Render, read_only_mount, secret_file};
+use super::render::{MOUNT, Render, read_only_mount};
 use crate::api::keys::SURVEY;
 use crate::api::parts::PodTemplate;
 use crate::backup::jobs::mounts;
 use crate::backup::jobs::pod::LOGIN;
 use crate::backup::recovery::stores::Access;
-use crate::etcd_client::login::PASSWORD;
 use crate::operator::runtime::kubernetes::names::{JOB_OF, MEMBER, Names, ROLE, WORK};
 use crate::planner::resources::short_hash;
 use crate::planner::survey::{Purpose, SurveyJob};
@@ -56,10 +55,10 @@ impl Render {
         }
     }
 
-    /// Gives a job the root password, if the cluster has one. Its pod waits until that is stored.
-    pub(crate) fn root_password_mount(&self) -> Option<Mount> {
+    /// Gives a job the passwords, if the cluster has any. Its pod waits until they are stored.
+    pub(crate) fn login_mount(&self) -> Option<Mount> {
         self.desired.passwords.as_ref()?;
-        let volume = secret_file("login", self.names.login_secret(), PASSWORD);
+        let volume = mounts::secret("login", &self.names.login_secret());
         Some((volume, read_only_mount("login", LOGIN)))
     }
 

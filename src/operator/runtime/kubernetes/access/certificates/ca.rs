@@ -28,7 +28,7 @@ use std::time::{Duration, SystemTime};
 
 /// A changed Secret is visible in all pods after this long (the kubelet's sync period and cache lifetime), and programs
 /// have read it again.
-const SECRET_PROPAGATION: Duration = Duration::from_secs(150);
+pub(super) const SECRET_PROPAGATION: Duration = Duration::from_secs(150);
 /// Lets the pods of backups follow each stage of a revocation.
 const REVOCATION_PAUSE: Duration = Duration::from_secs(5);
 /// Unless its rotation is gradual, a replaced CA stays trusted for at most this long.
@@ -56,9 +56,7 @@ impl CredentialManager<'_> {
                 (None, None) => CertificateAuthority::create(&title, &policy, now)?,
             };
 
-            let secret = self.ca_secret(&name, &ca, now, None);
-            api.create(&apply::post(), &secret).await?;
-            self.observer.secrets.known.remove(&name);
+            self.put_ca(side, &ca).await?;
             if lost.is_some() {
                 let message = format!(
                     "Secret {name} with the {} CA was deleted: a new CA replaces it, and the old one stays trusted \
@@ -117,11 +115,24 @@ impl CredentialManager<'_> {
         Ok(())
     }
 
+    /// Stores a CA in place of the one that was last read, if there is one.
+    pub(crate) async fn put_ca(&mut self, side: Side, ca: &CertificateAuthority) -> Result<(), Failure> {
+        let (name, api) = (self.observer.render.names.ca(side.name), self.writer.api::<Secret>());
+        let known = self.observer.secrets.known.remove(&name);
+        let version = known.and_then(|(secret, _)| secret?.metadata.resource_version);
+        let secret = self.ca_secret(&name, ca, self.observer.environment.now(), version);
+        match secret.resource_version() {
+            Some(_) => api.replace(&name, &apply::post(), &secret).await?,
+            None => api.create(&apply::post(), &secret).await?,
+        };
+        Ok(())
+    }
+
     fn ca_title(&self, side: Side) -> String {
         format!("{} {}s", self.observer.render.desired.name, side.name)
     }
 
-    fn stored_ca(&self, secret: &Secret) -> Result<CertificateAuthority, Failure> {
+    pub(crate) fn stored_ca(&self, secret: &Secret) -> Result<CertificateAuthority, Failure> {
         self.observer.must_be_ours(secret)?;
         let stored = secret.data.as_ref().and_then(|data| data.get(TRUST));
         let ca = stored.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());

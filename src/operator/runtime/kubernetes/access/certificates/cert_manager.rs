@@ -13,6 +13,7 @@ use crate::operator::runtime::kubernetes::api_client::watched::RESYNC_INTERVAL;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::operator::runtime::kubernetes::names::FIELD_MANAGER;
 use crate::operator::runtime::kubernetes::observation::secrets::{identity, text};
+use crate::planner::credentials::PeerPort;
 use crate::planner::resources::short_hash;
 use crate::planner::spec::{Issuer, TlsSide};
 use crate::system::clock;
@@ -39,13 +40,15 @@ impl CredentialManager<'_> {
         let names = &self.observer.render.names;
 
         // A request is (key in the result, name of the Certificate and its Secret, subject, alternative names).
+        let shared_name = (side == PEER && self.may_share_ca()).then(|| names.peer_name());
         let of_member = |member: &String| {
-            let name = format!("{member}-{}", side.leaf);
+            let mut alternative_names = names.alternative_names(side, member, &external);
+            alternative_names.extend(shared_name.clone());
             (
                 member.clone(),
-                name,
+                format!("{member}-{}", side.leaf),
                 member.clone(),
-                names.alternative_names(side, member, &external),
+                alternative_names,
             )
         };
         let mut requests: Vec<(String, String, String, Vec<String>)> = members.iter().map(of_member).collect();
@@ -90,6 +93,15 @@ impl CredentialManager<'_> {
         }
         trust_all(&mut material);
         Ok(CertificateOrigin::Provided(material))
+    }
+
+    /// Whether peers trust the clients' CA. With one issuer for both, that is known before anything is issued.
+    fn may_share_ca(&self) -> bool {
+        let tls = &self.observer.render.desired.tls;
+        let mut sides = tls.client.iter().zip(&tls.peer);
+        let mut records = self.observer.record.iter();
+        sides.any(|(client, peer)| client.issuer == peer.issuer)
+            || records.any(|record| record.journal.access.peer_port != PeerPort::Separate)
     }
 
     /// Reads the certificate and key that cert-manager has stored in the Secret `name`, and the issuer's CA. `ca` names

@@ -2,6 +2,7 @@
 
 use crate::api::keys::{JOB_OF, SECRETS_CHANGED};
 use crate::operator::reconciler::certificates::{CLIENT, PEER};
+use crate::operator::reconciler::passwords;
 use crate::operator::runtime::kubernetes::access::CredentialManager;
 use crate::operator::runtime::kubernetes::failure::Failure;
 use crate::planner::resources::short_hash;
@@ -22,19 +23,17 @@ impl CredentialManager<'_> {
                 self.revoke_ca(side, settings, token).await?;
             }
         }
-        let Some(settings) = &desired.passwords else {
-            return Ok(());
-        };
-        self.revoke_login(settings, token).await
+        Ok(passwords::revoke(self, token).await?)
     }
 
     /// A kubelet updates mounted Secrets about once a minute, or when their pod changes. So the pods of members and
-    /// jobs are annotated whenever `revoked` changes. A failure only delays the revocation.
-    pub(super) async fn refresh_mounted_secrets(&mut self, revoked: &str) {
-        if self.state.announced == revoked {
+    /// jobs are annotated whenever `revoked` changes, and after the operator's start if a revocation `is_under_way`.
+    /// A failure only delays the revocation.
+    pub(super) async fn refresh_mounted_secrets(&mut self, revoked: &str, is_under_way: bool) {
+        let announced = self.state.announced.replace(revoked.to_owned());
+        if !announced.map_or(is_under_way, |announced| announced != revoked) {
             return;
         }
-        revoked.clone_into(&mut self.state.announced);
         let render = Arc::clone(&self.observer.render);
         for selector in [
             render.names.selector_text(),

@@ -1,0 +1,53 @@
+//! The credentials that outlive a cluster's directory: `.kept/<cluster>/` beside it has one file for each copy.
+
+use super::records::{ClusterRecord, Layout};
+use crate::operator::reconciler::kept::Kept;
+use crate::system::files;
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+/// No cluster can have this name.
+const KEPT: &str = ".kept";
+
+pub(super) fn directory(layout: &Layout) -> PathBuf {
+    let root = layout.root();
+    root.with_file_name(KEPT).join(root.file_name().unwrap_or_default())
+}
+
+pub(super) fn file(directory: &Path, name: &str) -> PathBuf {
+    directory.join(format!("{name}.json"))
+}
+
+/// The copies in the directory of one cluster name.
+pub(super) fn read(directory: &Path) -> Result<BTreeMap<String, Kept>, files::Error> {
+    let mut copies = BTreeMap::new();
+    for name in list(directory)?.iter().filter_map(|name| name.strip_suffix(".json")) {
+        copies.extend(files::read_json(&file(directory, name))?.map(|copy| (name.to_owned(), copy)));
+    }
+    Ok(copies)
+}
+
+/// The files of the copies whose last cluster is no longer in the operator's directory `root`.
+pub fn unused(root: &Path) -> Result<Vec<PathBuf>, files::Error> {
+    let mut unused = Vec::new();
+    for cluster in list(&root.join(KEPT))? {
+        let layout = Layout::new(root, &cluster);
+        let (uid, directory) = (
+            ClusterRecord::load(&layout)?.map(|record| record.uid),
+            directory(&layout),
+        );
+        let mut copies = read(&directory)?;
+        copies.retain(|_, copy| copy.holder() != uid.as_deref());
+        unused.extend(copies.keys().map(|name| file(&directory, name)));
+    }
+    Ok(unused)
+}
+
+fn list(directory: &Path) -> Result<Vec<String>, files::Error> {
+    let name = |entry: std::io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+    match std::fs::read_dir(directory).and_then(|entries| entries.map(name).collect()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed.map_err(files::failed("list", directory)),
+    }
+}
