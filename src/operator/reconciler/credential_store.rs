@@ -45,7 +45,7 @@ pub trait CredentialStore: SecretReader {
     /// The copies that clusters with this name have made, by their names.
     fn copies(&mut self) -> impl Future<Output = Result<BTreeMap<String, Kept>, Error>> + Send;
 
-    /// Writes nothing if the deletion of the cluster has begun, because that may have removed its credentials.
+    /// Does nothing while the cluster is being deleted, because its credentials may already be gone.
     fn put_copy(&mut self, name: &str, copy: &Kept) -> impl Future<Output = Result<(), Error>> + Send;
 
     fn delete_copy(&mut self, name: &str) -> impl Future<Output = Result<(), Error>> + Send;

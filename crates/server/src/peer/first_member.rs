@@ -63,7 +63,7 @@ pub struct FirstMember {
     has_peers: AtomicBool,
     stopped: watch::Sender<Option<Error>>,
     recording: std::sync::Once,
-    /// The former peers that have been called back, or are being called.
+    /// The IDs of the former peers whose streams this member has reopened, or is reopening.
     called_back: Mutex<BTreeSet<u64>>,
 }
 

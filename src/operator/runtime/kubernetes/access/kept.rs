@@ -74,8 +74,8 @@ impl CredentialManager<'_> {
     }
 
     pub(super) async fn write_kept(&mut self, name: &str, copy: &Kept) -> Result<(), Failure> {
-        // A foreground deletion removes the cluster's Secrets, possibly before the cache shows that it has begun. The
-        // credentials were read before this check, so they are not yet those that replace the removed ones.
+        // Foreground deletion can remove the cluster's Secrets before the cache shows the deletionTimestamp. The
+        // credentials were read before this check, so if it passes, they are not regenerated ones.
         let desired = std::sync::Arc::clone(&self.observer.render.desired);
         let live = self.writer.api::<EtcdCluster>().get_metadata_opt(&desired.name).await?;
         let live = live.map(|live| live.metadata);
@@ -105,12 +105,7 @@ impl CredentialManager<'_> {
             .insert(CLUSTER_UID.to_owned(), desired.uid.clone());
 
         // With the resource version, a late request of the previous leader cannot undo a revocation.
-        let secrets = self.writer.api::<Secret>();
-        match secret.resource_version() {
-            Some(_) => secrets.replace(name, &apply::post(), &secret).await?,
-            None => secrets.create(&apply::post(), &secret).await?,
-        };
-        Ok(())
+        self.create_or_replace(&secret).await
     }
 
     pub(super) async fn delete_kept(&mut self, name: &str) -> Result<(), Failure> {

@@ -110,6 +110,16 @@ impl CredentialStore for CredentialManager<'_> {
 }
 
 impl CredentialManager<'_> {
+    /// Replaces the Secret if it has a resource version, and creates it otherwise. Both fail after a concurrent write.
+    pub(super) async fn create_or_replace(&self, secret: &Secret) -> Result<(), Failure> {
+        let secrets = self.writer.api::<Secret>();
+        match secret.resource_version() {
+            Some(_) => secrets.replace(&secret.name_any(), &apply::post(), secret).await?,
+            None => secrets.create(&apply::post(), secret).await?,
+        };
+        Ok(())
+    }
+
     async fn put_entries(&mut self, name: &str, kind: &str, entries: Entries) -> Result<(), Error> {
         let data = entries
             .into_iter()

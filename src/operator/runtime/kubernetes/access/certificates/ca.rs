@@ -117,15 +117,11 @@ impl CredentialManager<'_> {
 
     /// Stores a CA in place of the one that was last read, if there is one.
     pub(crate) async fn put_ca(&mut self, side: Side, ca: &CertificateAuthority) -> Result<(), Failure> {
-        let (name, api) = (self.observer.render.names.ca(side.name), self.writer.api::<Secret>());
+        let name = self.observer.render.names.ca(side.name);
         let known = self.observer.secrets.known.remove(&name);
         let version = known.and_then(|(secret, _)| secret?.metadata.resource_version);
         let secret = self.ca_secret(&name, ca, self.observer.environment.now(), version);
-        match secret.resource_version() {
-            Some(_) => api.replace(&name, &apply::post(), &secret).await?,
-            None => api.create(&apply::post(), &secret).await?,
-        };
-        Ok(())
+        self.create_or_replace(&secret).await
     }
 
     fn ca_title(&self, side: Side) -> String {
