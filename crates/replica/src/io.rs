@@ -277,9 +277,16 @@ impl<D: Disk> DatabaseJob<D> {
 
 impl<D: Disk> fmt::Debug for DatabaseJob<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DatabaseJob")
-            .field("generation", &self.generation)
-            .finish_non_exhaustive()
+        f.write_str(match self.kind {
+            JobKind::Commit(_) => "Commit",
+            JobKind::Load { .. } => "Load",
+            JobKind::Compact { .. } => "Compact",
+            JobKind::Defragment(_) => "Defragment",
+            JobKind::MeasureSpace(_) => "MeasureSpace",
+            JobKind::Cut(..) => "Cut",
+            JobKind::StoreRefusals(..) => "StoreRefusals",
+            JobKind::LogBlock(_) => "LogBlock",
+        })
     }
 }
 

@@ -45,6 +45,8 @@ pub struct Report {
     pub rechecked: u64,
     /// Seeds with a different trace in the second run.
     pub different: Vec<u64>,
+    /// The sum of the traces' hashes. A change that keeps it has changed no output of any replica.
+    pub hash: u64,
     pub elapsed: Duration,
 }
 
@@ -75,6 +77,7 @@ impl Campaign {
                         let second = (hash % 1000 < self.recheck_per_mille).then(|| self.simulate(seed).hash);
 
                         let mut report = lock();
+                        report.hash = report.hash.wrapping_add(outcome.hash);
                         report.rechecked += u64::from(second.is_some());
                         if second.is_some_and(|second| second != outcome.hash) {
                             report.different.push(seed);
@@ -138,6 +141,7 @@ impl Report {
         let elapsed = self.elapsed.as_secs_f64();
         let rate = stats.seeds as f64 / elapsed.max(0.001);
         row("seeds", stats.seeds.to_string());
+        row("hash of all traces", format!("{:016x}", self.hash));
         row("wall time", format!("{elapsed:.1} s, {rate:.1} seeds/s"));
         row("simulated time", format!("{:.2} hours", hours(stats)));
         row("events", stats.events.to_string());

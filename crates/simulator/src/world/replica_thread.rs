@@ -96,6 +96,7 @@ impl World {
 
     fn handle_output(&mut self, pid: ProcessId, output: Output<MemoryDisk>) {
         let id = pid.member;
+        self.trace.record_output(self.now, id, &output);
         match output {
             Output::Persist(job) => self.queue_log_job(pid, job),
             Output::Database(job) => self.queue_database_job(pid, job),
