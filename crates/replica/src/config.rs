@@ -221,4 +221,13 @@ impl Config {
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout()
     }
+
+    pub(crate) fn request_timeout_ticks(&self) -> u64 {
+        self.request_timeout().div_duration_f64(self.tick) as u64
+    }
+
+    /// The last entry that is not among the last `catch_up_entries`.
+    pub(crate) fn last_old_entry(&self, applied: u64) -> u64 {
+        applied.saturating_sub(self.catch_up_entries)
+    }
 }

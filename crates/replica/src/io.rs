@@ -1,5 +1,6 @@
 //! A replica's inputs and outputs.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,13 +8,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use disk::Disk;
 use parking_lot::Mutex;
+use proto::etcdserverpb::InternalRaftRequest;
 use proto::raftpb::{ConfChange, Message};
 use state_machine::machine::{LoadJob, LoadedDatabase};
 use state_machine::membership::Member;
 use state_machine::mvcc::{CompactJob, CompactResult, Cut, KvReader};
 use state_machine::{Error, FileView, FreeSpace, Response, Uptime, backend};
 
-use crate::Fatal;
+use crate::error::Fatal;
 use crate::log::{BlockJob, BlockReport};
 use crate::observer::{Observer, Work};
 use crate::writer::{PersistJob, PersistReport};
@@ -313,4 +315,47 @@ impl<D: Disk> fmt::Debug for DatabaseReport<D> {
             .field("generation", &self.generation)
             .finish_non_exhaustive()
     }
+}
+
+/// What the parts of a replica have produced, in order.
+pub(crate) struct Outbox<D: Disk> {
+    pub outputs: VecDeque<Output<D>>,
+    /// They leave together, once a round has decided.
+    pub messages: Vec<Message>,
+    /// Proposals of this member itself.
+    pub requests: VecDeque<(Purpose, InternalRaftRequest)>,
+}
+
+impl<D: Disk> Default for Outbox<D> {
+    fn default() -> Outbox<D> {
+        let (outputs, messages, requests) = Default::default();
+        Outbox {
+            outputs,
+            messages,
+            requests,
+        }
+    }
+}
+
+impl<D: Disk> Outbox<D> {
+    pub fn push(&mut self, output: Output<D>) {
+        self.outputs.push_back(output);
+    }
+
+    /// Adds a request, for the caller to fill in.
+    pub fn propose(&mut self, purpose: Purpose) -> &mut InternalRaftRequest {
+        &mut self.requests.push_back_mut((purpose, InternalRaftRequest::default())).1
+    }
+}
+
+/// A proposal of this member itself, by what follows when it is applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Publish,
+    /// Raises or disarms a NOSPACE alarm.
+    Alarm,
+    /// Compacts the history at this revision, to make room.
+    Cut(i64),
+    /// A leader's decision. Nothing follows: if it is lost or refused, the next check proposes it again.
+    Duty,
 }

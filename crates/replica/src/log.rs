@@ -24,7 +24,7 @@ use wal::{Catalog, Span};
 use crate::writer::index_of;
 
 #[derive(Debug)]
-pub(crate) struct Log<D: Disk> {
+pub struct Log<D: Disk> {
     pub recent: MemoryStorage,
     /// The durable entries, including the recent ones.
     pub stored: Catalog,
@@ -46,7 +46,7 @@ struct Block {
     _charge: Charge,
 }
 
-pub(crate) struct MissingBlock {
+pub struct MissingBlock {
     span: Span,
     indexes: RangeInclusive<u64>,
 }
@@ -58,9 +58,9 @@ impl MissingBlock {
 }
 
 /// Reads a block.
-pub(crate) type BlockJob = Box<dyn Fn() -> BlockReport + Send>;
+pub type BlockJob = Box<dyn Fn() -> BlockReport + Send>;
 
-pub(crate) struct BlockReport {
+pub struct BlockReport {
     indexes: RangeInclusive<u64>,
     /// The error says why followers cannot get these entries.
     result: Result<Vec<Entry>, String>,

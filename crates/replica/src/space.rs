@@ -27,8 +27,9 @@ use state_machine::{FreeSpace, Uptime};
 use self::alarms::Alarms;
 pub(crate) use self::alarms::{Owner, Source};
 use self::cuts::Cuts;
+pub use self::facts::SHORT_PERCENT;
 pub(crate) use self::facts::{Facts, File, share};
-use self::facts::{NEAR_PERCENT, SHORT_PERCENT, Usage};
+use self::facts::{NEAR_PERCENT, Usage};
 use self::floods::Floods;
 use self::overdraft::{Overdraft, Verdict};
 use self::pages::Pages;
@@ -216,8 +217,8 @@ impl Space {
         self.gauge.unchecked_until.saturating_sub(written_bytes)
     }
 
-    /// Decides on a client's write before it is proposed.
-    pub fn admit(&mut self, facts: &Facts, cost_bytes: u64) -> Room {
+    /// Decides on a client's write before it is proposed. `unapplied_bytes` are in the log already.
+    pub fn admit(&mut self, facts: &Facts, cost_bytes: u64, unapplied_bytes: u64) -> Room {
         let usage = self.usage(&facts.file);
         let fits = match (&usage, facts.file.quota_bytes) {
             (Some(usage), _) => cost_bytes < usage.room_for(cost_bytes),
@@ -236,7 +237,7 @@ impl Space {
             _ if facts.has_alarm => Room::Available,
             None if !fits => Room::Pending,
             Some(usage) if passes_snapshot && usage.is_within_excess() => Room::Available,
-            Some(usage) if !fits || self.must_leave_room(facts, usage, cost_bytes) => Room::Pending,
+            Some(usage) if !fits || self.must_leave_room(facts, usage, cost_bytes, unapplied_bytes) => Room::Pending,
             _ => Room::Available,
         };
         if room == Room::Available {
@@ -294,18 +295,23 @@ impl Space {
     }
 
     /// Whether a write that fits must leave its room to those on their way, or to smaller ones.
-    fn must_leave_room(&self, facts: &Facts, usage: &Usage, cost_bytes: u64) -> bool {
+    fn must_leave_room(&self, facts: &Facts, usage: &Usage, cost_bytes: u64, unapplied_bytes: u64) -> bool {
         let doublings = |bytes: u64| u64::from((bytes.min(LARGEST_WRITE_BYTES) / RECORD_COST).max(1).ilog2());
-        let reserve = usage.percent(RESERVE_PERCENT) / doublings(LARGEST_WRITE_BYTES) * doublings(cost_bytes);
-        // It leaves only as much as is about to be freed.
-        let reserve = match usage.is_settled {
-            _ if self.postpones_compaction(&facts.file, facts.has_snapshot) => 0,
-            _ if self.cuts.is_under_way() => reserve,
-            false => reserve.min(self.gauge.freeing_bytes),
-            true => 0,
+        let for_smaller_writes =
+            usage.percent(RESERVE_PERCENT) / doublings(LARGEST_WRITE_BYTES) * doublings(cost_bytes);
+        // Waiting helps only as far as pages are about to be freed.
+        let about_to_be_freed = if self.postpones_compaction(&facts.file, facts.has_snapshot) {
+            0
+        } else if self.cuts.is_under_way() {
+            u64::MAX
+        } else if usage.is_settled {
+            0
+        } else {
+            self.gauge.freeing_bytes
         };
 
-        let on_their_way = self.gauge.admitted_bytes + facts.unapplied_bytes;
+        let reserve = for_smaller_writes.min(about_to_be_freed);
+        let on_their_way = self.gauge.admitted_bytes + unapplied_bytes;
         facts.may_cut && cost_bytes + reserve + on_their_way >= usage.room_for(cost_bytes)
     }
 

@@ -18,8 +18,8 @@ use proto::raftpb::{Entry, HardState, Message, Snapshot};
 use proto::walpb;
 use wal::{Change, Snapshotter, Wal};
 
-use crate::Fatal;
 use crate::config::Config;
+use crate::error::Fatal;
 use crate::observer::{Observer, Work};
 
 /// Data to make durable.
@@ -60,6 +60,17 @@ impl PersistJob {
     pub fn own_snapshot(&self) -> Option<u64> {
         self.own.as_ref().map(index_of)
     }
+}
+
+/// What waits for the log writer.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LogQueue {
+    /// The jobs that it has reported so far, and the others with the size of their entries.
+    pub persisted: u64,
+    pub jobs: u64,
+    pub bytes: u64,
+    /// Jobs and responses that are durable, and wait until a received database is loaded.
+    pub delayed: usize,
 }
 
 /// Jobs that are durable, for [`crate::Input::Persisted`].

@@ -374,14 +374,14 @@ fn adds_promotes_and_removes_members() {
     }
     let learner = world.add_member(leader, "m4", true);
     world.ticks(10);
-    assert!(world.node(learner).replica.is_learner());
+    assert!(world.node(learner).replica.node().is_learner());
     assert_eq!(world.get(learner, "k199").as_deref(), Some("v"));
-    let (matched, own) = world.node(leader).replica.match_index(learner).unwrap();
+    let (matched, own) = world.node(leader).replica.node().match_index(learner).unwrap();
     assert!(matched * 10 >= own * 9, "{matched} of {own}");
     let members = world.promote(leader, learner).unwrap();
     assert!(members.iter().all(|member| !member.is_learner));
     world.ticks(3);
-    assert!(!world.node(learner).replica.is_learner());
+    assert!(!world.node(learner).replica.node().is_learner());
     assert_eq!(
         world.promote(leader, learner),
         Err(Error::MemberNotLearner),

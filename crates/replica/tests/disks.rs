@@ -56,10 +56,10 @@ fn leader_with_hanging_log_hands_over() {
         world.node(new).replica.is_leader(),
         "the hung member does not disturb it"
     );
-    assert!(world.node(old).replica.is_stalled());
+    assert!(world.node(old).replica.backlogs().is_stalled());
     world.hung.clear();
     world.ticks(5);
-    assert!(!world.node(old).replica.is_stalled());
+    assert!(!world.node(old).replica.backlogs().is_stalled());
     assert!(world.node(new).replica.is_leader());
     world.must_put(old, "after", "1");
     world.assert_same();
@@ -114,7 +114,7 @@ fn member_with_hanging_log_accepts_few_entries() {
         world.must_put(leader, &format!("k{n}"), &value);
         world.tick();
     }
-    let (bytes, _) = world.node(hung).replica.unapplied_entries();
+    let bytes = world.node(hung).replica.unapplied_bytes();
     assert!((20_000..25_000).contains(&bytes), "{bytes}");
     world.hung.clear();
     world.ticks(10);
@@ -139,16 +139,16 @@ fn entries_wait_for_a_hanging_database() {
         world.tick();
     }
     let replica = &world.node(only).replica;
-    let (entries, changes) = (replica.unapplied_entries().0, replica.state().backend().pending_bytes());
+    let (entries, changes) = (replica.unapplied_bytes(), replica.state().backend().pending_bytes());
     assert!(entries < 25_000 && changes < 25_000, "{entries}, {changes}");
-    assert!(replica.is_leader() && replica.is_stalled());
+    assert!(replica.is_leader() && replica.backlogs().is_stalled());
     assert!(world.read(only), "linearizable reads continue");
     world.slow.clear();
     while !world.node(only).commits.is_empty() {
         world.commit(only);
     }
     world.ticks(2);
-    assert!(!world.node(only).replica.is_stalled());
+    assert!(!world.node(only).replica.backlogs().is_stalled());
     assert_eq!(world.get(only, "waiting199"), Some(value), "it waited");
     world.must_put(only, "after", "1");
 }

@@ -50,7 +50,7 @@ fn lagging_leader_renews_all_leases_without_unapplied_entries() {
         world.hung.insert(leader);
         assert!(revoke(&mut world, followers[0], 1));
         grant(&mut world, followers[0], 3);
-        let committed = world.node(leader).replica.committed();
+        let committed = world.node(leader).replica.node().committed();
         let expected = [
             Renewal::ApplyFirst(committed - 1),
             RENEWED,

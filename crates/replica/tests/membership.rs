@@ -175,7 +175,7 @@ fn member_that_only_the_database_lists_does_not_vote() {
             }
             world.restart(id);
             world.elect();
-            assert_eq!(world.node(id).replica.conf_state().voters, [id]);
+            assert_eq!(world.node(id).replica.node().conf_state().voters, [id]);
         }
         assert_eq!(world.node(id).replica.members().len(), 2);
         let members = world.change(id, ConfChangeType::ConfChangeRemoveNode, zombie.id, String::new());

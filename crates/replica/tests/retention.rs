@@ -114,7 +114,7 @@ fn transfer(world: &mut World, from: u64, to: u64) {
 fn follower_gets_what_the_segments_have() {
     let (mut world, [leader, behind, _]) = cluster(small);
     write(&mut world, leader, 0..80);
-    assert!(world.node(leader).replica.log_bytes_until(u64::MAX) < 7_000);
+    assert!(world.node(leader).replica.node().log_bytes(0, u64::MAX) < 7_000);
     assert_eq!(snapshots_after_return(&mut world, behind), 0);
 
     // The blocks are released.
@@ -451,12 +451,12 @@ fn memory_keeps_entries_for_a_late_follower_until_other_work_waits() {
     for _ in 0..50 {
         world.must_put(leader, "k", &"v".repeat(1000));
     }
-    assert!(world.node(leader).replica.log_bytes_until(u64::MAX) > 50_000);
+    assert!(world.node(leader).replica.node().log_bytes(0, u64::MAX) > 50_000);
 
     let account = world.node(leader).replica.config().state.account.clone();
     let _waiting = account.wait();
     world.ticks(1);
-    assert!(world.node(leader).replica.log_bytes_until(u64::MAX) < 7_000);
+    assert!(world.node(leader).replica.node().log_bytes(0, u64::MAX) < 7_000);
 
     world.hung.clear();
     assert_eq!(snapshots_after_return(&mut world, late), 0);

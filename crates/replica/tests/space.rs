@@ -275,7 +275,7 @@ fn loop_beside_a_slow_backup_raises_no_alarm() {
 
         let at = if writes_through_source { source } else { cluster.leader };
         assert!(cluster.update_in_a_loop(at, 3, 30_000));
-        assert!(!cluster.has_alarm() && !cluster.world.node(source).replica.evicts_readers());
+        assert!(!cluster.has_alarm() && !cluster.world.node(source).replica.pressure().evicts_readers);
         assert!(cluster.largest_file < QUOTA * 11 / 10, "{}", cluster.largest_file);
         assert!(backup.into_iter().all(|chunk| chunk.is_ok()));
     }
@@ -292,7 +292,7 @@ fn reader_that_pins_too_much_is_evicted_before_the_alarm() {
         for n in 0..4 * keys {
             let is_written = cluster.write(cluster.leader, &format!("live/{}", n % keys), 7000);
             assert!(is_written || !releases);
-            was_evicted |= cluster.world.node(source).replica.evicts_readers();
+            was_evicted |= cluster.world.node(source).replica.pressure().evicts_readers;
             backup.take_if(|_| was_evicted && releases);
         }
         assert_eq!((was_evicted, cluster.has_alarm()), (true, !releases));
@@ -560,7 +560,7 @@ fn member_that_catches_up_repeats_no_old_alarm() {
     cluster.world.ticks(5 * SECOND);
     assert!(cluster.sizes(behind).1 >= QUOTA);
     let leader = &cluster.world.node(leader).replica;
-    assert!(leader.last_index() == leader.applied() && !cluster.has_alarm());
+    assert!(leader.node().last_index() == leader.applied() && !cluster.has_alarm());
 
     cluster.world.drops = |_| false;
     cluster.world.ticks(5 * SECOND);
@@ -585,7 +585,7 @@ fn only_background_defragmentation_leaves_the_disk_to_the_log() {
         let mut has_left_disk = false;
         let has_shrunk = (0..60 * SECOND).any(|_| {
             cluster.world.tick();
-            has_left_disk |= cluster.world.node(id).replica.leaves_disk_to_log();
+            has_left_disk |= cluster.world.node(id).replica.pressure().leaves_disk_to_log;
             for job in std::mem::take(&mut cluster.world.node(id).commits) {
                 cluster.world.feed(id, Input::Database(job.run().unwrap()));
             }
@@ -788,7 +788,7 @@ fn root_is_evidence_for_refusals_but_not_for_cuts() {
     let mut cluster = store_with("/team/a/namespaces/kube-system", quota_only);
     cluster.flood(&["/team/b/", "/team/c/"], 100, 7000);
     assert_eq!(cluster.refused(), ["/team/b/", "/team/c/"]);
-    assert!(!cluster.world.node(cluster.leader).replica.compacts_for_room());
+    assert!(!cluster.world.node(cluster.leader).replica.pressure().compacts_for_room);
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn leave_behind(world: &mut World, leader: u64, follower: u64) {
 }
 
 fn stalls(world: &mut World, ids: [u64; 3]) -> [Option<Stall>; 3] {
-    ids.map(|id| world.node(id).replica.stall())
+    ids.map(|id| world.node(id).replica.backlogs().stall())
 }
 
 #[test]

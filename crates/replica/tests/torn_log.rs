@@ -11,7 +11,7 @@ fn term_is_not_below_that_of_the_last_entry() {
     let id = world.elect();
     let (term, index) = (
         world.node(id).replica.term() + 3,
-        world.node(id).replica.last_index() + 1,
+        world.node(id).replica.node().last_index() + 1,
     );
     world.crash(id);
     // The first entry of a later leader, without the hard state that follows it.
@@ -45,7 +45,7 @@ fn forced_member_keeps_its_writes_after_an_interrupted_snapshot() {
         world.cut.clear();
         world.hung.insert(survivor);
         world.ticks(3);
-        assert!(world.node(survivor).replica.awaits_snapshot());
+        assert!(world.node(survivor).replica.node().awaits_snapshot());
 
         let (disk, mut config) = (
             world.nodes[&survivor].disk.clone(),

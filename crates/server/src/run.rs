@@ -204,7 +204,7 @@ fn shared_state(replica: &Replica<RealDisk>, peers: &Arc<dyn PeerSender>, settin
         },
         ids: replica.ids(),
         status: SharedStatus {
-            compacts_for_room: replica.compacts_for_room().into(),
+            pressure: replica.pressure().into(),
             ..SharedStatus::default()
         },
         membership: RwLock::default(),
@@ -337,8 +337,8 @@ impl RunLoop {
         self.feed(Input::Tick)?;
         self.tick_room(now)?;
 
-        *self.shared.status.stall.lock() = self.replica.stall();
-        let stalled = self.replica.is_stalled();
+        *self.shared.status.stall.lock() = self.replica.backlogs().stall();
+        let stalled = self.replica.backlogs().is_stalled();
         if stalled != self.stalled {
             self.stalled = stalled;
             log_messages::disk_stalled(stalled);
@@ -380,9 +380,9 @@ impl RunLoop {
             self.waiters.remove_closed(2 * self.shared.limits.request_timeout);
         }
 
-        let pacer = &self.settings.pacer;
-        pacer.set_backlog(self.replica.state().backend().pending_bytes());
-        pacer.set_can_wait(self.replica.leaves_disk_to_log());
+        self.settings
+            .pacer
+            .set_backlog(self.replica.state().backend().pending_bytes());
         self.publish_database_size();
         self.publish_damage();
         Ok(())
@@ -449,7 +449,7 @@ impl RunLoop {
     fn resign(&mut self) {
         self.waiters.wake();
         self.waiters = Waiters::default();
-        if let Some(message) = self.replica.resign() {
+        if let Some(message) = self.replica.node().resign() {
             tracing::warn!(
                 to = format!("{:x}", message.to),
                 "handing over leadership after a fatal error"

@@ -159,7 +159,7 @@ pub async fn start(config: Config) -> Result<Server, StartError> {
     let replica::Identity { member_id, cluster_id } = replica.identity();
     log_start(member_id, cluster_id, is_initialized);
     let first_member = first_member.filter(|_| !replica.has_had_peers());
-    if let Some(first) = first_member.as_ref().filter(|_| !replica.has_run()) {
+    if let Some(first) = first_member.as_ref().filter(|_| !replica.node().has_run()) {
         let own = replica.identity();
         first.listen(own, &sockets.peers, peer_tls.clone()).await?;
     }

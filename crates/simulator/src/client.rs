@@ -390,7 +390,7 @@ impl World {
         };
         match request {
             // The server rejects proposals under the same conditions.
-            Request::Propose(_) if process.replica.is_stalled() || process.replica.is_overloaded() => {
+            Request::Propose(_) if process.replica.backlogs().is_stalled() || process.replica.is_overloaded() => {
                 self.reply(client, turn, Reply::Rejected);
             }
             Request::Propose(request) => self.propose_for(client, turn, pid, *request),

@@ -73,7 +73,7 @@ impl World {
         let withdrawn = Withdrawn {
             member: pid.member,
             term: process.replica.term(),
-            last_index: process.replica.last_index(),
+            last_index: process.replica.node().last_index(),
         };
         let writes = &mut self.oracle.withdrawn;
         if !writes.unbound.contains(&id) {

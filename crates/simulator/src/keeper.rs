@@ -127,7 +127,7 @@ impl World {
         let Some(process) = self.process(leader) else {
             return false;
         };
-        let (term, voters) = (process.replica.term(), process.replica.conf_state().voters);
+        let (term, voters) = (process.replica.term(), process.replica.node().conf_state().voters);
         process.replica.state().leases().contains(lease)
             && !self.oracle.revoked_leases.contains(&lease)
             && self.oracle.last_term() == term

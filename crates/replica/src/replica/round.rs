@@ -19,23 +19,27 @@
 use disk::Disk;
 use mutant::Bug;
 use proto::raftpb::{Message, MessageType};
-use raft::StateType;
-use state_machine::Uptime;
+use state_machine::{Action, ApplyOutcome, Uptime};
 
 use super::Replica;
-use super::apply::ApplyTask;
+use crate::acks::AckFilter;
+use crate::applier::{Applied, Batch};
 use crate::error::Fatal;
-use crate::forwarding;
-use crate::io::Output;
-use crate::transfers::Transfers;
-use crate::writer::PersistJob;
+use crate::extensions;
+use crate::io::{JobKind, Output, Purpose};
+use crate::proposer::Gate;
 
-/// Entries applied in one round, so that messages do not wait long.
-const APPLY_BUDGET: usize = 256;
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    stage: Stage,
+    pub acks: AckFilter,
+    /// Whether this member had watchers at the last tick.
+    pub has_watchers: bool,
+}
 
 /// How far the current round is.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) enum Stage {
+enum Stage {
     #[default]
     Start,
     Decided,
@@ -49,147 +53,256 @@ impl<D: Disk> Replica<D> {
     /// # Errors
     /// As [`Replica::feed`].
     pub fn poll(&mut self, now: Uptime) -> Result<Option<Output<D>>, Fatal> {
-        if self.stage == Stage::Start {
+        if self.round.stage == Stage::Start {
             self.decide(now)?;
-            self.stage = Stage::Decided;
+            self.round.stage = Stage::Decided;
         }
-        if self.stage == Stage::Decided && self.outputs.is_empty() {
+        if self.round.stage == Stage::Decided && self.out.outputs.is_empty() {
             self.apply(now)?;
-            self.stage = Stage::Applied;
+            self.round.stage = Stage::Applied;
         }
-        let output = self.outputs.pop_front();
+        let output = self.out.outputs.pop_front();
         if output.is_none() {
-            self.stage = Stage::Start;
+            self.round.stage = Stage::Start;
         }
         Ok(output)
     }
 
     /// Whether another round has something to do.
     pub fn has_work(&self) -> bool {
-        !self.outputs.is_empty()
-            || !self.results.is_empty()
-            || !self.messages.is_empty()
-            || self.raft.has_ready()
-            || self.can_apply()
-            || self.reads.has_request()
-            || self.is_confirmation_due()
-            || self.can_propose()
-            || self.raft.leader() != self.leader
-            || self.raft.term() != self.term
+        !self.out.outputs.is_empty()
+            || !self.out.messages.is_empty()
+            || self.node.has_ready()
+            || self.applier.has_work(&self.next_batch(), &self.state)
+            || self.applier.reads.has_request()
+            || (self.is_leader() && self.leadership.evidence.confirmations.has_request())
+            || self.proposer.has_work(&self.node, self.gate())
+            || self.leadership.has_changed(&self.node)
+    }
+
+    fn gate(&self) -> Gate {
+        if self.leadership.evidence.is_resuming(self.is_leader()) {
+            Gate::Closed
+        } else if self.backlogs.holds_proposals(&self.node, &self.state) {
+            Gate::Full
+        } else {
+            Gate::Open
+        }
+    }
+
+    fn next_batch(&self) -> Batch {
+        Batch {
+            withheld: self.durability.withheld_change(&self.node),
+            lacks_room: self.database.space.delays_entries(),
+            ..Batch::default()
+        }
     }
 
     fn decide(&mut self, now: Uptime) -> Result<(), Fatal> {
         // Before proposing, so that only proposals to a previous leader become doubtful.
-        if (self.raft.leader(), self.raft.term()) != (self.leader, self.term) {
-            self.proposals.observe_leader_loss();
-            self.doubtful_since = None;
+        if self.leadership.has_changed(&self.node) {
+            self.proposer.observe_leader_loss();
         }
-        self.propose(now)?;
-        let ids = &self.ids;
-        if let Some(context) = self.reads.next_request(now, || ids.next()) {
-            self.raft.read_index(context)?;
+        self.proposer.propose(self.gate(), &mut self.node, &mut self.out, now)?;
+        let new_id = || self.proposer.ids.next();
+        if let Some(context) = self.applier.reads.next_request(now, new_id) {
+            self.node.read_index(context)?;
         }
-        self.send_confirmation_request(now)?;
-        if self.raft.has_ready() {
+        if self.is_leader()
+            && let Some(context) = self.leadership.evidence.confirmations.next_request(now, new_id)
+        {
+            self.node.read_index(context)?;
+        }
+        if self.node.has_ready() {
             self.handle_ready()?;
         }
         self.update_leader(now);
-        self.replace_other_origins(now)?;
-        self.send_cheaper_snapshots(now)?;
-        self.read_log_blocks(now);
-        self.update_evidence(now);
+
+        for id in self.origins.followers_to_replace(&self.node, &self.state, now) {
+            self.followers.request_snapshot(id, &mut self.node, &self.state)?;
+        }
+        self.followers
+            .request_cheaper_snapshots(&mut self.node, &self.state, now)?;
+        self.read_log(now);
+
+        self.leadership
+            .evidence
+            .update(&self.node, &self.state, &mut self.out, now);
         self.send_messages(now);
         Ok(())
     }
 
-    fn apply(&mut self, now: Uptime) -> Result<(), Fatal> {
-        self.apply_entries(APPLY_BUDGET, now)?;
-        if let Some(number) = self.reads.ready(self.applied()) {
-            self.outputs.push_back(Output::ReadsReady(number));
-        }
-        if !self.results.is_empty() {
-            let results = std::mem::take(&mut self.results);
-            self.outputs.push_back(Output::Applied(results));
-        }
-        self.commit_if_due(now)
-    }
-
     fn handle_ready(&mut self) -> Result<(), Fatal> {
-        let ready = self.raft.ready()?;
+        let ready = self.node.ready()?;
         for read in &ready.read_states {
-            self.reads.confirm(&read.request_ctx, read.index);
-            self.evidence.confirmations.confirm(&read.request_ctx, read.index);
+            self.applier.reads.confirm(&read.request_ctx, read.index);
+            self.leadership
+                .evidence
+                .confirmations
+                .confirm(&read.request_ctx, read.index);
         }
         // A snapshot may contain any proposal in flight, so retrying one could apply it twice.
         if ready.snapshot.is_some() {
-            self.proposals.observe_snapshot();
+            self.proposer.proposals.observe_snapshot();
         }
-        self.lease_entries.append(&ready.entries);
-        self.proposals.observe_committed(&ready.committed_entries);
+        self.applier.lease_entries.append(&ready.entries);
+        self.proposer.proposals.observe_committed(&ready.committed_entries);
 
         let mut vote_requests: Vec<Message> = Vec::new();
         for message in ready.messages {
-            match message.to {
-                raft::LOCAL_APPEND_THREAD => self.persist(message)?,
-                raft::LOCAL_APPLY_THREAD => self.apply_queue.push_back(ApplyTask::new(message)),
+            match (message.to, message.r#type()) {
+                (raft::LOCAL_APPEND_THREAD, _) => self.durability.store(message, &mut self.node, &mut self.out)?,
+                (raft::LOCAL_APPLY_THREAD, _) => self.applier.push(message),
                 // A snapshot is sent with the database, which must be committed first.
-                _ if message.r#type() == MessageType::MsgSnap => self.snapshots.to_send.push(message),
-                _ if message.r#type() == MessageType::MsgVote && !mutant::planted(Bug::RequestVotesBeforeSync) => {
+                (_, MessageType::MsgSnap) => self.database.snapshots.request_for_follower(message),
+                (_, MessageType::MsgVote) if !mutant::planted(Bug::RequestVotesBeforeSync) => {
                     vote_requests.push(message)
                 }
-                _ => self.messages.push(message),
+                _ => self.out.messages.push(message),
             }
         }
-        self.sync_committed_change(&ready.committed_entries);
+        self.durability
+            .sync_committed_change(&ready.committed_entries, &mut self.out);
 
-        // Vote requests wait until this member's own vote is durable. The campaign may be over already.
-        vote_requests.retain(|request| request.term == self.raft.term());
-        if !vote_requests.is_empty() {
-            self.create_job(PersistJob {
-                responses: vote_requests,
-                ..PersistJob::default()
-            });
-        }
+        // The campaign may be over already.
+        vote_requests.retain(|request| request.term == self.term());
+        self.durability.send_after_sync(vote_requests, &mut self.out);
         Ok(())
     }
 
     fn update_leader(&mut self, now: Uptime) {
-        let (leader, term) = (self.raft.leader(), self.raft.term());
-        let is_leader = self.raft.state() == StateType::Leader;
-        if self.was_leader && !is_leader && !mutant::planted(Bug::RevokeLeasesAfterStepDown) {
-            self.state.demote();
+        let Some(previous) = self
+            .leadership
+            .report(&mut self.node, &mut self.state, &mut self.out, now)
+        else {
+            return;
+        };
+        if ![previous, raft::NONE].contains(&self.leader()) {
+            self.applier.reads.retry();
+            self.proposer.is_blocked = false;
+            self.publish(now);
+            self.queue_own_requests(now);
         }
-        self.was_leader = is_leader;
-        if (leader, term) != (self.leader, self.term) {
-            if leader != self.leader && leader != raft::NONE {
-                self.reads.retry();
-                self.proposals_blocked = false;
-                self.publish_if_needed(now);
-            }
-            self.transfers = Transfers::default();
-            self.origins.leader_changed_at = now;
-            self.stalls.quorum.ticks = 0;
-            self.evidence.responded_at.clear();
-            self.evidence.confirmations.retry();
-            self.publish_evidence(now);
-            (self.leader, self.term) = (leader, term);
-            self.outputs.push_back(Output::Leader { leader, term });
+        self.followers.transfers = Default::default();
+        self.origins.leader_changed_at = now;
+        self.backlogs.quorum.ticks = 0;
+    }
+
+    pub(super) fn read_log(&mut self, now: Uptime) {
+        let job;
+        (self.database.serves_followers, job) = self.followers.next_read(&mut self.node, &self.state, now);
+        if let Some(job) = job {
+            self.database.start(JobKind::LogBlock(job), &mut self.out);
         }
     }
 
     fn send_messages(&mut self, now: Uptime) {
-        let cluster = self.state.membership();
-        let mut messages = std::mem::take(&mut self.messages);
-        messages.retain(|message| message.to != self.identity.member_id && !cluster.is_removed(message.to));
-        messages.iter_mut().for_each(forwarding::announce_support);
-        messages.iter_mut().for_each(|message| self.catch_up.announce(message));
-        messages
-            .iter_mut()
-            .for_each(|message| self.announce_origin(message, now));
-        self.withhold_commit(&mut messages);
-        self.acks.apply(&mut messages);
+        let Self { node, state, out, .. } = self;
+        let mut messages = std::mem::take(&mut out.messages);
+        messages.retain(|message| message.to != node.id() && !state.membership().is_removed(message.to));
+        for message in &mut messages {
+            extensions::announce(message, self.round.has_watchers);
+            self.origins.announce(message, node, state, now);
+            self.durability.withhold_commit(message, node);
+        }
+        self.round.acks.apply(&mut messages);
         if !messages.is_empty() {
-            self.outputs.push_back(Output::Send(messages));
+            out.push(Output::Send(messages));
+        }
+    }
+
+    fn apply(&mut self, now: Uptime) -> Result<(), Fatal> {
+        self.apply_entries(self.next_batch(), now)?;
+        self.queue_own_requests(now);
+        if let Some(number) = self.applier.reads.ready(self.applied()) {
+            self.out.push(Output::ReadsReady(number));
+        }
+        if !self.proposer.results.is_empty() {
+            self.out
+                .push(Output::Applied(std::mem::take(&mut self.proposer.results)));
+        }
+        self.commit_if_due(now)
+    }
+
+    pub(super) fn commit_if_due(&mut self, now: Uptime) -> Result<(), Fatal> {
+        let taken = self
+            .database
+            .commit_if_due(&self.node, &mut self.state, &mut self.out, now);
+        self.use_snapshot(taken)?;
+        self.database.follow_commit(&self.state, &mut self.out);
+        Ok(())
+    }
+
+    pub(super) fn apply_entries(&mut self, mut batch: Batch, now: Uptime) -> Result<(), Fatal> {
+        while let Some(applied) = self
+            .applier
+            .next(&mut batch, &mut self.node, &mut self.state, &mut self.out, now)?
+        {
+            match applied {
+                Applied::Request(outcome, starts_term) => self.request_applied(outcome, starts_term, now),
+                Applied::Change(change) => {
+                    if matches!(change.result, Some(Ok(_))) {
+                        self.database.commits.has_cluster_change = true;
+                        self.out.push(Output::ClusterChanged);
+                    }
+                    let result = change
+                        .response(&self.state)
+                        .filter(|_| self.proposer.ids.is_own(change.id));
+                    self.durability
+                        .confirm_changes(result.map(|result| (change.id, result)), &mut self.out);
+                    self.out.outputs.extend(change.removed_self.then_some(Output::Removed));
+                }
+            }
+            batch.lacks_room = self.database.space.delays_entries();
+        }
+        self.database.snapshots.applied_bytes += batch.bytes;
+        Ok(self.followers.compact_log(&mut self.node, &self.state, now)?)
+    }
+
+    fn request_applied(&mut self, outcome: ApplyOutcome, starts_term: bool, now: Uptime) {
+        // Once a new leader has committed an entry, dropped reads can be retried, and its leases start to run.
+        if starts_term {
+            self.applier.reads.retry();
+            self.publish(now);
+            if self.is_leader() && outcome.term == self.term() {
+                self.state.promote(self.config.election_timeout(), now);
+            }
+        }
+
+        for action in &outcome.actions {
+            self.database
+                .applied(action, &self.node, &mut self.state, &mut self.out, now);
+            match action {
+                Action::ClusterVersionChanged { .. } => self.duties.version_proposed = None,
+                Action::AlarmsChanged | Action::DowngradeChanged | Action::MembersChanged => {}
+                Action::BeyondQuota { .. } | Action::CompactionScheduled { .. } | Action::AuthChanged => continue,
+            }
+            self.out.push(Output::ClusterChanged);
+        }
+
+        match outcome
+            .result
+            .and_then(|result| self.proposer.applied(outcome.id, result))
+        {
+            Some((Purpose::Publish, is_accepted)) => self.duties.publication_applied(is_accepted, &mut self.out),
+            Some((Purpose::Alarm, _)) => self.database.quota.alarm_proposed_at = None,
+            Some((Purpose::Cut(revision), is_accepted)) => {
+                self.database.quota.cut_applied(revision, is_accepted, &mut self.out)
+            }
+            Some((Purpose::Duty, _)) | None => {}
+        }
+    }
+
+    pub(super) fn publish(&mut self, now: Uptime) {
+        // Clients and the peers' comparison of restored data must not see data that a snapshot is about to replace.
+        if self.origins.is_established(&self.state) {
+            self.duties.publish(&self.node, &mut self.out, now);
+        }
+    }
+
+    pub(super) fn queue_own_requests(&mut self, now: Uptime) {
+        while let Some((purpose, request)) = self.out.requests.pop_front() {
+            self.proposer.queue_own(purpose, request, self.node.term(), now);
         }
     }
 }

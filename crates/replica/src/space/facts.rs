@@ -3,14 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) use mutant::quota::SHORT_PERCENT;
-use state_machine::FreeSpace;
+use disk::Disk;
 use state_machine::mvcc::Totals;
+use state_machine::quota::Quota;
+use state_machine::{FreeSpace, StateMachine};
 
 use crate::config::AutoDefrag;
 
 /// From this share of the quota on, a file is near the quota. Its free pages are measured, and the usual alerts fire.
 pub(super) const NEAR_PERCENT: u64 = 80;
+/// From this share on, a member is short of room. Below it, NOSPACE is disarmed. The operator's planner has the same.
+pub const SHORT_PERCENT: u64 = 90;
 /// The size of one commit, by which the file can exceed the quota in any case.
 const EXCESS_BYTES_MAX: u64 = 64 << 20;
 const EXCESS_PERCENT_MAX: u64 = 25;
@@ -22,8 +25,6 @@ pub(crate) struct Facts {
     pub records: Totals,
     /// The revision of the last compaction.
     pub compacted: i64,
-    /// The entries in the log that are not applied yet.
-    pub unapplied_bytes: u64,
     /// The history is disposable, and the member may compact it.
     pub may_cut: bool,
     /// For how long the member leaves a cut to those before it. `None` for a learner: its quota may be a mistake that
@@ -56,6 +57,26 @@ pub(crate) struct File {
 }
 
 impl File {
+    pub fn of<D: Disk>(state: &StateMachine<D>) -> File {
+        let backend = state.backend();
+        File {
+            quota_bytes: match state.config().quota {
+                Quota::Bytes(bytes) => Some(bytes),
+                Quota::Unlimited => None,
+            },
+            size: backend.size(),
+            size_in_use: backend.size_in_use(),
+            uncommitted_bytes: backend.reader().uncommitted_bytes(),
+            written_bytes: backend.written_bytes(),
+        }
+    }
+
+    /// By how much the file may still grow.
+    pub fn room(&self) -> u64 {
+        self.quota_bytes
+            .map_or(u64::MAX, |quota| quota.saturating_sub(self.size))
+    }
+
     /// The size if the changes in memory found no free page.
     pub fn largest_size(&self) -> u64 {
         self.size + self.uncommitted_bytes

@@ -30,7 +30,7 @@ impl Handle {
 
     /// Whether this member compacts the history when it is short of room.
     pub fn compacts_for_room(&self) -> bool {
-        self.shared.status.compacts_for_room.load(Ordering::Relaxed)
+        self.shared.status.pressure.lock().compacts_for_room
     }
 
     /// The last early compaction that this member has made, if it is recent.
@@ -58,8 +58,7 @@ impl Handle {
 
     /// Whether a snapshot for a client must end to release its pages. `stalled_for` is the time since its last progress.
     pub fn evicts_snapshot(&self, stalled_for: Duration) -> bool {
-        let status = &self.shared.status;
-        status.evicts_readers.load(Ordering::Relaxed)
-            || (stalled_for >= STALL_MAX && status.needs_pinned_pages.load(Ordering::Relaxed))
+        let pressure = self.shared.status.pressure.lock();
+        pressure.evicts_readers || (stalled_for >= STALL_MAX && pressure.needs_pinned_pages)
     }
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::etcdserverpb::{AlarmMember, Member};
-use replica::Stall;
+use replica::{Pressure, Stall};
 
 /// A snapshot of the member's counters. They are read one by one, so they may be from slightly different instants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,9 +67,7 @@ pub(crate) struct SharedStatus {
     pub quota: AtomicI64,
     /// The values of the replica's methods with these names.
     pub unchecked_bytes: AtomicU64,
-    pub needs_pinned_pages: AtomicBool,
-    pub evicts_readers: AtomicBool,
-    pub compacts_for_room: AtomicBool,
+    pub pressure: Mutex<Pressure>,
     /// The prefixes that flood the store, and whether there are any.
     pub floods: Mutex<Arc<[Bytes]>>,
     pub has_floods: AtomicBool,

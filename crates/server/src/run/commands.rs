@@ -19,7 +19,7 @@ impl RunLoop {
             } => {
                 // While the disk hangs, a client would wait in vain for its result. Proposals that clean up after a
                 // client are still accepted: nobody awaits them, and a follower can forward them without its disk.
-                let error = if self.replica.is_stalled() && proposal.is_awaited {
+                let error = if self.replica.backlogs().is_stalled() && proposal.is_awaited {
                     Error::Timeout
                 } else if self.replica.is_overloaded() {
                     Error::TooManyRequests
@@ -111,7 +111,7 @@ impl RunLoop {
         if !self.replica.is_leader() {
             return Err(Error::NotLeader);
         }
-        match self.replica.match_index(id) {
+        match self.replica.node().match_index(id) {
             None => Err(Error::MemberNotFound),
             Some((matched, own)) if (matched as f64) < own as f64 * LEARNER_READY => Err(Error::LearnerNotReady),
             Some(_) => Ok(()),

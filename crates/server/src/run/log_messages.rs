@@ -104,7 +104,7 @@ pub(super) fn membership_changed(replica: &Replica<RealDisk>, previous: &Members
 }
 
 fn own_nospace_raised(replica: &Replica<RealDisk>) {
-    let remedy = if replica.compacts_for_room() {
+    let remedy = if replica.pressure().compacts_for_room {
         "delete keys, or raise --quota-backend-bytes and then run: etcdctl alarm disarm"
     } else if replica.config().quota_compaction {
         "the history is kept, because nothing shows that it is disposable; compact it, or set \

@@ -51,7 +51,7 @@ impl RunLoop {
                 self.shared
                     .status
                     .commit
-                    .store(self.replica.committed(), Ordering::Release);
+                    .store(self.replica.node().committed(), Ordering::Release);
                 self.peers.send(messages);
             }
             Output::SendSnapshot {
@@ -159,13 +159,13 @@ impl RunLoop {
         let (status, replica) = (&self.shared.status, &self.replica);
         let (applied, revision) = (replica.applied(), replica.state().store().current_revision());
         status.term.store(replica.term(), Ordering::Relaxed);
-        status.commit.store(replica.committed(), Ordering::Relaxed);
+        status.commit.store(replica.node().committed(), Ordering::Relaxed);
         status.applied.store(applied, Ordering::Release);
         status.revision.store(revision, Ordering::Relaxed);
         status
             .unchecked_bytes
             .store(replica.unchecked_bytes(), Ordering::Relaxed);
-        status.is_learner.store(replica.is_learner(), Ordering::Relaxed);
+        status.is_learner.store(replica.node().is_learner(), Ordering::Relaxed);
         status
             .proposals_pending
             .store(self.waiters.pending_proposals() as u64, Ordering::Relaxed);

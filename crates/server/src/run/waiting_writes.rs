@@ -104,13 +104,10 @@ impl RunLoop {
             self.end_wait(write, Err(Error::TooManyRequests));
         }
 
-        let (status, replica) = (&self.shared.status, &self.replica);
-        let (needs_pinned_pages, evicts_readers) = (replica.needs_pinned_pages(), replica.evicts_readers());
-        status.needs_pinned_pages.store(needs_pinned_pages, Ordering::Relaxed);
-        status.evicts_readers.store(evicts_readers, Ordering::Relaxed);
-        let compacts_for_room = replica.compacts_for_room();
-        status.compacts_for_room.store(compacts_for_room, Ordering::Relaxed);
-        let frees_space = compacts_for_room && replica.config().auto_defrag != AutoDefrag::Off;
+        let (status, pressure) = (&self.shared.status, self.replica.pressure());
+        *status.pressure.lock() = pressure;
+        self.settings.pacer.set_can_wait(pressure.leaves_disk_to_log);
+        let frees_space = pressure.compacts_for_room && self.replica.config().auto_defrag != AutoDefrag::Off;
         self.settings.metrics.frees_space.set(frees_space.into());
 
         let revision = status.revision.load(Ordering::Relaxed);

@@ -43,11 +43,11 @@ impl World {
         let (replica, before) = (&process.replica, process.at_last_tick);
         let leads_in_vain = replica.is_leader()
             && has_all_links
-            && replica.committed() > replica.durable_index()
+            && replica.node().committed() > replica.node().durable_index()
             && process.log_busy
             && process.log_reports == before.log_reports;
         // The others may hang later too, and then the leader is right to stay.
-        let others_keep_up = replica.committed() >= before.last_index;
+        let others_keep_up = replica.node().committed() >= before.last_index;
         let now = DiskProgress {
             log_reports: process.log_reports,
             leads_in_vain: if leads_in_vain {
@@ -55,8 +55,8 @@ impl World {
             } else {
                 0
             },
-            unapplied: replica.unapplied_entries(),
-            last_index: replica.last_index(),
+            unapplied: (replica.unapplied_bytes(), replica.backlogs().is_full()),
+            last_index: replica.node().last_index(),
         };
 
         // The size alone also grows by entries that were accepted before the last tick, because only the next round
@@ -86,7 +86,7 @@ impl World {
         let Some(process) = self.process(id) else {
             return;
         };
-        let raft = process.replica.conf_state();
+        let raft = process.replica.node().conf_state();
         let cluster = process.replica.state().membership();
         let ids = |is_learner: bool| -> Vec<u64> {
             let members = cluster.members().filter(|member| member.is_learner == is_learner);
@@ -100,7 +100,8 @@ impl World {
         let is_same = sorted(raft.voters.clone()) == sorted(voters.clone())
             && sorted(raft.learners.clone()) == sorted(learners.clone());
         // The first entries add the initial members one by one.
-        if !is_same && !voters.is_empty() && process.replica.applied() > 5 && !process.replica.awaits_snapshot() {
+        if !is_same && !voters.is_empty() && process.replica.applied() > 5 && !process.replica.node().awaits_snapshot()
+        {
             let name = self.name(id);
             self.fail(format!(
                 "{name}: raft has voters {:x?} and learners {:x?}, the state has {voters:x?} and {learners:x?}",

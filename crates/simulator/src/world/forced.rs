@@ -91,7 +91,7 @@ fn run_until_leader(opened: Result<(Replica<MemoryDisk>, LogWriter<MemoryDisk>),
     let first_term = replica.state().applied().term;
     for _ in 0..4 * replica.config().election_ticks {
         tick(&mut replica, &mut writer).map_err(|fatal| fatal.to_string())?;
-        if replica.is_leader() && replica.applied() == replica.last_index() {
+        if replica.is_leader() && replica.applied() == replica.node().last_index() {
             let view = replica.state().reader().view();
             let keys = view.range(&everything()).map_err(|error| error.to_string())?;
             return Ok(Run {
@@ -102,7 +102,7 @@ fn run_until_leader(opened: Result<(Replica<MemoryDisk>, LogWriter<MemoryDisk>),
             });
         }
     }
-    Err(format!("it does not lead alone: {:x?}", replica.conf_state()))
+    Err(format!("it does not lead alone: {:x?}", replica.node().conf_state()))
 }
 
 /// Feeds a tick, and does all work that follows from it.

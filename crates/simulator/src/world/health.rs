@@ -33,7 +33,7 @@ impl World {
             if replica.leader() == 0 {
                 return Some(format!("{} has no leader", name()));
             }
-            if let Some(stall) = replica.stall() {
+            if let Some(stall) = replica.backlogs().stall() {
                 return Some(format!("{} reports a stall: {stall:?}", name()));
             }
             if *leader.get_or_insert(replica.leader()) != replica.leader() {
@@ -70,7 +70,7 @@ impl World {
         let is_unaware = |member: &ClusterMember| {
             let process = self.members.get(&member.id).and_then(|member| member.process.as_ref());
             process.is_some_and(|process| {
-                let known = process.replica.conf_state().voters;
+                let known = process.replica.node().conf_state().voters;
                 voters().any(|other| (other.id == member.id || !self.config.pre_vote) && !known.contains(&other.id))
             })
         };

@@ -162,7 +162,7 @@ impl World {
         };
         let members = process.replica.members();
         let caught_up = members.iter().find(|member| {
-            let progress = process.replica.match_index(member.id);
+            let progress = process.replica.node().match_index(member.id);
             member.is_learner && progress.is_some_and(|(matched, own)| matched * 10 >= own * 9)
         });
         let caught_up = caught_up.map(|member| member.id);

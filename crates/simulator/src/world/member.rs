@@ -401,7 +401,7 @@ impl World {
         if let Some(process) = self.process(id)
             && process.replica.state().backend().db().damage().is_some()
         {
-            let resignation = process.replica.resign();
+            let resignation = process.replica.node().resign();
             self.check_damage_report(id, reason);
             if let Some(message) = resignation {
                 self.send(self.process_id(id), message);

@@ -43,8 +43,10 @@ impl World {
         }
         history.largest_database = history.largest_database.max(replica.state().backend().size());
         let limit = 2 * history.largest_database + config.backlog_bytes;
-        let bytes =
-            replica.log_bytes_until(applied.saturating_sub(config.catch_up_entries + 2 * config.memory_interval));
+        let bytes = replica.node().log_bytes(
+            0,
+            applied.saturating_sub(config.catch_up_entries + 2 * config.memory_interval),
+        );
         if bytes > limit {
             let name = self.name(id);
             self.fail(format!(

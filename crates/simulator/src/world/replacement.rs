@@ -82,7 +82,7 @@ impl World {
         replacement.stage = match replacement.stage {
             Stage::Stalling if bystander.database_hangs_until <= self.now => return,
             Stage::Stalling if process.replica.state().backend().is_full() => Stage::Adding,
-            Stage::Adding if has_extra_member && process.replica.committed() >= self.membership.0 => {
+            Stage::Adding if has_extra_member && process.replica.node().committed() >= self.membership.0 => {
                 self.isolate(replacement.bystander);
                 self.schedule(ABSENCE_MAX, Event::Recover(Recovery::Links));
                 Stage::Promoting

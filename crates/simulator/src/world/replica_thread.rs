@@ -23,7 +23,7 @@ impl World {
         self.check_memory(pid.member);
         if let Some(process) = self.process(pid.member)
             && process.replica.is_leader()
-            && !process.replica.conf_state().voters.contains(&pid.member)
+            && !process.replica.node().conf_state().voters.contains(&pid.member)
         {
             let name = self.name(pid.member);
             return self.fail(format!("{name} leads, but is no longer a voter"));

@@ -48,7 +48,7 @@ impl World {
         let Some(process) = self.process(pid.member) else {
             return;
         };
-        let awaits_snapshot = process.replica.awaits_snapshot();
+        let awaits_snapshot = process.replica.node().awaits_snapshot();
         let result = process.writer.persist(&mut process.log_jobs);
         if matches!(&result, Err(fatal) if fatal.is_no_space()) {
             return self.schedule(SPACE_RETRY, Event::WriteLog(pid));
@@ -103,7 +103,7 @@ impl World {
             return;
         }
         process.database_busy = true;
-        let pauses = process.replica.leaves_disk_to_log();
+        let pauses = process.replica.pressure().leaves_disk_to_log;
         let mut delay = self.disk_time(pid.member);
         if pauses {
             delay += budget::pause_after(Duration::from_micros(delay)).as_micros() as Time;

@@ -32,6 +32,16 @@ pub(crate) fn next_cluster_version(
     (*current < oldest && current.major == oldest.major).then_some(oldest)
 }
 
+pub(crate) fn all_run(servers: &[(u64, Option<String>)], target: &str) -> bool {
+    let minor = |text: &str| Some(text.parse::<Version>().ok()?.minor_only());
+    let runs = |target: Version| {
+        servers
+            .iter()
+            .all(|(_, text)| text.as_deref().and_then(minor).as_ref() == Some(&target))
+    };
+    minor(target).is_some_and(runs)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

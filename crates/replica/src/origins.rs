@@ -15,6 +15,7 @@
 //!   restored data raises the CORRUPT alarm. An empty member asks for that comparison too.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use disk::Disk;
 use mutant::Bug;
@@ -23,13 +24,10 @@ use proto::raftpb::{Message, MessageType};
 use raft::{MemoryStorage, Storage};
 use state_machine::{Error, StateMachine, Uptime};
 
-use super::Replica;
-use super::retention::last_known_entry;
-use crate::error::Fatal;
-use crate::io::Output;
+use crate::config::Config;
+use crate::io::{Outbox, Output};
+use crate::node::{FIRST_TERM, Node};
 
-/// No leader is elected in this term.
-pub(super) const FIRST_TERM: u64 = 1;
 /// Election timeouts for which a new leader waits for the origins of all voters.
 const ANNOUNCEMENT_TIMEOUTS: u32 = 2;
 
@@ -74,7 +72,8 @@ impl Origin {
 }
 
 #[derive(Debug)]
-pub(super) struct Origins {
+pub(crate) struct Origins {
+    config: Arc<Config>,
     own: Origin,
     /// The number of entries in the first term, if the member was not established when it started. Otherwise 0.
     first_members: u64,
@@ -85,7 +84,7 @@ pub(super) struct Origins {
 
 impl Origins {
     /// Reads the whole database if the member is not established.
-    pub fn read<D: Disk>(state: &StateMachine<D>, log: &MemoryStorage) -> Result<Origins, Error> {
+    pub fn read<D: Disk>(config: Arc<Config>, state: &StateMachine<D>, log: &MemoryStorage) -> Result<Origins, Error> {
         let indexes = log.first_index() - 1..=log.last_index();
         let first_term = indexes.take_while(|index| is_in_first_term(log, *index));
         // A member that joins has no entries, and one that starts alone has no peer to differ from.
@@ -100,6 +99,7 @@ impl Origins {
             },
         };
         Ok(Origins {
+            config,
             own,
             first_members: first_members.unwrap_or(0),
             peers: BTreeMap::new(),
@@ -150,60 +150,55 @@ fn has_announcement(message: &Message) -> bool {
     )
 }
 
-impl<D: Disk> Replica<D> {
-    /// Whether this member has seen an election since it was created or restored.
-    pub fn has_run(&self) -> bool {
-        self.term > FIRST_TERM
-    }
-
+impl Origins {
     /// Until then, this member's data may differ from the cluster's.
-    pub(super) fn is_established(&self) -> bool {
-        self.origins.first_members == 0 || self.applied() > self.origins.first_members
+    pub fn is_established<D: Disk>(&self, state: &StateMachine<D>) -> bool {
+        self.first_members == 0 || state.applied().index > self.first_members
     }
 
-    pub(super) fn announce_origin(&self, message: &mut Message, now: Uptime) {
+    pub fn announce<D: Disk>(&self, message: &mut Message, node: &Node<D>, state: &StateMachine<D>, now: Uptime) {
         let is_first_append = message.r#type() == MessageType::MsgApp && message.log_term <= FIRST_TERM;
         if has_announcement(message)
-            || (is_first_append && self.treatment(message.to, now) != Treatment::UncheckedEntries)
+            || (is_first_append && self.treatment(message.to, node, state, now) != Treatment::UncheckedEntries)
         {
-            message.reject_hint = self.origins.own.encode();
+            message.reject_hint = self.own.encode();
         }
     }
 
-    pub(super) fn record_origin(&mut self, message: &Message) {
+    pub fn record<D: Disk>(&mut self, message: &Message, term: u64, state: &StateMachine<D>, out: &mut Outbox<D>) {
         let is_unchecked = matches!(message.r#type(), MessageType::MsgApp | MessageType::MsgVoteResp)
             && message.log_term <= FIRST_TERM
             && Origin::decode(message.reject_hint) == Origin::Unchecked;
-        if is_unchecked && self.origins.own == Origin::Empty && !self.is_established() {
-            self.outputs.push_back(Output::UncheckedOrigin);
+        if is_unchecked && self.own == Origin::Empty && !self.is_established(state) {
+            out.push(Output::UncheckedOrigin);
         }
 
         let origin = Origin::decode(message.reject_hint);
         let is_first_append = message.r#type() == MessageType::MsgApp && message.log_term <= FIRST_TERM;
         if is_first_append
-            && message.term >= self.term()
-            && !self.is_established()
-            && origin.differs_from(self.origins.own)
-            && !self.origins.may_have_majority()
+            && message.term >= term
+            && !self.is_established(state)
+            && origin.differs_from(self.own)
+            && !self.may_have_majority()
         {
-            self.outputs.push_back(Output::MixedOrigins);
+            out.push(Output::MixedOrigins);
         }
 
         if !has_announcement(message) {
             return;
         }
-        let is_news = self.origins.peers.insert(message.from, origin) != Some(origin);
-        if is_news && origin.differs_from(self.origins.own) {
-            self.outputs.push_back(Output::OtherOrigin(message.from));
+        let is_news = self.peers.insert(message.from, origin) != Some(origin);
+        if is_news && origin.differs_from(self.own) {
+            out.push(Output::OtherOrigin(message.from));
         }
     }
 
     /// Whether a message would make this member follow a log that starts from other data.
-    pub(super) fn is_from_other_origin(&self, message: &Message) -> bool {
-        if self.is_established() || message.log_term > FIRST_TERM {
+    pub fn refuses<D: Disk>(&self, message: &Message, state: &StateMachine<D>) -> bool {
+        if self.is_established(state) || message.log_term > FIRST_TERM {
             return false;
         }
-        let (own, theirs) = (self.origins.own, Origin::decode(message.reject_hint));
+        let (own, theirs) = (self.own, Origin::decode(message.reject_hint));
         let is_other = match message.r#type() {
             MessageType::MsgPreVote | MessageType::MsgVote => {
                 theirs.differs_from(own) && !mutant::planted(Bug::ElectOtherOrigin)
@@ -214,49 +209,47 @@ impl<D: Disk> Replica<D> {
             }
             _ => false,
         };
-        is_other && self.origins.may_have_majority()
+        is_other && self.may_have_majority()
     }
 
-    /// Sends snapshots to the followers for which entries are not enough. Runs in every round.
-    pub(super) fn replace_other_origins(&mut self, now: Uptime) -> Result<(), Fatal> {
-        let followers = self.receiving_followers(now).filter(|(id, progress)| {
-            is_in_first_term(self.raft.storage(), last_known_entry(progress))
-                && self.treatment(*id, now) == Treatment::Snapshot
+    /// The followers for which entries are not enough.
+    pub fn followers_to_replace<D: Disk>(&self, node: &Node<D>, state: &StateMachine<D>, now: Uptime) -> Vec<u64> {
+        let followers = node.receiving_followers(now).filter(|(id, last, _)| {
+            is_in_first_term(node.storage(), *last) && self.treatment(*id, node, state, now) == Treatment::Snapshot
         });
-        for id in followers.map(|(id, _)| id).collect::<Vec<_>>() {
-            self.send_snapshot(id)?;
-        }
-        Ok(())
+        followers.map(|(id, ..)| id).collect()
     }
 
-    fn treatment(&self, follower: u64, now: Uptime) -> Treatment {
+    fn treatment<D: Disk>(&self, follower: u64, node: &Node<D>, state: &StateMachine<D>, now: Uptime) -> Treatment {
         // A follower would ignore a snapshot that has only the first term.
-        if !self.is_established() {
+        if !self.is_established(state) {
             return Treatment::CheckedEntries;
         }
-        match self.origins.peers.get(&follower) {
+        match self.peers.get(&follower) {
             None | Some(Origin::Inherited) => Treatment::CheckedEntries,
-            Some(origin) if *origin == self.origins.own => Treatment::CheckedEntries,
+            Some(origin) if *origin == self.own => Treatment::CheckedEntries,
             // It has nothing to lose.
             Some(Origin::Empty) => Treatment::Snapshot,
-            _ if self.state.alarms().is_active(AlarmType::Corrupt) => Treatment::UncheckedEntries,
+            _ if state.alarms().is_active(AlarmType::Corrupt) => Treatment::UncheckedEntries,
             // It may be empty. It gets a snapshot when a leader that runs etcd would send one.
-            Some(Origin::Unchecked) if self.last_old_entry() >= self.raft.storage().first_index() => {
+            Some(Origin::Unchecked)
+                if self.config.last_old_entry(state.applied().index) >= node.storage().first_index() =>
+            {
                 Treatment::Snapshot
             }
             Some(Origin::Unchecked) => Treatment::CheckedEntries,
-            Some(Origin::Restored(_)) => self.treatment_of_restored_data(now),
+            Some(Origin::Restored(_)) => self.treatment_of_restored_data(node, now),
         }
     }
 
-    fn treatment_of_restored_data(&self, now: Uptime) -> Treatment {
-        let own = self.origins.own;
+    fn treatment_of_restored_data<D: Disk>(&self, node: &Node<D>, now: Uptime) -> Treatment {
+        let own = self.own;
         let (mut voters, mut sharing, mut has_silent, mut has_unchecked) = (0, 0, false, false);
-        for (id, progress) in self.raft.progress().filter(|(_, progress)| !progress.is_learner) {
-            let has_entries = progress.matched > 0 && !is_in_first_term(self.raft.storage(), progress.matched);
+        for (id, progress) in node.progress().filter(|(_, progress)| !progress.is_learner) {
+            let has_entries = progress.matched > 0 && !is_in_first_term(node.storage(), progress.matched);
             voters += 1;
-            match self.origins.peers.get(&id) {
-                _ if id == self.identity.member_id => sharing += 1,
+            match self.peers.get(&id) {
+                _ if id == node.id() => sharing += 1,
                 None => has_silent = true,
                 Some(Origin::Unchecked) => has_unchecked = true,
                 Some(origin) if origin.differs_from(own) => has_unchecked |= has_entries,
@@ -264,7 +257,7 @@ impl<D: Disk> Replica<D> {
             }
         }
 
-        let waits_until = self.origins.leader_changed_at + ANNOUNCEMENT_TIMEOUTS * self.config.election_timeout();
+        let waits_until = self.leader_changed_at + ANNOUNCEMENT_TIMEOUTS * self.config.election_timeout();
         if sharing > voters / 2 {
             Treatment::Snapshot
         } else if (has_silent || has_unchecked) && now < waits_until {

@@ -7,26 +7,24 @@
 //!   responded.
 //! - After a pause of the process, only a new confirmation counts: the responses that it reads then may be old.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use disk::Disk;
 use mutant::Bug;
-use proto::raftpb::{Message, MessageType};
-use state_machine::Uptime;
-use state_machine::lease::Leadership;
+use state_machine::lease::{Leadership, Leases};
+use state_machine::{StateMachine, Uptime};
 
-use super::Replica;
-use crate::error::Fatal;
-use crate::io::Output;
+use crate::config::Config;
+use crate::io::{Outbox, Output};
+use crate::node::Node;
 use crate::reads::Reads;
 
 /// A longer time between two ticks is a pause of the process (etcd server/etcdserver/server.go, ensureLeadership).
 const PAUSE_TICKS: u32 = 3;
 
 #[derive(Debug, Default)]
-pub(super) struct Evidence {
-    /// When each follower last responded to a heartbeat of this leader.
-    pub responded_at: BTreeMap<u64, Uptime>,
+pub(crate) struct Evidence {
+    config: Arc<Config>,
     /// Read index requests that confirm the leadership. Their numbers are the times of the requests, in nanoseconds.
     pub confirmations: Reads,
     /// A quorum has confirmed that this member still led after this time.
@@ -43,6 +41,11 @@ pub(super) struct Evidence {
 }
 
 impl Evidence {
+    pub fn new(config: Arc<Config>) -> Evidence {
+        let evidence = Evidence::default();
+        Evidence { config, ..evidence }
+    }
+
     /// Requests a confirmation that this member still leads after this time.
     pub fn request_confirmation(&mut self, time: Uptime) {
         // Reads are numbered from 1.
@@ -53,108 +56,77 @@ impl Evidence {
     pub fn is_current(&self) -> bool {
         self.confirmed_at >= self.paused_at
     }
-}
 
-impl<D: Disk> Replica<D> {
-    /// Runs on every tick.
     pub(super) fn detect_pause(&mut self, now: Uptime) {
-        let evidence = &mut self.evidence;
-        let pause = now.saturating_sub(evidence.last_tick.replace(now).unwrap_or(now));
+        let pause = now.saturating_sub(self.last_tick.replace(now).unwrap_or(now));
         let is_pause = pause > PAUSE_TICKS * self.config.tick && !mutant::planted(Bug::RevokeLeasesAfterPause);
         let is_long = is_pause && pause >= self.config.election_timeout();
         if is_pause {
-            evidence.paused_at = Some(now);
-            evidence.request_confirmation(now);
+            self.paused_at = Some(now);
+            self.request_confirmation(now);
         }
         if is_long {
-            evidence.long_pause_at = Some(now);
+            self.long_pause_at = Some(now);
         }
-        evidence.has_just_resumed = is_long && !evidence.has_just_resumed;
-        evidence.confirmations.tick(now);
+        self.has_just_resumed = is_long && !self.has_just_resumed;
+        self.confirmations.tick(now);
     }
 
     /// Whether proposals must wait because of a long pause. A leader may have been replaced, so they would be lost.
     /// Every member also waits for a tick, in which it reads the cancellations that its clients have sent meanwhile.
-    pub(super) fn is_resuming(&self) -> bool {
-        let evidence = &self.evidence;
-        evidence.has_just_resumed || (self.is_leader() && evidence.confirmed_at < evidence.long_pause_at)
-    }
-
-    pub(super) fn is_confirmation_due(&self) -> bool {
-        self.is_leader() && self.evidence.confirmations.has_request()
-    }
-
-    pub(super) fn send_confirmation_request(&mut self, now: Uptime) -> Result<(), Fatal> {
-        if self.is_leader()
-            && let Some(context) = self.evidence.confirmations.next_request(now, || self.ids.next())
-        {
-            self.raft.read_index(context)?;
-        }
-        Ok(())
+    pub fn is_resuming(&self, is_leader: bool) -> bool {
+        self.has_just_resumed || (is_leader && self.confirmed_at < self.long_pause_at)
     }
 
     /// Takes a new confirmation or the start of a transfer into account, before messages are sent.
-    pub(super) fn update_evidence(&mut self, now: Uptime) {
-        let applied = if mutant::planted(Bug::RenewOnlyAfterAllEntries) {
-            self.applied()
+    pub fn update<D: Disk>(&mut self, node: &Node<D>, state: &StateMachine<D>, out: &mut Outbox<D>, now: Uptime) {
+        let waits_for_entries = mutant::planted(Bug::RenewOnlyAfterAllEntries);
+        let applied = if waits_for_entries {
+            state.applied().index
         } else {
             u64::MAX
         };
-        let confirmed = self.evidence.confirmations.ready(applied);
+        let confirmed = self.confirmations.ready(applied);
         if let Some(number) = confirmed {
             let time = Uptime::from_nanos(number - 1);
-            self.evidence.confirmed_at = Some(time);
-            self.outputs.push_back(Output::LeadershipConfirmed(time));
+            self.confirmed_at = Some(time);
+            out.push(Output::LeadershipConfirmed(time));
         }
-        if confirmed.is_some() || self.raft.is_transferring() != self.evidence.was_transferring {
-            self.publish_evidence(now);
+        if confirmed.is_some() || node.is_transferring() != self.was_transferring {
+            self.publish(node, state.leases(), now);
         }
     }
 
     /// Passes the evidence to the lessor, which other threads use for renewals.
-    pub(super) fn publish_evidence(&mut self, now: Uptime) {
-        self.evidence.was_transferring = self.raft.is_transferring();
-        let leadership = if !self.is_leader() {
+    pub(super) fn publish<D: Disk>(&mut self, node: &Node<D>, leases: &Leases, now: Uptime) {
+        self.was_transferring = node.is_transferring();
+        let leadership = if !node.is_leader() {
             None
-        } else if self.raft.has_committed_in_term() {
+        } else if node.has_committed_in_term() {
             Some(Leadership {
-                confirmed_at: self.evidence.confirmed_at,
-                trusted_until: self.trusts_heartbeats_until(now).unwrap_or_default(),
+                confirmed_at: self.confirmed_at,
+                trusted_until: self.trusts_heartbeats_until(node, now).unwrap_or_default(),
             })
         } else {
             // The next leader may still commit a revocation that this one has never seen.
             Some(Leadership::default())
         };
-        self.state.leases().set_leadership(leadership);
-    }
-
-    pub(super) fn record_response(&mut self, message: &Message, now: Uptime) {
-        let is_response = message.r#type() == MessageType::MsgHeartbeatResp && message.term == self.term();
-        if is_response && self.match_index(message.from).is_some() {
-            self.evidence.responded_at.insert(message.from, now);
-            self.record_announcement(message);
-        }
+        leases.set_leadership(leadership);
     }
 
     /// Until when this leader may renew leases without confirming its leadership. A successor extends all leases by an
     /// election timeout, which covers these renewals. Half of that time is a margin for delayed responses.
-    fn trusts_heartbeats_until(&self, now: Uptime) -> Option<Uptime> {
-        let may_trust = self.config.fast_renewals && self.evidence.is_current() && !self.raft.is_transferring();
+    fn trusts_heartbeats_until<D: Disk>(&self, node: &Node<D>, now: Uptime) -> Option<Uptime> {
+        let may_trust = self.config.fast_renewals && self.is_current() && !node.is_transferring();
         if !may_trust || mutant::planted(Bug::RenewOnlyAfterAllEntries) {
             return None;
         }
-        let voters = self.raft.progress().filter(|(_, progress)| !progress.is_learner);
-        let responded_at = |id| {
-            if id == self.identity.member_id {
-                Some(now)
-            } else {
-                self.evidence.responded_at.get(&id).copied()
-            }
-        };
+        let voters = node.progress().filter(|(_, progress)| !progress.is_learner);
+        let responded_at = |id| node.responded_at.get(&id).copied().or((id == node.id()).then_some(now));
         let mut times: Vec<_> = voters.map(|(id, _)| responded_at(id)).collect();
         times.sort_unstable();
         let quorum_responded_at = (*times.iter().rev().nth(times.len() / 2)?)?;
-        let next_pause = self.evidence.last_tick? + PAUSE_TICKS * self.config.tick;
+        let next_pause = self.last_tick? + PAUSE_TICKS * self.config.tick;
         Some(next_pause.min(quorum_responded_at + self.config.election_timeout() / 2))
     }
 }

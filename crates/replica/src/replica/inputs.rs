@@ -1,0 +1,189 @@
+//! Routes each input to the parts that it concerns.
+
+use disk::Disk;
+use mutant::Bug;
+use proto::raftpb::{Message, MessageType};
+use state_machine::Uptime;
+
+use super::Replica;
+use crate::applier::Batch;
+use crate::database::{Finished, Taken, snapshot_of};
+use crate::error::Fatal;
+use crate::extensions::{Announcement, MSG_BOUND_PROPOSAL};
+use crate::io::{DatabaseReport, Input, Output};
+use crate::leadership::Obstacles;
+use crate::writer::PersistJob;
+
+impl<D: Disk> Replica<D> {
+    /// Accepts an input. What follows from it comes out of [`Replica::poll`].
+    ///
+    /// # Errors
+    /// [`Fatal`]: stop the member. The replica must not be used after one, except for [`crate::Node::resign`].
+    pub fn feed(&mut self, input: Input<D>, now: Uptime) -> Result<(), Fatal> {
+        let Self { node, state, out, .. } = self;
+        match input {
+            Input::Tick => self.tick(now)?,
+            Input::Message(message) => self.receive(message, now)?,
+            Input::Propose(proposal) => self.proposer.queue_for_client(proposal, now),
+            Input::Cancel(id) => self.proposer.proposals.cancel(id),
+            Input::ProposeConfChange(change) => self.proposer.proposals.push_change(change),
+            Input::Read(number) => self.applier.reads.add(number),
+            Input::ConfirmLeadership(time) => self.leadership.evidence.request_confirmation(time),
+            Input::Persisted(report) => {
+                self.durability.accept(report, node)?;
+                self.finish_log_jobs(now)?;
+                self.durability.release_changes(&mut self.node, &mut self.out)?;
+            }
+            Input::Database(report) => self.finish_database_job(report, now)?,
+            Input::Prefetched => (self.applier.is_prefetching, self.backlogs.apply.ticks) = (false, 0),
+            Input::Unreachable(id) => node.report_unreachable(id)?,
+            Input::PeerGone(id) => self.leadership.peer_gone(id, &self.backlogs, node)?,
+            Input::SnapshotSent { member_id, ok } => self.followers.snapshot_sent(member_id, ok, node, now)?,
+            Input::SnapshotReceived { message, path } => {
+                // Raft decides whether to use it.
+                self.database.receive(&message, &path, node.committed())?;
+                node.deliver(*message)?;
+            }
+            Input::TakeSnapshot => {
+                self.database.snapshots.is_requested = true;
+                self.commit_if_due(now)?;
+            }
+            Input::Defragment => self.database.defragment(state, out),
+            Input::DiskFull(is_full) => self.database.quota.is_disk_full = is_full,
+            Input::TransferLeader(id) => node.transfer_leader(id)?,
+            Input::Versions(servers) if node.is_leader() => self.duties.update_version(&servers, state, out, now),
+            Input::Versions(_) => {}
+            // The limit lets the election timer expire at most once.
+            Input::AdvanceTicks(ticks) => {
+                (0..ticks.min(2 * self.config.election_ticks - 1)).try_for_each(|_| node.tick())?
+            }
+        }
+        self.queue_own_requests(now);
+        self.leadership.retry_split_vote(&self.backlogs, &mut self.node)
+    }
+
+    fn tick(&mut self, now: Uptime) -> Result<(), Fatal> {
+        let Self {
+            node,
+            state,
+            out,
+            backlogs,
+            ..
+        } = self;
+        // Reads, watchers, snapshots and the scrub find damage on other threads.
+        state.backend().ensure_intact()?;
+        backlogs.tick(self.durability.queue(), self.applier.is_prefetching, node, state);
+        self.database.commits.tick(state);
+
+        let obstacles = Obstacles {
+            backlogs,
+            is_commit_overdue: self.database.commits.is_overdue(),
+            holds_back: self.durability.withheld_change(node).is_some() || backlogs.holds_proposals(node, state),
+            has_snapshot_failed: &|id| self.followers.transfers.has_failed(id),
+        };
+        self.leadership.hand_over_if_stalled(&obstacles, node, now)?;
+        self.followers.retry_snapshots(node, now)?;
+        self.leadership.tick(backlogs, node, state, now)?;
+
+        self.applier.reads.tick(now);
+        self.round.acks.tick(node.term(), &mut out.messages);
+        self.round.has_watchers = state.store().watch_hub().has_watchers();
+        self.proposer.tick(state.applied().term, node, out, now);
+        let hold = self.followers.hold(node, state, now);
+        self.durability
+            .tick(hold.filter(|_| !self.database.quota.is_disk_full), out);
+
+        self.publish(now);
+        self.database.tick(&self.node, &mut self.state, &mut self.out, now);
+        let (is_leader, is_confirmed) = (self.is_leader(), self.leadership.evidence.is_current());
+        self.duties
+            .tick(is_leader, is_confirmed, &mut self.state, &mut self.out, now);
+        Ok(())
+    }
+
+    fn receive(&mut self, message: Message, now: Uptime) -> Result<(), Fatal> {
+        self.leadership.heard_of(message.from);
+        let (kind, is_bound) = (message.r#type(), message.r#type == MSG_BOUND_PROPOSAL);
+        // Peers send snapshots with their database, and storage messages are local.
+        if !is_bound && (kind == MessageType::MsgSnap || raft::is_local(kind) || raft::is_local_target(message.from)) {
+            return Ok(());
+        }
+        if is_bound || (kind == MessageType::MsgProp && message.entries.iter().all(|entry| entry.r#type == 0)) {
+            if !self.is_overloaded() {
+                self.proposer.queue_forwarded(message, now);
+            }
+            return Ok(());
+        }
+
+        let Self { node, state, out, .. } = self;
+        let from = message.from;
+        if kind == MessageType::MsgHeartbeatResp && message.term == node.term() && node.match_index(from).is_some() {
+            node.responded_at.insert(from, now);
+            self.followers.announcements.insert(from, Announcement::of(&message));
+        }
+        self.proposer.observe(&message);
+        self.origins.record(&message, node.term(), state, out);
+        self.database.quota.observe(&message);
+        if self.backlogs.ignores(&message, node.term(), self.durability.queue())
+            || self.origins.refuses(&message, state)
+        {
+            return Ok(());
+        }
+        node.deliver(message)
+    }
+
+    fn finish_log_jobs(&mut self, now: Uptime) -> Result<(), Fatal> {
+        while let Some(snapshot) = self.durability.finish_jobs(&mut self.node, &mut self.out)? {
+            // Entries committed before the snapshot come first.
+            let (batch, is_forced) = (Batch::default(), true);
+            self.apply_entries(Batch { is_forced, ..batch }, now)?;
+            self.database.load(&snapshot, &self.state, &mut self.out)?;
+        }
+        Ok(())
+    }
+
+    fn finish_database_job(&mut self, report: DatabaseReport<D>, now: Uptime) -> Result<(), Fatal> {
+        match self
+            .database
+            .finish(report, &self.node, &mut self.state, &mut self.out, now)?
+        {
+            Finished::Commit(taken) => {
+                self.use_snapshot(taken)?;
+                self.database.measure_space(&self.state, &mut self.out);
+            }
+            Finished::Load(index) => {
+                self.followers.memory_index = index;
+                self.origins.inherit();
+                // The snapshot may contain the last attempt, whose result then never arrives.
+                self.duties.publish_proposed = None;
+                self.publish(now);
+                self.out.outputs.extend([Output::Restored, Output::ClusterChanged]);
+                self.durability.snapshot_loaded(&mut self.node)?;
+                self.finish_log_jobs(now)?;
+            }
+            Finished::LogBlock(report) => {
+                self.followers.finish_read(report, &mut self.node, &mut self.out, now);
+                self.read_log(now);
+                self.node.send_entries()?;
+            }
+            Finished::Nothing => {}
+        }
+        Ok(())
+    }
+
+    /// Sends and records a snapshot whose database is durable.
+    pub(super) fn use_snapshot(&mut self, taken: Option<Taken>) -> Result<(), Fatal> {
+        let Some(taken) = taken else { return Ok(()) };
+        let Self { node, state, out, .. } = self;
+        for message in taken.to_send {
+            let mislabelled = mutant::planted(Bug::MislabelSnapshotIndex).then(|| snapshot_of(node, state));
+            let snapshot = mislabelled.unwrap_or_else(|| taken.snapshot.clone());
+            self.followers.send_snapshot((message, snapshot), node, state, out)?;
+        }
+        if taken.is_recorded {
+            let (job, own) = (PersistJob::default(), Some(taken.snapshot));
+            self.durability.create_job(PersistJob { own, ..job }, out);
+        }
+        Ok(())
+    }
+}
